@@ -23,6 +23,7 @@ from etcray.event_log import EventLog
 from etcray.member.leader_log import LeaderLog
 from etcray.raft.config import RaftConfig
 from etcray.raft.raft import Raft
+from etcray.tick_clock import wall_ms
 from etcray_storage.data_directory import DataDirectory
 from etcray_storage.disk_space import Ballast
 from etcray_storage.log import Log
@@ -103,6 +104,7 @@ def substituted(
         replacements.replace(pathlib.Path, files.Path, *MEMBER)
         for real, simulated in (
             (DataDirectory, files.DataDirectory),
+            (wall_ms, lambda: primitives.Time.time_ns() // 1_000_000),
             (Log, files.Log),
             (Tables, files.Tables),
             (SnapshotReceiver, files.SnapshotReceiver),
