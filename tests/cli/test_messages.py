@@ -101,7 +101,7 @@ def test_settings_that_a_start_would_refuse_are_shown_and_refused(
     state_file.save(directory, make_spec(directory, 1, Timing()))
     (tmp_path / "etcd.yaml").write_text(file)
     words = ["config", "show", "--name=test", f"--data-dir={tmp_path}", f"--config-file={tmp_path}/etcd.yaml"]
-    shown = CliRunner().invoke(app, words, env=environment)
+    shown = CliRunner().invoke(app, words, env={**environment, "COLUMNS": "60"})
     assert isinstance(shown.exception, OptionsError)
     assert refusal in str(shown.exception)
     value, source = (file.removeprefix("nodes: "), "file") if file else next(iter(environment.items()))[::-1]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,8 +31,6 @@ def show(
 ) -> None:
     """Show the settings with which `etcray up` would start the cluster, and where each comes from: the
     environment, a file, what is stored, or the default. What `up` would refuse is refused here, too."""
-    from shutil import get_terminal_size
-
     from rich.console import Console
     from rich.table import Table
 
@@ -55,7 +54,7 @@ def show(
     }
     for option, setting in settings.items():
         table.add_row(f"--{option}", setting.value, "stored" if setting.source in stored else setting.source)
-    console = Console(width=get_terminal_size((0, 0)).columns or 1_000, highlight=False)
+    console = Console(width=None if sys.stdout.isatty() else 1_000, highlight=False)  # whole lines for grep
     console.print(table)
     for path in stored:
         console.print(f"\nstored: in {path}", soft_wrap=True)
