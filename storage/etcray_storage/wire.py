@@ -17,7 +17,7 @@ from __future__ import annotations
 from typing import Final
 
 from librt.strings import BytesWriter
-from mypy_extensions import i64
+from mypy_extensions import i64, u8
 
 _UINT64_MASK: Final = (1 << 64) - 1
 _SHORT_END: Final = 1 << 14
@@ -34,6 +34,9 @@ _PLAIN_WATCH_MIN: Final = 5
 """A key of a byte, in a field within a field."""
 _PLAIN_LEASE_MAX: Final = 10
 """A tag, and the nine bytes of the largest number that is not negative."""
+
+SUCCEEDED: Final = b"\x10\x01"
+"""With this the body of a TxnResponse begins if its compares held."""
 
 EMPTY_HEADER: Final = b"\x0a\x00"
 """Field 1 of a response: a header that is present and says nothing (an inner transaction's)."""
@@ -95,52 +98,17 @@ def revision_header(revision: int) -> bytes:
 
 
 def key_value(
-    key: bytes, create_revision: int, mod_revision: int, version: int, value: bytes, lease: int
+    key: bytes, create_revision: i64, mod_revision: i64, version: i64, value: bytes, lease: i64
 ) -> bytes:
-    """A serialized `mvccpb.KeyValue` with its fields in canonical order.
-
-    Every member makes one for every put: 1.2 us with a call of `varint` for each number, 0.45 without."""
-    key_size, value_size, create = len(key), len(value), create_revision
-    if (
-        lease
-        or not value
-        or key_size >= _SHORT_END
-        or value_size >= _SHORT_END
-        or not 0 <= version < _SHORT_END
-        or not 0 <= create <= mod_revision < _LONG_END
-    ):
-        return _rare_key_value(key, create_revision, mod_revision, version, value, lease)
-    return b"".join(
-        (
-            b"\x0a",
-            _SHORT[key_size],
-            key,
-            b"\x10",
-            _SHORT[create] if create < _SHORT_END else _MORE[create & 0x3FFF] + _SHORT[create >> 14],
-            b"\x18",
-            _SHORT[mod_revision]
-            if mod_revision < _SHORT_END
-            else _MORE[mod_revision & 0x3FFF] + _SHORT[mod_revision >> 14],
-            b"\x20",
-            _SHORT[version],
-            b"\x2a",
-            _SHORT[value_size],
-            value,
-        )
-    )
-
-
-def _rare_key_value(
-    key: bytes, create_revision: int, mod_revision: int, version: int, value: bytes, lease: int
-) -> bytes:
-    """The same for every pair that there can be."""
-    parts = [b"\x0a", varint(len(key)), key]
-    parts += [b"\x10", varint(create_revision), b"\x18", varint(mod_revision), b"\x20", varint(version)]
+    """A serialized `mvccpb.KeyValue` with its fields in canonical order."""
+    writer = BytesWriter()
+    write_number(writer, 0x0A, len(key))
+    writer.write(key)
+    _write_numbers(writer, create_revision, mod_revision, version)
     if value:
-        parts += [b"\x2a", varint(len(value)), value]
-    if lease:
-        parts += [b"\x30", varint(lease)]
-    return b"".join(parts)
+        write_number(writer, 0x2A, len(value))
+    pair = writer.getvalue() + value
+    return pair + varint_field(6, lease) if lease else pair
 
 
 def put_event(pair: bytes) -> bytes:
@@ -174,7 +142,7 @@ def delete_range_response(deleted: int, previous: list[bytes]) -> bytes:
 
 def txn_response(succeeded: bool, responses: list[bytes]) -> bytes:
     """The body of a TxnResponse; each response is a serialized ResponseOp."""
-    return (b"\x10\x01" if succeeded else b"") + repeated_bytes_field(3, responses)
+    return (SUCCEEDED if succeeded else b"") + repeated_bytes_field(3, responses)
 
 
 def plain_put(data: bytes) -> i64:
@@ -249,23 +217,44 @@ def found_pair(pair: bytes) -> bytes:
     return b"".join((b"\x12", varint(len(pair)), pair, b"\x20\x01"))
 
 
-def _write_revision(writer: BytesWriter, revision: i64) -> None:
-    """As `varint` has it, without making bytes of the whole."""
-    if revision < _SHORT_END:
-        writer.write(_SHORT[revision])
-    else:
-        writer.write(_MORE[revision & 0x3FFF])
-        writer.write(varint(revision >> 14))
+def write_number(writer: BytesWriter, tag: i64, n: i64) -> None:
+    """A tag, and a number or size. Computed, unlike a `varint`: revisions of old keys would be looked up
+    all over its tables, which the processor's cache does not hold."""
+    writer.append(u8(tag))
+    if n < 0:
+        writer.write(varint(n))
+        return
+    while n >= _MORE_FOLLOW:
+        writer.append(u8(n & 0x7F | 0x80))
+        n >>= 7
+    writer.append(u8(n))
+
+
+def number_bytes(n: i64) -> i64:
+    """How many `write_number` writes for one that is not negative."""
+    size: i64 = 2
+    while n >= _MORE_FOLLOW:
+        size += 1
+        n >>= 7
+    return size
 
 
 def _write_numbers(writer: BytesWriter, create_revision: i64, mod_revision: i64, version: i64) -> None:
     """The fields of a pair between its key and its value."""
-    writer.append(0x10)
-    _write_revision(writer, create_revision)
-    writer.append(0x18)
-    _write_revision(writer, mod_revision)
-    writer.append(0x20)
-    writer.write(varint(version))
+    write_number(writer, 0x10, create_revision)
+    write_number(writer, 0x18, mod_revision)
+    write_number(writer, 0x20, version)
+
+
+def write_response_op(writer: BytesWriter, kind: i64, revision: i64, body: bytes) -> None:
+    """One of the responses of a `txn_response`, with its `revision_header`. `kind` is its field."""
+    header_size = number_bytes(revision)
+    size = 2 + header_size + len(body)
+    write_number(writer, 0x1A, number_bytes(size) + size)
+    write_number(writer, kind << 3 | 2, size)
+    write_number(writer, 0x0A, header_size)
+    write_number(writer, 0x18, revision)
+    writer.write(body)
 
 
 def plain_pair(
@@ -278,20 +267,4 @@ def plain_pair(
     _write_numbers(writer, create_revision, mod_revision, version)
     writer.append(0x2A)
     writer.write(data[key_end + 1 :])
-    return writer.getvalue()
-
-
-def unattached_pair(
-    writer: BytesWriter, key: bytes, create_revision: i64, mod_revision: i64, version: i64, value: bytes
-) -> bytes:
-    """As `key_value` without a lease, for many pairs one after the other: see `plain_pair`."""
-    writer.truncate(0)
-    writer.append(0x0A)
-    writer.write(varint(len(key)))
-    writer.write(key)
-    _write_numbers(writer, create_revision, mod_revision, version)
-    if value:
-        writer.append(0x2A)
-        writer.write(varint(len(value)))
-        writer.write(value)
     return writer.getvalue()

@@ -54,7 +54,7 @@ MUTANTS = (
     Mutant(
         "puts go the quick way while authentication is on",
         "A3",
-        (Edit("StateMachine._apply_commands", "kind == _PUT and not auth.is_enabled", "kind == _PUT"),),
+        (Edit("StateMachine._takes_any_write", "self._auth.is_enabled or ", ""),),
         (_ACCESS + "::test_authentication_counts_from_the_next_command_on",),
     ),
     Mutant(

@@ -111,13 +111,13 @@ MUTANTS = (
     Mutant(
         "without space, a put of key and value alone is taken",
         "S6",
-        (Edit("StateMachine._apply_commands", " and not alarms.no_space and", " and"),),
+        (Edit("StateMachine._takes_any_write", " or alarms.no_space", ""),),
         (_ALARMS + "::test_without_space_puts_are_refused_and_all_else_goes_on",),
     ),
     Mutant(
         "a corrupt cluster takes a put of key and value alone",
         "S20",
-        (Edit("StateMachine._apply_commands", " and not alarms.corrupt:", ":"),),
+        (Edit("StateMachine._takes_any_write", " or alarms.corrupt", ""),),
         (_ALARMS + "::test_a_corrupt_cluster_refuses_every_write_and_still_reads",),
     ),
     Mutant(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from hypothesis import given
 from hypothesis import strategies as st
-from librt.strings import BytesWriter
 
 from etcray_storage import wire
 from etcray_storage.mvcc import pair as pairs
@@ -42,9 +41,7 @@ def test_a_stored_pair_is_read_without_protobuf(change: Change) -> None:
         kv.lease,
     ]
     assert (pairs.key(change.pair), pairs.value(change.pair)) == (kv.key, kv.value)
-    if not kv.lease:
-        fields = (kv.key, kv.create_revision, kv.mod_revision, kv.version, kv.value)
-        assert wire.unattached_pair(BytesWriter(), *fields) == change.pair
+    assert kv.SerializeToString() == change.pair
 
 
 @given(st.lists(changes(), max_size=20))

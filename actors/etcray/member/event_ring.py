@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 from etcray.member.waiters import Steps, Wait, Waiter
 from etcray_storage import wire
 from etcray_storage.limits import MIB
-from etcray_storage.mvcc.change import Change, bytes_of
+from etcray_storage.mvcc.change import Change
 
 EVENT_RING_BYTES: Final = 32 * MIB
 EVENT_RING_REVISIONS: Final = 50_000
@@ -108,7 +108,7 @@ class EventRing:
             first = changes[0].main
             assert first == self._revision + 1, f"revision {first} behind {self._revision}"
             assert changes[-1].main == revision, f"changes up to {changes[-1].main}, store at {revision}"
-            size = bytes_of(changes)
+            size = sum(change.size() for change in changes)
             self._pieces.append(_Piece(first, revision, size, changes))
             self._revision = revision
             self._bytes += size
@@ -195,5 +195,5 @@ def _cut(pieces: Sequence[_Piece], after: int, bytes_max: int) -> tuple[list[Cha
                     return taken, main
                 main = change.main
             taken.append(change)
-            size += bytes_of([change])
+            size += change.size()
     return taken, main

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import fcntl
 import os
-import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
+from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.backup.files import FORMAT, Backup, Lease, Users, path_of, read_backups
 from etcray_storage.disk_space import check_room

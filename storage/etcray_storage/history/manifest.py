@@ -7,11 +7,11 @@ files takes effect in one instant, or not at all. Its last line is a checksum of
 from __future__ import annotations
 
 import os
-import zlib
 from pathlib import Path
 from typing import Final
 
 import msgspec
+from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import sync_directory, sync_file, translated
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError

@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import os
 import re
-import zlib
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from operator import methodcaller
@@ -28,6 +27,7 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.compute as compute
 import pyarrow.parquet as parquet
+from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import sync_directory, sync_file, translated
 from etcray_storage.history.manifest import PARTS, Manifest, Part, publish

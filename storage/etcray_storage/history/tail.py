@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import os
 import struct
-import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -26,6 +25,7 @@ from typing import BinaryIO, Final
 import msgspec
 import pyarrow as pa
 import pyarrow.compute as compute
+from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import sync_directory, sync_file, translated
 from etcray_storage.errors import StorageCorruptError, StorageFullError

@@ -13,10 +13,10 @@ Every segment opens with a header row: no entries, a `SegmentHeader` in place of
 from __future__ import annotations
 
 import struct
-import zlib
 from typing import Final, NamedTuple, NewType
 
 import msgspec
+from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.types import Entry, HardState, Index, MemberId, Term
 
@@ -24,8 +24,8 @@ Sequence = NewType("Sequence", int)
 """Number of a row, from 1; 0 stands before the first row."""
 
 Checksum = NewType("Checksum", int)
-"""CRC-32 of a row and of the checksum before it. 41 us for 100 kB, where a digest takes 55 to 120;
-it guards against accidents, not against people who can write the files."""
+"""CRC-32 of a row and of the checksum before it. It guards against accidents, not against people who can
+write the files."""
 
 FORMAT: Final = 1
 """Version of rows, segment headers and the tip."""

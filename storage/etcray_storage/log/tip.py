@@ -19,11 +19,11 @@ from __future__ import annotations
 import os
 import struct
 import threading
-import zlib
 from pathlib import Path
 from typing import Final
 
 import msgspec
+from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import sync_directory
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError

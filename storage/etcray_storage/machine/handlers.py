@@ -228,6 +228,17 @@ class Handlers:
             return errors.MALFORMED_REQUEST.number, b""
         return self._answer_as(by, self._commands, by.kind, by.request)
 
+    def unchecked_txn(self, txn: PlainTxn, time_ms: int) -> tuple[int, bytes]:
+        """As `command`, while no permission, alarm or quota could refuse it."""
+        self.txns += 1
+        self._store.begin(time_ms)
+        try:
+            body = plain.execute_txn(self._store, self._leases, txn)
+        except EtcdError as refused:
+            return refused.number, b""
+        self._store.end()
+        return 0, body
+
     def read(self, kind: int, data: bytes) -> tuple[int, bytes]:
         """As `command`."""
         if kind not in _READ_WRAPPERS:

@@ -11,8 +11,8 @@ the same one, so skipping the entry would be worse than stopping.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final
+from collections.abc import Iterable, Sequence
+from typing import Final
 
 import msgspec
 
@@ -27,8 +27,7 @@ from etcray_storage.commands import (
     decode_batch,
     decode_payload,
 )
-from etcray_storage.limits import REQUEST_BYTES_MAX
-from etcray_storage.machine import alarms, auth, clock, leases, members, quotas, sessions, state_hash
+from etcray_storage.machine import alarms, auth, clock, leases, members, plain, quotas, sessions, state_hash
 from etcray_storage.machine.alarms import Alarms
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.clock import Clock
@@ -44,14 +43,9 @@ from etcray_storage.mvcc.store import Store
 from etcray_storage.types import Entry, EntryKind, Index, MemberId, Membership, Term
 
 _PUT: Final = int(CommandKind.PUT)
+_TXN: Final = int(CommandKind.TXN)
 _PUTS: Final = bytes((_PUT,))
 _SESSION_MAX = (1 << 64) - 1
-_TXN_OPS_UNLIMITED = REQUEST_BYTES_MAX
-"""An operation takes at least a byte. The gateway's limit is not checked again: it may be set
-differently on every gateway, and members must not disagree about it."""
-
-_Handler = tuple[Callable[[bytes], Any], Callable[[Any], bytes]]
-"""Decodes a request; executes it and gives the response's body."""
 
 
 class StateMachine:
@@ -219,16 +213,15 @@ class StateMachine:
         revisions: list[int] = []
         numbers: list[int] = []
         bodies: list[bytes] = []
-        store, handlers, alarms, auth = self._store, self._handlers, self._alarms, self._auth
+        store, handlers = self._store, self._handlers
         time_ms, is_own = self._clock.time_ms, batch.session == INTERNAL_SESSION
         kinds, requests = batch.kinds, batch.requests
+        takes_any_write = self._takes_any_write()
         position = 0
         while position < len(requests):
             kind = kinds[position]
-            if kind == _PUT and not auth.is_enabled and not alarms.no_space and not alarms.corrupt:
+            if kind == _PUT and takes_any_write:
                 puts_end = len(kinds) - len(kinds[position:].lstrip(_PUTS))
-                if self._quotas.is_limited:
-                    puts_end = position  # each is looked at
                 count = store.put_plain(requests, position, puts_end, time_ms)
                 if count:  # and there is nothing more to say: as `_put` would answer
                     revisions += range(store.revision - count + 1, store.revision + 1)
@@ -236,12 +229,21 @@ class StateMachine:
                     bodies += [b""] * count
                     position += count
                     continue
-            number, body = handlers.command(kind, requests[position], is_own)
+            if kind == _TXN and takes_any_write and (txn := plain.read_txn(requests[position])) is not None:
+                number, body = handlers.unchecked_txn(txn, time_ms)
+            else:
+                number, body = handlers.command(kind, requests[position], is_own)
+                takes_any_write = self._takes_any_write()
             revisions.append(store.revision)
             numbers.append(number)
             bodies.append(body)
             position += 1
         return BatchAnswer(batch.session, batch.sequence, revisions, numbers, bodies)
+
+    def _takes_any_write(self) -> bool:
+        """No permission, alarm or quota has to be looked at. Puts and transactions do not change that."""
+        alarms = self._alarms
+        return not (self._auth.is_enabled or alarms.no_space or alarms.corrupt or self._quotas.is_limited)
 
     # --- reads --------------------------------------------------------------------------------
     def read(self, kind: int, request: bytes, reader: ValueReader | None = None) -> Answer:
@@ -263,14 +265,12 @@ class StateMachine:
         them is no `wire.plain_get`, or it counts who asks."""
         if self._auth.is_enabled:
             return None
-        index = self._store.index
         bodies: list[bytes] = []
         for request in requests:
             key_end = wire.plain_get(request)
             if key_end == 0:
                 return None
-            record = index.get(request[2:key_end])
-            bodies.append(b"" if record is None else wire.found_pair(record.key_value))
+            bodies.append(plain.execute_range(self._store, request[2:key_end]))
         self._handlers.ranges += len(bodies)
         return bodies
 

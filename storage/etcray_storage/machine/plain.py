@@ -12,12 +12,13 @@ from __future__ import annotations
 
 from typing import Final, final
 
+from librt.strings import BytesWriter
 from mypy_extensions import i64
 
 from etcray_storage import errors, wire
 from etcray_storage.errors import error_by_number
 from etcray_storage.machine.leases import Leases
-from etcray_storage.mvcc.key_index import KeyRecord
+from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.store import Store
 
 RANGE: Final = 1
@@ -212,25 +213,27 @@ def _changes_no_key_twice(operations: list[PlainOperation]) -> bool:
     if len(operations) < 2:
         return True
     changed = [operation.key for operation in operations if operation.kind != RANGE]
-    return len(set(changed)) == len(changed)
+    return len(changed) < 2 or len(set(changed)) == len(changed)
 
 
 def execute_range(store: Store, key: bytes) -> bytes:
     """The body of the RangeResponse."""
-    record = store.index.get(key)
-    return b"" if record is None else wire.found_pair(record.key_value)
+    pair = store.index.pair(key)
+    return wire.found_pair(pair) if pair else b""
 
 
 def execute_txn(store: Store, leases: Leases, txn: PlainTxn) -> bytes:
     """The body of the TxnResponse. The store's change is open if the transaction can write.
 
     Raises LEASE_NOT_FOUND before anything changed."""
-    succeeded = all(_holds(store.index.get(compare.key), compare) for compare in txn.compares)
+    succeeded = all(_holds(store.index.pair(compare.key), compare) for compare in txn.compares)
     operations = txn.success if succeeded else txn.failure
     for operation in operations:
         if operation.lease and operation.lease not in leases:
             raise error_by_number(errors.LEASE_NOT_FOUND.number)
-    responses: list[bytes] = []
+    response = BytesWriter()
+    if succeeded:
+        response.write(wire.SUCCEEDED)
     for operation in operations:
         if operation.kind == PUT:
             store.put(operation.key, operation.value, operation.lease)
@@ -239,31 +242,30 @@ def execute_txn(store: Store, leases: Leases, txn: PlainTxn) -> bytes:
             body = wire.delete_range_response(store.delete(operation.key, b""), [])
         else:
             body = execute_range(store, operation.key)
-        header = wire.revision_header(store.visible_revision)
-        responses.append(wire.bytes_field(operation.kind, header + body))
-    return wire.txn_response(succeeded, responses)
+        wire.write_response_op(response, operation.kind, store.visible_revision, body)
+    return response.getvalue()
 
 
-def _holds(record: KeyRecord | None, compare: PlainCompare) -> bool:
+def _holds(pair: bytes, compare: PlainCompare) -> bool:
     """Of a missing key all numbers are 0, and the value compares to nothing."""
     target, result = compare.target, compare.result
     if target == _VALUE:
-        if record is None:
+        if not pair:
             return False
-        value, expected_value = record.value(), compare.expected_value
+        value, expected_value = pairs.value(pair), compare.expected_value
         is_equal, is_greater = value == expected_value, value > expected_value
     else:
         actual: i64 = 0
-        if record is None:
+        if not pair:
             pass
         elif target == _MOD:
-            actual = record.mod_revision
+            actual = pairs.mod_revision(pair)
         elif target == _CREATE:
-            actual = record.create_revision
+            actual = pairs.create_revision(pair)
         elif target == _VERSION:
-            actual = record.version
+            actual = pairs.version(pair)
         else:
-            actual = record.lease
+            actual = pairs.lease(pair)
         is_equal, is_greater = actual == compare.expected, actual > compare.expected
     if result == _EQUAL:
         return is_equal

@@ -13,8 +13,7 @@ numbers; and what has no answer (`effects`): leases, alarms, members. So it cove
 entry touches the difference.
 
 CRC-32 and Adler-32 side by side, because both run at more than 2 GB/s everywhere and go on from a
-previous value. They are no defence against somebody who wants them to collide. Cost: 0.2 us for each put
-of 256 bytes, and 1.1 us for each entry; so 1.3 us where an entry holds one put, 0.3 us where it holds 16.
+previous value. They are no defence against somebody who wants them to collide.
 
 A store that was written before there was a state hash has none: `UNKNOWN`, until a snapshot of a member
 that has one is installed. Nothing may be concluded from it.
@@ -22,12 +21,12 @@ that has one is installed. Nothing may be concluded from it.
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Sequence
 from struct import Struct
 from typing import Final
 
 import msgspec
+from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.commands import BatchAnswer
 from etcray_storage.mvcc.change import Change, encoded

@@ -42,6 +42,10 @@ class Change:
         self.author = author
         """Who did it, if he said who he is."""
 
+    def size(self) -> i64:
+        """How many bytes of memory it takes, about, if no pair is shared."""
+        return len(self.key) + len(self.pair) + len(self.previous) + _CHANGE_BYTES
+
 
 def encoded(changes: list[Change]) -> list[bytes]:
     """What became of each key, with all its numbers: the pair, or the event of its deletion; and by whom."""
@@ -68,11 +72,3 @@ def end_of_piece(changes: list[Change], begin: i64, last: i64, bytes_max: i64) -
         size += len(change.key) + len(change.pair) + ROW_BYTES
         position += 1
     return position, size
-
-
-def bytes_of(changes: list[Change]) -> i64:
-    """How much memory they take, about, if no pair is shared."""
-    size: i64 = 0
-    for change in changes:
-        size += len(change.key) + len(change.pair) + len(change.previous) + _CHANGE_BYTES
-    return size

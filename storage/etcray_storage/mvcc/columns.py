@@ -132,22 +132,14 @@ def loaded_rows(batch: pa.RecordBatch, newest: NewestValues) -> LoadedRows:
     creates, versions = _numbers(batch.column(3), 8), _numbers(batch.column(4), 8)
     leases = _numbers(batch.column(5), 8)
     loaded = LoadedRows([], [], [])
-    writer = BytesWriter()
     rows: i64 = batch.num_rows
     for row in range(rows):
         main, create = read_i64_le(mains, row * 8), read_i64_le(creates, row * 8)
         key = content[read_i32_le(ends, row * 4) : read_i32_le(ends, row * 4 + 4)]
         pair = SUPERSEDED if create else b""
         if newest.main == main and newest.sub == i64(read_i32_le(subs, row * 4)):
-            version, lease, value = (
-                read_i64_le(versions, row * 8),
-                read_i64_le(leases, row * 8),
-                newest.take(),
-            )
-            if lease:
-                pair = wire.key_value(key, create, main, version, value, lease)
-            else:
-                pair = wire.unattached_pair(writer, key, create, main, version, value)
+            version, lease = read_i64_le(versions, row * 8), read_i64_le(leases, row * 8)
+            pair = wire.key_value(key, create, main, version, newest.take(), lease)
         loaded.mains.append(main)
         loaded.keys.append(key)
         loaded.pairs.append(pair)

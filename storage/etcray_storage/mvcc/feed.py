@@ -10,17 +10,14 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import closing
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import pyarrow as pa
 
 from etcray_storage.engine import Engine
 from etcray_storage.mvcc.change import end_of_piece
 from etcray_storage.mvcc.schema import REVISIONS, REVISIONS_ARROW
-from etcray_storage.mvcc.staged import Staged
-
-BATCH_ROWS: Final = 2_048
-"""Rows of one Arrow batch, which is also DuckDB's own unit: the scan goes on batch by batch."""
+from etcray_storage.mvcc.staged import BATCH_ROWS, Staged
 
 _main_of = attrgetter("main")
 

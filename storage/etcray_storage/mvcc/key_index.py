@@ -300,26 +300,27 @@ class KeyIndex:
 
     def restore(self, batches: Iterable[LoadedRows]) -> None:
         """Fill an empty index with every revision of the tables."""
-        newest = self._newest
+        newest, superseded = self._newest, SUPERSEDED
         assert not newest, f"restore into an index of {len(newest)} keys"
         missing: i64 = 0
         for mains, keys, found in batches:
             for position in range(len(mains)):
                 key, main, pair = keys[position], mains[position], found[position]
                 before = newest.get(key)
-                if before is None and pair and pair != SUPERSEDED:
+                is_newest = len(pair) > 0 and pair != superseded
+                if before is None and is_newest:
                     newest[key] = pair
                     self._queue(main, key)
                 else:
                     assert not isinstance(before, bytes), f"{key!r} has a newest pair before revision {main}"
                     if before is None:
                         before = newest[key] = KeyRecord(key, b"")
-                    if pair and pair != SUPERSEDED:
+                    if is_newest:
                         before.key_value = pair
                     else:
                         before.history = append(before.history, main << 1 | (0 if pair else 1))
                     self._queue(main, before)
-                if pair and pair != SUPERSEDED and (lease := pairs.lease(pair)):
+                if is_newest and (lease := pairs.lease(pair)):
                     self._attach(key, lease)
         live: list[bytes] = []
         dead: list[bytes] = []

@@ -12,9 +12,10 @@ etcd's own encoding of its own files, and changes when an earlier revision is co
 
 from __future__ import annotations
 
-import zlib
 from struct import Struct
 from typing import Final, NamedTuple
+
+from zlib_ng import zlib_ng as zlib
 
 from etcray_storage import errors
 from etcray_storage.engine import Engine

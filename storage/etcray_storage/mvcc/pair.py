@@ -16,6 +16,8 @@ from etcray_storage.proto.kv_pb2 import KeyValue
 
 _VALUE_TAG: Final = 0x2A
 _LEASE_TAG: Final = 0x30
+_NEGATIVE_BYTES: Final = 11
+"""Of a field with a number below zero; all others are shorter."""
 
 
 def key(pair: bytes) -> bytes:
@@ -51,6 +53,8 @@ def lease(pair: bytes) -> i64:
     if end == len(pair):
         return 0
     assert pair[end] == _LEASE_TAG, f"{pair!r} is no pair of the store"
+    if len(pair) - end < _NEGATIVE_BYTES:
+        return number_at(pair, end + 1)
     attached: i64 = KeyValue.FromString(pair).lease
     return attached
 

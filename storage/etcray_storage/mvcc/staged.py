@@ -18,6 +18,10 @@ from etcray_storage.mvcc.schema import REVISIONS_ARROW
 SMALL_INSERT_ROWS: Final = 128
 """Up to here DuckDB's appender is cheaper than Arrow, whose fixed cost is 1 to 2 ms."""
 
+BATCH_ROWS: Final = 2_048
+"""Rows of one Arrow batch, which is also DuckDB's own unit. What so many are made of stays in the processor's
+cache, and its memory serves the next ones."""
+
 _main_of = attrgetter("main")
 
 
@@ -44,11 +48,8 @@ class Staged:
         that ask at once may both make it."""
         if self._table is None:
             changes = self.flush.changes
-            arrays = [
-                pa.Array.from_buffers(field.type, len(changes), [None, *map(pa.py_buffer, buffers)])
-                for field, buffers in zip(REVISIONS_ARROW, columns_of(changes), strict=True)
-            ]
-            self._table = pa.Table.from_arrays(arrays, schema=REVISIONS_ARROW)
+            batches = [_batch(changes[at : at + BATCH_ROWS]) for at in range(0, len(changes), BATCH_ROWS)]
+            self._table = pa.Table.from_batches(batches, REVISIONS_ARROW)
         return self._table
 
     @property
@@ -58,6 +59,14 @@ class Staged:
         if len(changes) > SMALL_INSERT_ROWS:
             return int(self.table.nbytes)
         return sum(len(change.key) + len(change.pair) for change in changes)
+
+
+def _batch(changes: list[Change]) -> pa.RecordBatch:
+    arrays = [
+        pa.Array.from_buffers(field.type, len(changes), [None, *map(pa.py_buffer, buffers)])
+        for field, buffers in zip(REVISIONS_ARROW, columns_of(changes), strict=True)
+    ]
+    return pa.RecordBatch.from_arrays(arrays, schema=REVISIONS_ARROW)
 
 
 def first_of(staged: Sequence[Staged], bytes_max: int) -> Sequence[Staged]:

@@ -21,7 +21,7 @@ from etcray_storage.errors import error_by_number
 from etcray_storage.giving_way import EVERY, give_way
 from etcray_storage.limits import MIB
 from etcray_storage.mvcc import pair as pairs
-from etcray_storage.mvcc.change import Change, bytes_of
+from etcray_storage.mvcc.change import Change
 from etcray_storage.mvcc.key_index import KeyIndex, KeyRecord, record_of
 from etcray_storage.mvcc.rows import LoadedRows, Point, ValueReader
 
@@ -34,6 +34,7 @@ RECENT_BYTES: Final = 16 * MIB
 """Of changes that are remembered although the tables have them, counted as if no pair were shared. Whoever
 lists keys page by page, as of one revision, asks for what was replaced meanwhile: from the tables that costs
 milliseconds a page. A member keeps the same objects for its watchers."""
+RECENT_FLUSHES_MAX: Final = 1_024
 
 _main_of = attrgetter("main")
 
@@ -57,9 +58,12 @@ class Store:
         self._time_ms: i64 = 0
         self._pending: list[Change] = []
         """Not handed to the tables yet, in order of (main, sub)."""
+        self._pending_bytes: i64 = 0
+        """Counted as they come: later their pairs would have to be fetched from all over the memory."""
         self._recent: list[list[Change]] = []
         """What `take_pending` gave, the newest `RECENT_BYTES` of it. Each list has whole revisions."""
-        self._recent_bytes: i64 = 0
+        self._recent_bytes: list[int] = []
+        """Of each of these lists."""
         self.changes: list[Change] = []
         """What watchers have to be told, in order. Emptied by the owner before each log entry, so it is
         bounded by what one entry can change."""
@@ -150,7 +154,7 @@ class Store:
         """Execute PutRequests from a position on, up to `end` or the first that is no `wire.plain_put`. Each
         is a change of its own, and nothing can fail. Returns how many there were.
 
-        This loop is what a member spends most of its time with. Compiled, a turn of it takes 0.4 us."""
+        This loop is what a member spends most of its time with."""
         assert self._sub == 0, f"revision {self.revision + 1} is still open"
         index, changes, pending, author = self.index, self.changes, self._pending, self.author
         writer = BytesWriter()
@@ -169,6 +173,7 @@ class Store:
             change = Change(main, 0, time_ms, key, pair, previous, author)
             changes.append(change)
             pending.append(change)
+            self._pending_bytes += change.size()
             position += 1
         self.revision = main
         self.puts += main - first
@@ -189,6 +194,7 @@ class Store:
         change = Change(main, self._sub, self._time_ms, key, pair, previous, self.author)
         self.changes.append(change)
         self._pending.append(change)
+        self._pending_bytes += change.size()
         self._sub += 1
 
     def end(self) -> None:
@@ -220,9 +226,10 @@ class Store:
         pending, self._pending = self._pending, []
         if pending:
             self._recent.append(pending)
-            self._recent_bytes += bytes_of(pending)
-            while self._recent_bytes > RECENT_BYTES:
-                self._recent_bytes -= bytes_of(self._recent.pop(0))
+            self._recent_bytes.append(self._pending_bytes)
+            self._pending_bytes = 0
+            while len(self._recent) > RECENT_FLUSHES_MAX or sum(self._recent_bytes) > RECENT_BYTES:
+                del self._recent[0], self._recent_bytes[0]
         return pending
 
     def restore(

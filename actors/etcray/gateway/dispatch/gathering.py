@@ -3,7 +3,7 @@
 
 Pure: `now` is given. The same rules for proposals, reads and renewals.
 
-A batch of commands costs some 6 ms of CPU over all processes before its first command does, so few clients
+A batch of commands costs all processes as much as some fifty commands before it has any, so few clients
 go in lock-step: while their batch is on its way, what arrives waits for the next one. Many clients go in two
 halves, so that the gateway works for one half while the members work for the other. The bound is where half
 the clients are worth a batch of their own: `FURTHER_COMMANDS_MIN`. A batch of reads is written to no log,
