@@ -47,6 +47,11 @@ groups = [(members, name) for name, members in libraries.items()]
 arguments = ["--config-file", "mypy.ini", "--cache-dir", os.devnull, *modules]
 level = os.environ.get("MYPYC_OPT_LEVEL", "1")
 extensions = mypycify(arguments, opt_level=level, debug_level="0", separate=groups)
+# Calls within a library go straight there. Looking for warnings would take a third of the compiler's time.
+flags = ["-fvisibility=hidden", "-fno-plt", "-Wno-all", "-w"]
+for extension in extensions:
+    extension.extra_compile_args = [*extension.extra_compile_args, *flags]
+extensions.sort(key=lambda one: -os.path.getsize(one.sources[0]))  # so that all cores end together
 build = ["-q", "build_ext", "--inplace", "--parallel", str(os.cpu_count() or 1)]
 setup(name="compiled", packages=[], ext_modules=extensions, script_args=build)
 """
