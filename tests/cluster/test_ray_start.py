@@ -136,3 +136,12 @@ def test_our_own_ray_has_only_the_processes_that_a_cluster_needs() -> None:
     ]
     assert all(os.fsencode(idle_agent.__file__) in command for command in agents), agents
     assert ray._private.node.Node.start_monitor.__name__ == "start_monitor"
+
+
+@pytest.mark.cluster
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.filterwarnings("default")
+def test_tasks_have_runtime_environments_in_our_own_ray() -> None:
+    """Their agent begins with the first of them."""
+    task = ray.remote(num_cpus=0, runtime_env={"env_vars": {"WORD": "said"}})(lambda: os.environ["WORD"])
+    assert ray.get(task.remote()) == "said"

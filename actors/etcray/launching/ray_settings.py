@@ -145,7 +145,7 @@ def _without_helpers(is_wanted: bool) -> Iterator[None]:
     for name in before:
         setattr(Node, name, start_nothing)
     try:
-        with _without_dashboard_agent(is_wanted):
+        with _with_idle_agents(is_wanted):
             yield
     finally:
         for name, method in before.items():
@@ -153,31 +153,35 @@ def _without_helpers(is_wanted: bool) -> Iterator[None]:
 
 
 @contextmanager
-def _without_dashboard_agent(is_wanted: bool) -> Iterator[None]:
-    """While this lasts, a node that is started has `idle_agent` in place of the dashboard's. A node waits for
-    that agent to write down where it listens. So this does: nowhere, which is what the agent writes where the
-    packages of Ray's dashboard are not installed. A Ray that has no such files keeps its agent."""
+def _with_idle_agents(is_wanted: bool) -> Iterator[None]:
+    """While this lasts, a node that is started has an `idle_agent` in place of each of its two. A node waits
+    for them to write down where they listen. For the dashboard's this does: nowhere, as that agent says where
+    the packages of Ray's dashboard are not installed. A Ray that has no such files keeps its agents."""
     import ray
     from ray._private import services
     from ray._private.node import Node
 
     core: Any = ray._raylet
     ports = ("METRICS_AGENT_PORT_NAME", "METRICS_EXPORT_PORT_NAME", "DASHBOARD_AGENT_LISTEN_PORT_NAME")
-    if not is_wanted or not all(hasattr(core, name) for name in ports):
+    needed = (*ports, "RUNTIME_ENV_AGENT_PORT_NAME", "get_port_filename")
+    if not is_wanted or not all(hasattr(core, name) for name in needed):
         yield
         return
     node: Any = Node
     start_node = node.start_raylet
     command_of: Any = services._build_python_executable_command_memory_profileable
+    port_files = {"dashboard_agent": idle_agent.NEVER}
 
     def start(self: Any, *arguments: Any, **options: Any) -> None:
         for name in ports:
             core.persist_port(self._session_dir, self._node_id, getattr(core, name), -1)
+        file = core.get_port_filename(self._node_id, core.RUNTIME_ENV_AGENT_PORT_NAME)
+        port_files["runtime_env_agent"] = os.path.join(self._session_dir, file)
         start_node(self, *arguments, **options)
 
     def command(component: str, *arguments: Any, **options: Any) -> Any:
-        if component == "dashboard_agent":
-            return [sys.executable, "-IS", idle_agent.__file__]
+        if component in port_files:
+            return [sys.executable, "-IS", idle_agent.__file__, port_files[component]]
         return command_of(component, *arguments, **options)
 
     node.start_raylet = start
