@@ -433,6 +433,11 @@ class Cluster:
         one.raft.leader_suspected(MemberId(suspected), "a call to it failed", self.clock(one))
         one.perform()
 
+    def find_peers(self, member: int) -> None:
+        one = self[member]
+        one.raft.peers_found(self.clock(one))
+        one.perform()
+
     def crash(self, member: int, writes_done: int = 0) -> None:
         self[member].crash(writes_done)
 

@@ -274,6 +274,7 @@ class Simulation:
     def suspect(self) -> None:
         if (member := self.running()) is not None:
             self.cluster.suspect(member.id, self.rng.choice(sorted(self.cluster.members)))
+            self.cluster.find_peers(member.id)
 
     def compact(self) -> None:
         if (member := self.running()) is not None and member.raft.state.installing is None:

@@ -364,3 +364,34 @@ def test_vote_does_not_depend_on_the_voters_own_membership() -> None:
     cluster = Cluster([1, 2], [3])
     assert answers(cluster, vote_request(5, (9, 4), sender=3)) == [voted(3, 5, True)]
     assert answers(cluster, vote_request(6, (9, 4), sender=7)) == [voted(7, 6, True)]
+
+
+def test_members_that_find_each_other_at_their_start_do_not_wait_for_the_timeout() -> None:
+    cluster = Cluster()
+    for member in (1, 2, 3):
+        cluster.find_peers(member)
+    assert 3 * HEARTBEAT_S < ELECTION_S
+    cluster.wait(3 * HEARTBEAT_S)
+    assert [(one.id, one.raft.status().term) for one in cluster.leaders()] == [(1, 1)]
+
+
+def test_a_member_that_comes_back_and_finds_its_peers_deposes_nobody() -> None:
+    cluster = Cluster()
+    cluster.elect(3)
+    cluster.crash(1)
+    cluster.restart(1)
+    for member in (1, 2, 3):
+        cluster.find_peers(member)
+    cluster.wait(3 * ELECTION_S)
+    assert [(one.id, one.raft.status().term) for one in cluster.leaders()] == [(3, 1)]
+
+
+def test_finding_peers_does_not_disturb_an_election() -> None:
+    cluster = Cluster()
+    cluster.tick(1)
+    cluster.deliver()
+    cluster.deliver()
+    assert cluster[1].raft.status().role is Role.CANDIDATE
+    deadline = cluster[1].raft.next_deadline()
+    cluster.find_peers(1)
+    assert cluster[1].raft.next_deadline() == deadline

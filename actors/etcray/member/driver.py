@@ -206,6 +206,12 @@ class Driver:
                 self._raft.leader_suspected(member, why, self._clock())
                 self._perform()
 
+    def peers_found(self) -> None:
+        with self._mutex:
+            if not self._retired:
+                self._raft.peers_found(self._clock())
+                self._perform()
+
     def propose(self, data: bytes, term: Term | None = None, kind: EntryKind = EntryKind.COMMANDS) -> None:
         """Append one entry, in `term` or in whichever term this member leads. Raises NotLeaderError, which
         names the leader, or ProposalDroppedError; nothing was done then."""

@@ -102,6 +102,7 @@ class Member:
             listen_beyond(self, self._server)
         for member in addresses:
             opened.replica.peers.connect(MemberId(member))
+        opened.driver.peers_found()
 
     def member_died(self, member: MemberId) -> None:
         """Its process is gone, by whoever watches it: if it led, there is no point in waiting for

@@ -60,6 +60,7 @@ class Raft:
         `membership` is that of the tables too; a member that joins is not in it yet. Give each
         member a generator with a seed of its own, or elections may collide for ever."""
         self.state = State(config, log, hard_state, membership, applied, rng, now)
+        self._first_term = hard_state.term
         self._handed_soft_state = self._soft_state()
 
     # --- inputs ---------------------------------------------------------------------------
@@ -204,6 +205,14 @@ class Raft:
             leader.peer_suspected(state, state.leading, member)
         elif state.leader == member:
             state.cause = Cause(why)
+            election.leader_suspected(state)
+
+    def peers_found(self, now: float) -> None:
+        """Others can be reached who could not before. A member that has heard of no leader and no election
+        since its start does not wait for its timeout: if there is a leader, the pre-vote comes to nothing."""
+        state = self.state
+        state.advance_clock(now)
+        if state.leader == NOBODY and state.term == self._first_term:
             election.leader_suspected(state)
 
     # --- reports --------------------------------------------------------------------------
