@@ -91,6 +91,15 @@ def run(
     )
 
 
+Given = Annotated[
+    str,
+    typer.Option(
+        metavar="HOST:PORT,...",
+        help="Load this running cluster in place of a new one. Keys below bench/ are deleted and written.",
+    ),
+]
+
+
 @experiment_app.command(name="versus-etcd")
 def versus_etcd(
     load: Annotated[
@@ -102,6 +111,8 @@ def versus_etcd(
             show_default=False,
         ),
     ] = None,
+    etcray_endpoints: Given = "",
+    etcd_endpoints: Given = "",
     markdown: Annotated[bool, typer.Option("--markdown", help="Print the table as Markdown.")] = False,
     transport: Annotated[str, typer.Option("--transport", hidden=True, help="Without effect.")] = "",
     *,
@@ -110,7 +121,7 @@ def versus_etcd(
     """A three-member etcd and a three-member etcray under the same loads, in turns, and the ratios."""
     from etcray_bench.experiments import running
 
-    running.versus_etcd(load, wishes, markdown=markdown)
+    running.versus_etcd(load, wishes, {"etcray": etcray_endpoints, "etcd": etcd_endpoints}, markdown=markdown)
 
 
 Source = Annotated[

@@ -108,6 +108,8 @@ class Settings:
     quick: bool = False
     address: str = ""
     """Of a running Ray; empty: each cluster has one of its own."""
+    given: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """By system: the endpoints of a cluster that runs already, and is used in place of a new one."""
     etcd: Path | None = None
     """The program to be compared with."""
     directory: Path = field(default_factory=Path)

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from etcray.client.retry import parse_endpoints
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.etcd import find_etcd
 from etcray_bench.experiments.commands import Wishes
@@ -15,7 +16,7 @@ from etcray_bench.experiments.experiment import Experiment, Settings, shown
 from etcray_bench.experiments.progress import Progress
 from etcray_bench.experiments.registry import experiments, find
 from etcray_bench.experiments.sweep import sweep
-from etcray_bench.experiments.versus_etcd import VersusEtcd
+from etcray_bench.experiments.versus_etcd import LONG_LOADS, VersusEtcd
 from etcray_bench.report.tables import Table, print_table
 from etcray_bench.results.environment import describe_environment
 from etcray_bench.results.reading import parse_source, read_runs, read_source
@@ -68,15 +69,19 @@ def run(name: str, texts: Sequence[str], wishes: Wishes, address: str) -> None:
 
 
 def carry_out(
-    experiment: Experiment, chosen: Mapping[str, Sequence[Value]], wishes: Wishes, address: str = ""
+    experiment: Experiment,
+    chosen: Mapping[str, Sequence[Value]],
+    wishes: Wishes,
+    address: str = "",
+    given: Mapping[str, tuple[str, ...]] | None = None,
 ) -> tuple[int, int]:
     """Sweep over all points; returns the number of the run, and how many points have failed. Exits if it is
     interrupted."""
     points = experiment.points(chosen, quick=wishes.quick)
     if not points:
         raise LaboratoryError(f"{experiment.name} has no points with these values")
-    etcd = find_program(wishes.etcd) if needs_etcd(points) else None
-    plan = plan_of(experiment, points, wishes, address)
+    plan = plan_of(experiment, points, wishes, address, given or {})
+    etcd = find_program(plan.etcd) if plan.etcd else None
     environment = describe_environment(etcd=etcd)
     if wishes.data_dir is not None:
         wishes.data_dir.mkdir(parents=True, exist_ok=True)
@@ -91,6 +96,7 @@ def carry_out(
             repetitions=plan.repetitions,
             quick=wishes.quick,
             address=address,
+            given=plan.given,
             etcd=etcd,
             directory=Path(directory),
         )
@@ -137,7 +143,11 @@ def find_program(choice: str) -> Path:
 
 
 def plan_of(
-    experiment: Experiment, points: Sequence[Mapping[str, Value]], wishes: Wishes, address: str
+    experiment: Experiment,
+    points: Sequence[Mapping[str, Value]],
+    wishes: Wishes,
+    address: str,
+    given: Mapping[str, tuple[str, ...]],
 ) -> Plan:
     quick = wishes.quick
     values = {
@@ -155,18 +165,26 @@ def plan_of(
         warmup_seconds=warmup if wishes.warmup_seconds is None else wishes.warmup_seconds,
         quick=quick,
         address=address,
-        etcd=wishes.etcd if needs_etcd(points) else "",
+        etcd=wishes.etcd if needs_etcd(points) and "etcd" not in given else "",
+        given=given,
     )
 
 
-def versus_etcd(load: str | None, wishes: Wishes, *, markdown: bool) -> None:
-    """Sweep, then print the tables. Exits with 1 if points have failed."""
+def versus_etcd(load: str | None, wishes: Wishes, endpoints: Mapping[str, str], *, markdown: bool) -> None:
+    """Sweep, then print the tables. `endpoints` are by system, and empty for one that is to be started. Exits
+    with 1 if points have failed."""
     from etcray_bench.report import versus
     from etcray_bench.report.contents import environment_of
 
     experiment = VersusEtcd()
     chosen = {} if load is None else {"load": experiment.parse_loads(load)}
-    run_id, failed = carry_out(experiment, chosen, wishes)
+    try:
+        given = {system: parse_endpoints(text) for system, text in endpoints.items() if text}
+    except ValueError as error:
+        raise LaboratoryError(str(error)) from error
+    if given and (own := [name for name in chosen.get("load", ()) if name in LONG_LOADS]):
+        raise LaboratoryError(f"{own[0]} is for clusters that are started for it: give no endpoints")
+    run_id, failed = carry_out(experiment, chosen, wishes, given=given)
     (found,) = read_runs(wishes.results, run_id)
     for table in versus.tables_of(found):
         print_table(table, markdown=markdown)

@@ -15,6 +15,7 @@ from etcray_bench.results.records import Point, Sample, canonical
 from etcray_bench.results.store import ResultsWriter, now
 from etcray_bench.systems.etcd_system import EtcdSystem
 from etcray_bench.systems.etcray_system import EtcraySystem
+from etcray_bench.systems.given_system import GivenSystem
 from etcray_bench.systems.spec import ETCD, SystemSpec
 from etcray_bench.systems.system import System, write_keys
 
@@ -127,6 +128,8 @@ class Clusters(AbstractContextManager["Clusters"]):
         return self._running[spec][0]
 
     def _start(self, spec: SystemSpec, directory: Path) -> System:
+        if spec.system in self.settings.given:
+            return GivenSystem(spec, self.settings.given[spec.system])
         if spec.system != ETCD:
             return EtcraySystem(spec, directory, self.settings.address)
         assert self.settings.etcd is not None, "a spec of etcd, and no program for it"

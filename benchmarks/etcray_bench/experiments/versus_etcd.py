@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any, Final
 
 from etcray_bench.errors import LaboratoryError
@@ -11,9 +12,11 @@ from etcray_bench.experiments.versus_etcd_watch import measure_creations
 from etcray_bench.results.records import Sample
 from etcray_bench.systems.spec import ETCD, ETCRAY, SystemSpec
 from etcray_bench.systems.system import System
+from etcray_storage.limits import FLUSH_INTERVAL_SECONDS
 
 SMALL_STORE: Final = 10_000
 LARGE_STORE: Final = 1_000_000
+MANY_WRITES: Final = 20_000
 
 LOADS: Final = (
     "put-1",
@@ -81,7 +84,11 @@ class VersusEtcd(Experiment):
             return measure_failover(system, settings, tell)
         if point["load"] == WATCH_CREATIONS:
             return measure_creations(system, parse_load(WATCH_CREATIONS)[1], settings)
-        return super().measure(system, point, settings, tell)
+        sample = super().measure(system, point, settings, tell)
+        if system.name == ETCRAY and not settings.quick and _has_written_much(sample):
+            tell("waiting until the tables are written")  # which would take the processor from etcd's turn
+            time.sleep(FLUSH_INTERVAL_SECONDS)
+        return sample
 
     def parse_loads(self, text: str) -> tuple[str, ...]:
         """Names with commas between, or all. Raises LaboratoryError."""
@@ -93,6 +100,10 @@ class VersusEtcd(Experiment):
             known = ", ".join((*LOADS, *LONG_LOADS))
             raise LaboratoryError(f"there is no load {', '.join(unknown) or 'given'}; there are {known}")
         return chosen
+
+
+def _has_written_much(sample: Sample) -> bool:
+    return sample.log_entries > 10 * sample.seconds and sample.requests > MANY_WRITES
 
 
 def parse_load(name: str) -> tuple[str, int]:

@@ -1,3 +1,4 @@
+# etcray: compiled
 """Many watchers that nothing happens to: what each costs the servers in memory.
 
 Every watcher has a key of its own. Memory is read before the first and after the last was created, when
@@ -88,11 +89,11 @@ def run_idle(
     async def run() -> IdleResult:
         connections = await connect_all(endpoints, max(len(endpoints), streams))
         try:
-            warm_up = [b"idle/warm-up/%08d" % number for number in range(WARM_UP_WATCHERS)]
+            warm_up = [b"bench/idle/warm-up/%08d" % number for number in range(WARM_UP_WATCHERS)]
             await _create(connections, warm_up, min(streams, WARM_UP_WATCHERS))
             await asyncio.sleep(settle_seconds)
             before = memory()
-            keys = [b"idle/%08d" % number for number in range(watchers)]
+            keys = [b"bench/idle/%08d" % number for number in range(watchers)]
             started = time.perf_counter()
             created = await _create(connections, keys, streams)
             elapsed = time.perf_counter() - started

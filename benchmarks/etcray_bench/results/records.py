@@ -108,6 +108,8 @@ class Plan:
     """Of the Ray that is joined; empty: one of its own for each cluster."""
     etcd: str = ""
     """Which etcd it is compared with, if it is."""
+    given: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """By system: the endpoints of a cluster that somebody else runs."""
 
     def encode(self) -> str:
         return msgspec.json.encode(self, order="sorted").decode()

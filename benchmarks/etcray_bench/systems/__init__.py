@@ -35,7 +35,7 @@ not have even that. Killing needs nothing special.
 
     spec      what is started
     system    the face: what both can do
-    etcd_system, etcray_system
+    etcd_system, etcray_system, given_system
     host      etcray's process
     hosted    the conversation with it, both ends
     slowed    members that can be made slow

@@ -1,0 +1,33 @@
+"""A cluster that somebody else runs, on whichever machines: it is loaded, and nothing else."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from etcray_bench.systems.spec import SystemSpec
+from etcray_bench.systems.system import System, SystemFailedError, answers
+
+
+class GivenSystem(System):
+    """Raises SystemFailedError if it does not serve."""
+
+    def __init__(self, spec: SystemSpec, endpoints: Sequence[str]) -> None:
+        super().__init__(spec)
+        self.endpoints = tuple(endpoints)
+        if not self.is_whole():
+            raise SystemFailedError(f"no {self.name} with a leader answers at {', '.join(endpoints)}")
+
+    def look(self) -> None:
+        """Its processes are not known."""
+
+    def kill_leader(self) -> float:
+        raise SystemFailedError(f"the {self.name} at {self.endpoints[0]} was not started here")
+
+    def begin_healing(self) -> None:
+        """Nothing was killed."""
+
+    def is_whole(self) -> bool:
+        return all(answers(endpoint) for endpoint in self.endpoints)
+
+    def stop(self) -> None:
+        """It goes on."""
