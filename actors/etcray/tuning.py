@@ -117,7 +117,7 @@ def without_effect(transport: str | None, gateways_in: str | None, numbers: Iter
     told = []
     for option, said, words, why in (
         ("--transport", transport, TRANSPORTS, "members and gateways talk by sockets"),
-        ("--gateways-in", gateways_in, GATEWAY_PLACES, "gateways have processes of their own"),
+        ("--gateways-in", gateways_in, GATEWAY_PLACES, "gateways run beside members, in their own processes"),
     ):
         if said not in (None, *words):
             raise OptionsError(f"{option} is {' or '.join(words)}, not {said!r}")
