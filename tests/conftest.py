@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -95,6 +96,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             not _starts_clusters(item.path),
         )
     )
+
+
+def pytest_collection_finish() -> None:
+    """Modules and tests stay to the end: no collection of garbage has to look through them again."""
+    gc.collect()
+    gc.freeze()
 
 
 COLLECTED = pytest.StashKey[frozenset[str]]()

@@ -105,11 +105,7 @@ MUTANTS = (
     Mutant(
         "a plain transaction may change a key twice",
         "M8",
-        (
-            Edit(
-                "_changes_no_key_twice", "    return len(set(changed)) == len(changed)\n", "    return True\n"
-            ),
-        ),
+        (Edit("_changes_no_key_twice", "len(set(changed)) == len(changed)", "True"),),
         (_PLAIN + "::test_plain_requests_come_to_what_protobuf_makes_of_them",),
     ),
     Mutant(
