@@ -44,6 +44,7 @@ class MemberActor:
     """One member's process. Created by the supervisor, which alone decides where and when."""
 
     def __init__(self, spec: bytes, member_name: str) -> None:
+        gc.set_threshold(*COLLECTOR_THRESHOLDS)  # imports leave no garbage either
         from etcray_storage.engine import configure_arrow
 
         os.umask(0o077)  # what this process writes is for its owner
@@ -51,6 +52,7 @@ class MemberActor:
         from etcray.member.member import Member
 
         cluster = msgspec.msgpack.decode(spec, type=ClusterSpec)
+        gc.freeze()
         self._member: Member = Member(cluster, member_name, ray_node=ray.get_runtime_context().get_node_id())
 
     def open(self) -> bytes:
