@@ -43,7 +43,7 @@ class Event(NamedTuple):
         return {"time": self.time, "actor": self.actor, "event": self.event, **self.fields}
 
 
-class LogReader:
+class EventLogReader:
     """Keeps nothing, so that an answer that was lost can be asked for again."""
 
     def read(self, directory: str, places: Places) -> tuple[list[str], Places]:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from etcray.errors import ClusterError
 from etcray.launching import ray_runtime
-from etcray.log_files import LogReader, Places
+from etcray.log_files import EventLogReader, Places
 from etcray.status import ClusterStatus
 
 NODE_SECONDS: Final = 10.0
@@ -33,7 +33,7 @@ class Here:
 
     def __call__(self) -> list[str]:
         """What is new since the last call."""
-        lines, self._places = LogReader().read(self._directory, self._places)
+        lines, self._places = EventLogReader().read(self._directory, self._places)
         return lines
 
 
@@ -43,7 +43,7 @@ class _There:
     def __init__(self, node: str, directory: Path) -> None:
         self._directory = str(directory)
         self._places: Places = {}
-        self._reader = ray_runtime.actor_on(node, LogReader)
+        self._reader = ray_runtime.actor_on(node, EventLogReader)
         self._asked: Any = None
         self._asked_at = 0.0
         self._patience = NODE_SECONDS

@@ -84,10 +84,7 @@ STREAM_ANSWER_BYTES_MAX: Final = 2048 * MIB - 1
 """Largest frame that they read from a member: a range may be as large as the store."""
 
 STREAM_HANDSHAKE_BYTES_MAX: Final = 1 * KIB
-"""Largest frame of somebody who has not proved yet that he belongs to the cluster,"""
-
-STREAM_HANDSHAKE_SECONDS: Final = 2.0
-"""and how long he may take to do so."""
+"""Largest frame of somebody who has not proved yet that he belongs to the cluster."""
 
 STREAM_CONNECT_SECONDS: Final = 0.5
 """How long a dialled member may take to answer, the handshake included."""
@@ -109,10 +106,6 @@ LEASE_TTL_SECONDS_MAX: Final = 9_000_000_000
 LOG_RECORD_BYTES_MAX: Final = 16 * MIB
 """Entries that one commit of the log may group."""
 
-LOG_MEMORY_MIB: Final = 512
-"""DuckDB's memory for a log: for the rows of the segment that is being written, and for those of a dozen
-that an earlier version left unfinished."""
-
 DISK_FREE_LOW_BYTES: Final = 128 * MIB
 """With less room than this on a member's disk the NOSPACE alarm is raised: enough for what is under way
 (a checkpoint, a segment, a flush) until the alarm is applied everywhere."""
@@ -132,8 +125,8 @@ LOG_CACHE_BYTES: Final = 32 * MIB
 
 FLUSH_ROWS: Final = 122_880
 """The tables are written once so many rows wait for it: a row group of DuckDB, which goes straight into the
-file, compressed, in place of first into a WAL. A row takes 1.2 us of CPU then, and 1.9 with 20,000 at a time,
-and half as much of it reaches the disk. After a crash as much is applied again: 0.2 to 0.5 s of work."""
+file, compressed, in place of first into a WAL. That takes less CPU, and half as much reaches the disk.
+After a crash as much is applied again."""
 
 FLUSH_INTERVAL_SECONDS: Final = 10.0
 """Or after so long. A flush costs 4 to 8 ms of CPU, however few its rows are."""
@@ -157,8 +150,8 @@ HISTORY_TAIL_BYTES_MAX: Final = 64 * MIB
 """The newest rows of the history are sealed into a part at this many rows, or bytes."""
 
 HISTORY_ROW_GROUP_ROWS: Final = 8_192
-"""Rows of a part that are skipped or read together. Small groups make one key and one prefix cheap: a
-key's rows in 1,000,000 cost 13 ms; with groups of 16,384 24 ms, of 122,880 135 ms. The file does not grow."""
+"""Rows of a part that are skipped or read together. Small groups make one key and one prefix cheap, and
+the file does not grow by them."""
 
 HISTORY_MERGE_PARTS: Final = 32
 HISTORY_MERGE_BYTES: Final = 32 * MIB

@@ -12,7 +12,7 @@ import pytest
 from etcray_storage.backup import Point
 from etcray_storage.backup.files import Checker, Lease, Users, find, read_backups
 from etcray_storage.backup.restoring import LEASE_SECONDS, restore_backup
-from etcray_storage.backup.writing import Cluster, Written, write_backup
+from etcray_storage.backup.writing import Origin, Written, write_backup
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, StorageCorruptError
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.retention import Retention
@@ -22,7 +22,7 @@ from tests.history.model import Model, open_store
 from tests.snapshots.states import State, Stored, state_of
 from tests.snapshots.test_restore import MEMBERS
 
-CLUSTER = Cluster("jobs", "cafe")
+CLUSTER = Origin("jobs", "cafe")
 
 
 @pytest.fixture
@@ -229,7 +229,7 @@ def test_a_directory_is_for_one_cluster_and_one_backup_at_a_time(store: HistoryS
     back_up(store, tmp_path / "b", 1)
     snapshot = store.snapshot()
     with pytest.raises(DataDirectoryError, match=r"another cluster, jobs \(cafe\): each needs"):
-        write_backup(tmp_path / "b", Cluster("other", "beef"), snapshot, 2, [], Users())
+        write_backup(tmp_path / "b", Origin("other", "beef"), snapshot, 2, [], Users())
     snapshot.release()
     from etcray_storage.backup.writing import _locked
 

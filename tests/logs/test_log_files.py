@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from etcray import event_log
 from etcray.event_log import EventLog
-from etcray.log_files import LogReader, Places, in_order, parse
+from etcray.log_files import EventLogReader, Places, in_order, parse
 
 
 @pytest.fixture(autouse=True)
@@ -29,10 +29,10 @@ def test_each_line_is_read_once_across_rotations(tmp_path: Path) -> None:
         log.note("one", number=number)
         log.write()
         if number % 5 == 0:
-            lines, places = LogReader().read(str(tmp_path), places)
+            lines, places = EventLogReader().read(str(tmp_path), places)
             read += lines
     log.close()
-    lines, places = LogReader().read(str(tmp_path), places)
+    lines, places = EventLogReader().read(str(tmp_path), places)
     read += lines
     assert [event.fields["number"] for event in in_order(read)] == list(range(300))
     assert len(read) == 300
@@ -42,10 +42,10 @@ def test_each_line_is_read_once_across_rotations(tmp_path: Path) -> None:
 def test_half_a_line_waits_for_its_end(tmp_path: Path) -> None:
     path = tmp_path / "gateway0.log"
     path.write_text("2026-12-20T10:15:01.123Z gateway0 opened\n2026-12-20T10:15:02")
-    first, places = LogReader().read(str(tmp_path), {})
+    first, places = EventLogReader().read(str(tmp_path), {})
     with path.open("a") as file:
         file.write(".000Z gateway0 closed\n")
-    second, _ = LogReader().read(str(tmp_path), places)
+    second, _ = EventLogReader().read(str(tmp_path), places)
     assert [event.event for event in in_order(first)] == ["opened"]
     assert [event.event for event in in_order(second)] == ["closed"]
 
@@ -56,7 +56,7 @@ def test_logs_of_all_actors_are_found(tmp_path: Path) -> None:
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(f"2026-12-20T10:15:0{second}.000Z actor{second} event\n")
     (tmp_path / "member1" / "journal").write_text("2026-12-20T10:15:00.000Z no log\n")
-    lines, _ = LogReader().read(str(tmp_path), {})
+    lines, _ = EventLogReader().read(str(tmp_path), {})
     assert [event.actor for event in in_order(lines)] == ["actor0", "actor1", "actor2", "actor3"]
     assert [event.actor for event in in_order([*lines, *lines], "actor2")] == ["actor2"]
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from etcray.log_files import Event, LogReader, in_order
+from etcray.log_files import Event, EventLogReader, in_order
 from etcray.member.api import SLOW_CALL_SECONDS
 from etcray.spec import Timing
 from etcray_storage.limits import DISK_FREE_LOW_BYTES
@@ -21,7 +21,7 @@ PATIENT = Timing(heartbeat_ms=50, election_ms=2_000)
 
 
 def events_of(directory: Path, actor: str | None = None) -> list[Event]:
-    return in_order(LogReader().read(str(directory), {})[0], actor)
+    return in_order(EventLogReader().read(str(directory), {})[0], actor)
 
 
 def wait_for_event(directory: Path, event: str, by: str | None = None, **fields: Any) -> Event:

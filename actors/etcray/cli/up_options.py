@@ -96,7 +96,7 @@ class Launch(Options):
         "[streams]", "Without effect: members and gateways talk by sockets.", hidden=True
     )
     gateways_in: str | None = _option(
-        "[actors|members]", "Without effect: gateways have processes of their own.", hidden=True
+        "[actors|members]", "Without effect: gateways run beside members.", hidden=True
     )
     tune: list[str] | None = _option(
         "NAME=VALUE",

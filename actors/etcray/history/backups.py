@@ -19,7 +19,7 @@ from etcray.history.following import Following
 from etcray.spec import BackupPlan
 from etcray.tick_clock import wall_ms
 from etcray_storage.backup.files import Lease, read_backups
-from etcray_storage.backup.writing import Cluster, write_backup
+from etcray_storage.backup.writing import Origin, write_backup
 from etcray_storage.errors import DataDirectoryError, OperatingError, StorageCorruptError, StorageFullError
 from etcray_storage.history.store import HistoryStore
 
@@ -35,7 +35,7 @@ class Backups:
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: Origin,
         store: HistoryStore,
         following: Following,
         reads: ClusterReads,

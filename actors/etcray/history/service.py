@@ -39,7 +39,7 @@ from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
 from etcray.history.following import Following
 from etcray.spec import HISTORY_NAME, ClusterSpec
 from etcray.tick_clock import wall_ms
-from etcray_storage.backup.writing import Cluster
+from etcray_storage.backup.writing import Origin
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history.messages import BUSY, CANCELLED, INVALID, TIMEOUT, UNAVAILABLE, Query, QueryAnswer
 from etcray_storage.history.parts import may_be_damage
@@ -307,7 +307,7 @@ class _Opened:
             raise
         self.following = Following(self.store, channels, on_failure)
         self.following.start()
-        named = Cluster(cluster.name, f"{cluster.cluster_id:x}")
+        named = Origin(cluster.name, f"{cluster.cluster_id:x}")
         self.backups = Backups(named, self.store, self.following, reads, spec.backups, on_failure)
         self.backups.start()
         self._backup_told = self.backups.status

@@ -42,9 +42,9 @@ RAY_OLDEST: Final = (2, 52)
 """The first that asks for tokens; `pyproject.toml` has it, too."""
 
 OBJECT_STORE_BYTES: Final = 200 * 1024 * 1024
-"""Only what is larger than `INLINE_BYTES` passes through it: ranges with much in them, several appends."""
+"""Only what is larger than `INLINE_BYTES` passes through it: large pieces of a query's result."""
 INLINE_BYTES: Final = 4 * 1024 * 1024
-"""An argument or an answer of up to this size travels in the call's own message; every usual batch does."""
+"""An argument or an answer of up to this size travels in the call's own message, which is quicker."""
 
 REACH_SECONDS: Final = 5.0
 CALLS_SECONDS: Final = 5.0
@@ -61,8 +61,6 @@ _OWN_SETTINGS: Final = {
     "RAY_USAGE_STATS_ENABLED": "0",
     # Ray's own processes run with the jemalloc that it brings along, and pass it on to workers if asked to.
     "RAY_LD_PRELOAD_ON_WORKERS": "1",
-    # Ray's 100 KiB are less than a batch of 400 puts. With 155 kB a call takes 2.9 ms by the object store,
-    # 1.2 without.
     "RAY_max_direct_call_object_size": str(INLINE_BYTES),
     # Ray kills workers when the machine's memory runs out, whoever uses it: supervisor first.
     "RAY_memory_monitor_refresh_ms": "0",

@@ -63,7 +63,7 @@ class _Committed(NamedTuple):
     at: float
 
 
-class LoadedRows:
+class FetchedRows:
     """The ValueReader of reads that hold the state lock: it has only what was loaded before, for one
     of them. A transaction may need several loads, one for each of its ranges."""
 
@@ -202,7 +202,7 @@ class Applier:
         """Answer reads in order, each from one state. Those of old revisions are interrupted, their
         rows are loaded without the lock, and they are tried again: applying never waits for SQL."""
         answers: list[Answer] = []
-        loaded = LoadedRows(0)
+        loaded = FetchedRows(0)
         while len(answers) < len(requests):
             try:
                 with self.state:
@@ -210,7 +210,7 @@ class Applier:
                         answers.append(self.machine.read(kinds[position], requests[position], loaded))
             except RowsNeededError as needed:
                 if loaded.position != len(answers):
-                    loaded = LoadedRows(len(answers))
+                    loaded = FetchedRows(len(answers))
                 loaded.load(needed.points, tables)
         return answers
 

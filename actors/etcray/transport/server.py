@@ -36,7 +36,10 @@ from etcray.transport.frames import Frame, FrameDecoder, FrameError, Kind, heade
 from etcray.transport.handshake import NONCE_BYTES, Credentials, StrangerError, admit, challenge
 from etcray.transport.line import Line
 from etcray.transport.sealed import SealedSocket, Wire, context_of
-from etcray_storage.limits import STREAM_CALLS_MAX, STREAM_HANDSHAKE_SECONDS, STREAM_REQUEST_BYTES_MAX
+from etcray_storage.limits import STREAM_CALLS_MAX, STREAM_REQUEST_BYTES_MAX
+
+STREAM_HANDSHAKE_SECONDS: Final = 2.0
+"""How long somebody may take to prove that he belongs to the cluster."""
 
 if TYPE_CHECKING:
     from etcray.member.serving import Serving

@@ -25,7 +25,7 @@ from etcray_storage.limits import MIB
 _LOCK: Final = "LOCK"
 
 
-class Cluster(NamedTuple):
+class Origin(NamedTuple):
     """Whose history it is."""
 
     name: str
@@ -42,7 +42,7 @@ class Written(NamedTuple):
 
 def write_backup(
     directory: Path,
-    cluster: Cluster,
+    cluster: Origin,
     snapshot: Snapshot,
     time_ms: int,
     leases: Sequence[Lease],

@@ -11,7 +11,7 @@ the files smaller.
 
 A part also holds the key's text form (null if it is not UTF-8), the one computed column that is stored: it
 takes 2 % of the file, and Parquet then keeps its smallest and largest as well. Conditions on the text are
-what people write: `key_text = '...'` takes 40 ms instead of 300, and LIKE with a prefix half.
+what people write: with `key_text = '...'`, or LIKE with a prefix, most row groups are skipped.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 The file is a row of frames, one for each batch: a checksum of the rest, the position that the batch reaches
 with the compactions that it tells of, and its rows as an Arrow record batch, which is how the members send
-them. So a batch costs one write of what is there already, 0.4 us of CPU a row; a transaction of DuckDB's took
-ten times as much, for a file that queries never read.
+them. So a batch costs one write of what is there already; a transaction of DuckDB's would cost far
+more, for a file that queries never read.
 
 Nobody waits until it is on the disk: what a power loss takes from the end of the file is fetched again from
 the members. Only what they have compacted may not come again, so the file is synced when that is told. The

@@ -2,7 +2,7 @@
 """The open end of the log: a plain file that rows are appended to.
 
 A row is stored as its length (4 bytes, network order) and the blob that `record` makes of it. One write and
-one sync make it durable: 0.2 ms of CPU for 17 kB, where DuckDB's commit of one row takes 0.9. When the log
+one sync make it durable, for a fraction of the CPU that DuckDB's commit of one row takes. When the log
 goes on in a new file, this one's rows move into a DuckDB file, all at once (`segment`).
 
 A file may be longer than its rows: see `room`. A write that a crash cut short leaves less than a row at the

@@ -1,9 +1,8 @@
 """Room for the next journal: a file whose blocks have been written before.
 
 Making appended bytes durable takes the file system two writes: the bytes, and a record of its own that the
-file has grown. Writing over bytes that are there already takes one. With three members that append 20 kB
-each on one disk, a sync takes 0.55 ms in the first case and 0.26 to 0.34 in the second; room that is only
-reserved (`fallocate`) does not help (0.45), because each block's first use is recorded, too.
+file has grown. Writing over bytes that are there already takes one. Room that is only reserved (`fallocate`)
+does not help, because each block's first use is recorded, too.
 
 So the next journal begins as a file of this kind: an old journal that nobody needs any more, or, before
 there is one, a file of zeros, written little by little. What an old journal still holds behind the new rows

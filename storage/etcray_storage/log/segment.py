@@ -19,9 +19,13 @@ from typing import Final
 import pyarrow as pa
 
 from etcray_storage.engine import Engine, sync_directory, sync_file
-from etcray_storage.limits import KIB, LOG_MEMORY_MIB, MIB
+from etcray_storage.limits import KIB, MIB
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.record import Row, decode_row, encode_row
+
+LOG_MEMORY_MIB: Final = 512
+"""DuckDB's memory for a log: for the rows of the segment that is being written, and for those of a dozen
+that an earlier version left unfinished."""
 
 LOG_SEGMENT_BYTES: Final = 16 * MIB
 """A journal of the log is closed once its payloads reach this size, and becomes a segment. Its rows are in

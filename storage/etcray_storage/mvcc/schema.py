@@ -13,9 +13,8 @@ gives them in their order and holds none. `rowid IN (SELECT max(rowid) ... GROUP
 DuckDB decides which side of it is kept in memory, and that has been the one with the values. The newest rows
 are found first, by their keys alone, and remembered as one bit for each row (`_newest_rows`).
 
-Values are stored with zstd. DuckDB's automatic choice costs 5 times the CPU at checkpoints (1.05 s
-against 0.2 s for 240,000 incompressible values of 256 bytes) and compresses JSON three times less;
-lookups take the same time.
+Values are stored with zstd. DuckDB's automatic choice costs several times the CPU at checkpoints, and
+compresses JSON less; lookups take the same time.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ _BEARER: Final = "Bearer "
 
 
 @final
-class Session:
+class CheckedToken:
     """A token that was checked."""
 
     __slots__ = ("by", "ends_at", "idle_seconds")
@@ -59,7 +59,7 @@ class Callers:
         self._dispatcher = dispatcher
         self._idle_seconds = idle_seconds
         self._web_tokens = web_tokens
-        self._sessions: dict[str, Session] = {}
+        self._sessions: dict[str, CheckedToken] = {}
         self._secret = b""
         self._is_enabled = False
         """Users and roles count, as far as this gateway has heard."""
@@ -73,7 +73,7 @@ class Callers:
         if credential is None:
             return True
         session = call.session
-        if not isinstance(session, Session):
+        if not isinstance(session, CheckedToken):
             found = self._sessions.get(_text(credential))
             if found is None:
                 return False
@@ -98,7 +98,7 @@ class Callers:
             await self._learn()
             session = self._read(token)
         if session is None:
-            call.session, call.by = Session(_REFUSED, float("inf"), 0), _REFUSED
+            call.session, call.by = CheckedToken(_REFUSED, float("inf"), 0), _REFUSED
             return
         self._sessions.pop(token, None)
         self._sessions[token] = session
@@ -107,17 +107,17 @@ class Callers:
         call.session, call.by = session, session.by
         call.peer.is_known = True
 
-    def _read(self, token: str) -> Session | None:
+    def _read(self, token: str) -> CheckedToken | None:
         if self._web_tokens is not None:
             found = self._web_tokens.read(token)
             if found is None or not is_user(found[0]):
                 return None
-            return Session((found[0], 0, found[1], 0), time.monotonic() + found[2], 0)
+            return CheckedToken((found[0], 0, found[1], 0), time.monotonic() + found[2], 0)
         claim = simple_tokens.read_token(self._secret, token)
         if claim is None or time.time() - claim.made_at >= self._idle_seconds:
             return None
         ends_at = time.monotonic() + self._idle_seconds
-        return Session((claim.user, claim.credentials, 0, 0), ends_at, self._idle_seconds)
+        return CheckedToken((claim.user, claim.credentials, 0, 0), ends_at, self._idle_seconds)
 
     async def _learn(self) -> None:
         """Know the secret that holds now, or a newer one. Who come together ask together."""

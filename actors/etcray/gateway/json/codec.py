@@ -6,8 +6,8 @@ numbers or strings, enums by name or number, standard or URL-safe base64 with or
 stands for the default, unknown names are passed over. Errors are worded as Go's encoding/json does,
 because that is what etcd's clients see.
 
-A codec is compiled once for each message type, from its descriptor. Measured on this protobuf (upb), for a
-Put request and for a response of 100 pairs: 8 and 320 us; `google.protobuf.json_format` takes 21 and 2,060.
+A codec is compiled once for each message type, from its descriptor. `google.protobuf.json_format` takes
+several times as long.
 """
 
 from __future__ import annotations

@@ -10,8 +10,6 @@ find the buckets of a key:
 - all other ranges: an array sorted by start, in which each place also knows the largest end up to it
   within a block of 64, so that blocks are skipped. It is rebuilt when enough has changed; what is newer
   than the array is tried one by one.
-
-A lookup with 100,000 single keys, or with 10,000 prefixes, takes 1 to 2 microseconds.
 """
 
 from __future__ import annotations
