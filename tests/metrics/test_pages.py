@@ -39,12 +39,20 @@ def page(cluster: ServedCluster, path: str = "/metrics") -> dict[str, Family]:
 
 
 def test_a_member_counts_what_it_does(cluster: ServedCluster) -> None:
+    leader = cluster.leader()
+
+    def all_have_answered() -> bool | None:
+        status = leader.status()
+        return [peer.match_index for peer in status.peers] == [status.last_index] * 2 or None
+
     with Client(cluster.address) as client:
         for number in range(20):
             client.put(f"key{number}", "v")
+            # A put needs one follower. The other would answer later, once for many entries.
+            wait_for(all_have_answered, "an answer of each follower")
         client.delete("key0")
+        wait_for(all_have_answered, "an answer of each follower")
         client.get("key1")
-    leader = cluster.leader()
     found = page(cluster, f"/metrics/members/{leader.spec.id:x}")
     values = {name: family.value() for name, family in found.items() if len(family.samples) == 1}
     assert values["etcd_server_is_leader"] == values["etcd_server_has_leader"] == 1
