@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
-import threading
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from pathlib import Path
 from typing import Any, cast
 
 import pytest
-import uvloop
 
 from etcray.client import (
     AsyncAuth,
@@ -24,6 +21,7 @@ from etcray.client import (
 )
 from etcray.client.requests import TxnParts
 from etcray_bench.etcd import EtcdCluster
+from tests.loop_thread import LoopThread
 from tests.servers import etcd, gateway, server
 
 __all__ = ["etcd", "gateway", "server"]
@@ -34,29 +32,6 @@ def private_etcd(tmp_path: Path) -> Iterator[EtcdCluster]:
     """Three members that a test may hurt."""
     with EtcdCluster(tmp_path / "etcd") as cluster:
         yield cluster
-
-
-class LoopThread:
-    """An event loop that runs all the time, as leases and watches need it."""
-
-    def __init__(self) -> None:
-        self._loop = uvloop.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="loop", daemon=True)
-        self._thread.start()
-
-    def call(self, function: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
-        """Run this on the loop, to its end if it is a coroutine."""
-
-        async def run() -> Any:
-            outcome = function(*arguments, **options)
-            return await outcome if inspect.isawaitable(outcome) else outcome
-
-        return asyncio.run_coroutine_threadsafe(run(), self._loop).result()
-
-    def close(self) -> None:
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
-        self._loop.close()
 
 
 _ASYNCHRONOUS = (

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
-import threading
 import time
 from collections.abc import Callable, Coroutine
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-import uvloop
-
 from etcray.gateway.server import GatewayServer
 from etcray.spec import ClientTls
 from etcray_storage.types import ClusterId
 from tests.gateway.local_member import CLUSTER_ID, MEMBER_ID, LocalMember
+from tests.loop_thread import LoopThread
 
 ResultT = TypeVar("ResultT")
 
@@ -31,8 +28,6 @@ class ServingGateway:
         self.member: LocalMember
         self.server: GatewayServer
         self.port = 0
-        self._loop = uvloop.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="gateway", daemon=True)
 
     @property
     def address(self) -> str:
@@ -40,7 +35,7 @@ class ServingGateway:
 
     def run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
         """Run this on the gateway's loop and wait for it."""
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(30)
+        return self._loop.run(work)
 
     def call(self, function: Callable[[], ResultT]) -> ResultT:
         async def run() -> ResultT:
@@ -63,7 +58,7 @@ class ServingGateway:
         endpoints.append(f"{'http' if self.tls is None else 'https'}://{self.address}")
 
     def __enter__(self) -> Self:
-        self._thread.start()
+        self._loop = LoopThread()
         self.run(self._open())
         return self
 
@@ -71,8 +66,6 @@ class ServingGateway:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.run(self.server.stop(1.0))
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(10)
         self._loop.close()
 
 

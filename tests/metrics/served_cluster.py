@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-import threading
 import time
 import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import Any
-
-import uvloop
 
 from etcray.gateway.server import GatewayServer
 from etcray.spec import ClientTls
@@ -19,6 +16,7 @@ from etcray.transport.addresses import Ways
 from etcray.transport.gateway_stream import StreamMemberChannel
 from etcray.transport.handshake import credentials_of
 from etcray_storage.types import MemberId
+from tests.loop_thread import LoopThread
 from tests.transport.stream_cluster import StreamCluster, address_of
 
 
@@ -28,13 +26,11 @@ class ServedCluster(StreamCluster):
     def __init__(self, directory: Path, nodes: int = 3, tls: ClientTls | None = None) -> None:
         super().__init__(directory, nodes)
         self._tls = tls
-        self._loop = uvloop.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="gateway", daemon=True)
-        self._thread.start()
+        self._loop = LoopThread()
         self.server, self.address = self._run(self._open_gateway())
 
     def _run(self, work: Any) -> Any:
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(30)
+        return self._loop.run(work)
 
     async def _open_gateway(self) -> tuple[GatewayServer, str]:
         self._streams = Ways(credentials_of(self.spec), StreamMemberChannel)
@@ -54,14 +50,15 @@ class ServedCluster(StreamCluster):
 
     def __exit__(self, *_: object) -> None:
         self._run(self._close_gateway())
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(10)
         self._loop.close()
         super().__exit__()
 
     async def _close_gateway(self) -> None:
         await self.server.stop(1.0)
         self._streams.close()
+        for channel in self._streams.channels.values():
+            if channel._dialling is not None:
+                await asyncio.wait([channel._dialling])
 
     def get(self, path: str) -> tuple[int, str]:
         """The status and the text of an answer."""

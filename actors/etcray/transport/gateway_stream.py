@@ -38,6 +38,9 @@ class StreamMemberChannel:
         """Replaced when the member listens elsewhere; the next connection goes there."""
         self._connection: _Connection | None = None
         self._dialling: asyncio.Task[_Connection] | None = None
+        self._newest: _Connection | None = None
+        """Also while it is dialled."""
+        self._is_closed = False
 
     def propose(self, batch: bytes) -> Awaitable[bytes]:
         return self._call(Kind.PROPOSE, batch)
@@ -70,11 +73,10 @@ class StreamMemberChannel:
         return await self._call(Kind.BACKUP, request)
 
     def close(self) -> None:
-        """Calls that are on their way fail."""
-        if self._dialling is not None:
-            self._dialling.cancel()
-        if self._connection is not None:
-            self._connection.cut()
+        """Calls that are on their way fail, and so do later ones."""
+        self._is_closed = True
+        if self._newest is not None:
+            self._newest.cut()
 
     def _call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
         """On an open connection it leaves at once, and no task has to run first."""
@@ -88,6 +90,8 @@ class StreamMemberChannel:
 
     async def _connect(self) -> _Connection:
         """One dials, whoever else comes meanwhile waits for it; nobody's giving up ends it."""
+        if self._connection is not None and not self._connection.is_cut:
+            return self._connection  # another call has dialled since this one was made
         if self._dialling is None:
             self._dialling = asyncio.get_running_loop().create_task(self._dial())
             self._dialling.add_done_callback(self._dialled)
@@ -99,9 +103,11 @@ class StreamMemberChannel:
             self._connection = task.result()
 
     async def _dial(self) -> _Connection:
+        if self._is_closed:
+            raise MemberUnreachableError(f"the way to member {self._member:x} is closed")
         loop = asyncio.get_running_loop()
         address = self.address
-        connection = _Connection(self._credentials, self._member)
+        connection = self._newest = _Connection(self._credentials, self._member)
         try:
             async with asyncio.timeout(STREAM_CONNECT_SECONDS):
                 if is_here(address):
