@@ -5,6 +5,7 @@ The layers, from the disk up
 - `engine`: DuckDB behind one door, with the settings and traps that everything else relies on;
   `query_engine` is the one for users' SQL, `result_types` what it answers in.
 - `data_directory`: who owns the directory: identity, lock, incarnation. `disk_space`: how much room it has.
+  `syncing` makes its files durable.
 - `log`: the durable Raft log: a journal, segments in DuckDB, checksum chain, durable tip.
 - `mvcc`: the revisions of all keys: the in-memory index, and the tables that hold old values.
 - `machine`: the replicated state machine: what each command does. Pure. `loading` fills it from the tables.

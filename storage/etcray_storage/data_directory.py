@@ -37,7 +37,6 @@ from typing import Final
 import msgspec
 
 from etcray_storage.disk_space import FULL, Ballast
-from etcray_storage.engine import sync_directory
 from etcray_storage.errors import (
     DataDirectoryError,
     DataDirectoryInUseError,
@@ -46,6 +45,7 @@ from etcray_storage.errors import (
     StorageFatalError,
 )
 from etcray_storage.file_errors import is_refusal, refusal
+from etcray_storage.syncing import sync_directory
 from etcray_storage.types import ClusterId, Incarnation, MemberId
 
 FORMAT: Final = 3

@@ -20,14 +20,13 @@ What the rest of storage relies on, and what it would have to know otherwise:
 - Files are written for the oldest DuckDB that `pyproject.toml` allows, whatever wrote them: so the newer
   version can be taken back.
 - DuckDB never syncs a directory. Whoever creates, renames or removes a file here calls
-  `sync_directory` afterwards.
+  `syncing.sync_directory` afterwards.
 - DuckDB's lock on a file is lost when the process opens and closes that file by other means. So
   nobody opens a live database file; the fence is the data directory's own lock file.
 """
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -39,12 +38,9 @@ import duckdb
 import pyarrow as pa
 
 from etcray_storage.errors import (
-    StorageCorruptError,
-    StorageFatalError,
-    StorageFullError,
     StorageMemoryError,
 )
-from etcray_storage.file_errors import is_damage, is_full, refusal
+from etcray_storage.file_errors import failure, is_damage, is_full, refusal
 from etcray_storage.limits import MIB
 
 Row = tuple[Any, ...]
@@ -317,26 +313,6 @@ def _beyond(batches: Iterator[_Batch], count: int) -> Iterator[_Batch]:
             yield batch[known:]
 
 
-def sync_directory(path: Path) -> None:
-    """Make creations, renames and removals in this directory durable."""
-    _sync(path, os.O_RDONLY | os.O_DIRECTORY)
-
-
-def sync_file(path: Path) -> None:
-    """Make a file's content durable. Never call it on a database that is open: closing the file
-    would release DuckDB's lock."""
-    _sync(path, os.O_RDONLY)
-
-
-def _sync(path: Path, flags: int) -> None:
-    with translated(f"sync {path}"):
-        fd = os.open(path, flags)
-        try:
-            os.fsync(fd)
-        finally:
-            os.close(fd)
-
-
 def _quoted(path: Path) -> str:
     return "'" + str(path).replace("'", "''") + "'"
 
@@ -348,13 +324,8 @@ def translated(what: str) -> Iterator[None]:
     try:
         yield
     except (duckdb.Error, OSError) as e:
-        told = f"{what.split(chr(10))[0][:120]}: {e}"
-        if is_full(e):
-            raise StorageFullError(f"no space left ({told})") from e
-        if is_damage(e):
-            raise StorageCorruptError(told) from e
+        if is_full(e) or is_damage(e) or isinstance(e, (*_STORAGE_FAILURES, OSError)):
+            raise failure(what, e) from e
         if isinstance(e, duckdb.OutOfMemoryException):
-            raise StorageMemoryError(told) from e
-        if isinstance(e, (*_STORAGE_FAILURES, OSError)):
-            raise StorageFatalError(told) from e
+            raise failure(what, e, StorageMemoryError) from e
         raise

@@ -17,6 +17,7 @@ from etcray_storage.errors import (
     OperatingError,
     StorageBusyError,
     StorageCorruptError,
+    StorageFatalError,
     StorageFullError,
 )
 
@@ -52,6 +53,14 @@ def is_refusal(text: str) -> bool:
     """Whether these words are those of a file that could not be had just then, and not of damage."""
     known = (_LOCK, _NEWER, _DENIED, _TOO_MANY_FILES)
     return any(words.search(text) for words in known) and _DAMAGE.search(text) is None
+
+
+def failure(what: str, error: BaseException, otherwise: type[Exception] = StorageFatalError) -> Exception:
+    """Ours for an error that came while `what` was done to a file: a full disk, damage, or `otherwise`."""
+    told = f"{what.split(chr(10))[0][:120]}: {error}"
+    if is_full(error):
+        return StorageFullError(f"no space left ({told})")
+    return StorageCorruptError(told) if is_damage(error) else otherwise(told)
 
 
 def refusal(path: Path, error: BaseException) -> OperatingError:

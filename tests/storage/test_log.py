@@ -16,7 +16,6 @@ import duckdb
 import pytest
 
 from etcray_storage import limits
-from etcray_storage.engine import sync_directory
 from etcray_storage.errors import DataDirectoryError, StorageFatalError, StorageFullError
 from etcray_storage.log import CompactedError, Log, Record
 from etcray_storage.log import log as log_module
@@ -25,6 +24,7 @@ from etcray_storage.log.record import Checksum, Sequence
 from etcray_storage.log.room import Room
 from etcray_storage.log.segment import LOG_CALM_BYTES
 from etcray_storage.log.tip import TipFile
+from etcray_storage.syncing import sync_directory
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
 
 from .log_workload import (

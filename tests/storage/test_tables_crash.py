@@ -21,11 +21,12 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from etcray_storage.engine import Engine, sync_directory, sync_file
+from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageFullError
 from etcray_storage.mvcc import generations, install, schema, table_file
 from etcray_storage.mvcc import tables as tables_module
 from etcray_storage.mvcc.tables import Tables
+from etcray_storage.syncing import sync_directory, sync_file
 from tests.storage.images import Images
 from tests.storage.tables_model import Model, install_snapshot, names, puts, read_history
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ast
 import re
+import subprocess
+import sys
 from collections.abc import Iterable, Iterator
 from functools import cache
 from pathlib import Path
@@ -205,3 +207,9 @@ def test_the_top_level_holds_only_what_belongs_there() -> None:
         "etcray-results.html",
     }  # by commands, where they are called
     assert present - allowed <= made, "something new at the top level"
+
+
+def test_who_has_no_tables_starts_without_duckdb_and_arrow() -> None:
+    program = "import sys, etcray.cli.up, etcray.supervisor.actor, etcray.gateway.server; print(*sys.modules)"
+    imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert not {"duckdb", "pyarrow"} & set(imported)

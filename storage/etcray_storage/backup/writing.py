@@ -14,13 +14,14 @@ from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.backup.files import FORMAT, Backup, Lease, Users, path_of, read_backups
 from etcray_storage.disk_space import check_room
-from etcray_storage.engine import sync_directory, sync_file, translated
+from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, StorageCorruptError
 from etcray_storage.history.manifest import PARTS, Part, publish, write_checked
 from etcray_storage.history.merge import sorted_by_key
 from etcray_storage.history.parts import why_damaged, write_part
 from etcray_storage.history.store import Snapshot
 from etcray_storage.limits import MIB
+from etcray_storage.syncing import sync_directory, sync_file
 
 _LOCK: Final = "LOCK"
 

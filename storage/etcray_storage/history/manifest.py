@@ -13,9 +13,10 @@ from typing import Final
 import msgspec
 from zlib_ng import zlib_ng as zlib
 
-from etcray_storage.engine import sync_directory, sync_file, translated
+from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError
 from etcray_storage.history.rows import Compaction, Gap
+from etcray_storage.syncing import sync_directory, sync_file
 
 FORMAT: Final = 1
 NAME: Final = "manifest.json"

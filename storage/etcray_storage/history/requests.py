@@ -17,9 +17,10 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.parquet as parquet
 
-from etcray_storage.engine import sync_file, translated
+from etcray_storage.engine import translated
 from etcray_storage.history.rows import REQUESTS_SCHEMA, Requests
 from etcray_storage.limits import MIB
+from etcray_storage.syncing import sync_file
 
 REQUESTS: Final = "requests"
 """The directory, beside that of the parts."""

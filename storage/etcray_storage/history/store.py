@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage.engine import sync_directory, translated
+from etcray_storage.engine import translated
 from etcray_storage.errors import (
     DataDirectoryError,
     DataDirectoryInUseError,
@@ -28,6 +28,7 @@ from etcray_storage.history.retention import Retention, gaps_after_cut, parts_to
 from etcray_storage.history.rows import ROWS_SCHEMA, Gap, HistoryBatch
 from etcray_storage.history.tail import Tail, above
 from etcray_storage.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
+from etcray_storage.syncing import sync_directory
 
 HISTORY_COMPACTIONS_MAX: Final = 10_000
 """Compactions that the history remembers, newest first."""

@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Final
 
 from etcray_storage import limits
-from etcray_storage.engine import sync_directory
 from etcray_storage.errors import (
     StorageBusyError,
     StorageCorruptError,
@@ -49,6 +48,7 @@ from etcray_storage.log.segment import (
 )
 from etcray_storage.log.tip import TipFile
 from etcray_storage.log.verification import Verifier
+from etcray_storage.syncing import sync_directory
 from etcray_storage.types import Entry, HardState, Index, Term
 
 LOG_ROOM_ROWS: Final = 64

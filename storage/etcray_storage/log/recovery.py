@@ -15,7 +15,6 @@ from typing import NoReturn
 
 import msgspec
 
-from etcray_storage.engine import sync_directory
 from etcray_storage.errors import DataDirectoryError, OperatingError, StorageCorruptError
 from etcray_storage.file_errors import refusal
 from etcray_storage.log.journal import Journal, journal_numbers, journal_path
@@ -38,6 +37,7 @@ from etcray_storage.log.segment import (
     segment_path,
 )
 from etcray_storage.log.tip import Tip
+from etcray_storage.syncing import sync_directory
 from etcray_storage.types import HardState, Index, Term
 
 _REMEDY = (

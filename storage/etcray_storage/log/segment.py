@@ -18,10 +18,11 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray_storage.engine import Engine, sync_directory, sync_file
+from etcray_storage.engine import Engine
 from etcray_storage.limits import KIB, MIB
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.record import Row, decode_row, encode_row
+from etcray_storage.syncing import sync_directory, sync_file
 
 LOG_MEMORY_MIB: Final = 512
 """DuckDB's memory for a log: for the rows of the segment that is being written, and for those of a dozen

@@ -25,9 +25,9 @@ from typing import Final
 import msgspec
 from zlib_ng import zlib_ng as zlib
 
-from etcray_storage.engine import sync_directory
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError
 from etcray_storage.log.record import FORMAT, Checksum, Sequence
+from etcray_storage.syncing import sync_directory
 from etcray_storage.types import Index, Term
 
 _SLOT: Final = struct.Struct(">9QQ")

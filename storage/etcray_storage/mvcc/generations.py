@@ -23,9 +23,10 @@ from typing import Final
 import pyarrow as pa
 
 from etcray_storage.disk_space import check_room
-from etcray_storage.engine import Engine, sync_directory, sync_file, translated
+from etcray_storage.engine import Engine, translated
 from etcray_storage.mvcc.pieces import pieces
 from etcray_storage.mvcc.schema import CREATE_TABLES
+from etcray_storage.syncing import sync_directory, sync_file
 
 _NAME: Final = re.compile(r"mvcc-(\d{8})\.duckdb")
 _PREFIX: Final = "mvcc-"

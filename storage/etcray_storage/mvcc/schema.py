@@ -128,9 +128,8 @@ def needed_revisions(engine: Engine, compact_revision: int, through: int) -> str
 def newest_rows(engine: Engine, revision: int) -> str:
     """Select (main, sub, value) of each key's newest row, but not of a key that is deleted; in order.
     `revision` is the last that is written. To be run on this connection."""
-    among, keep = f"main <= {revision}", "NOT arg_max(tombstone, rowid)"
-    newest = _newest_rows(engine, "revisions", "key", among, keep)
-    return f"SELECT main, sub, value FROM revisions WHERE {newest}"
+    newest = _newest_rows(engine, "revisions", "key", f"main <= {revision}", "true")
+    return f"SELECT main, sub, value FROM revisions WHERE NOT tombstone AND {newest}"
 
 
 def current_items(engine: Engine, applied_index: Index) -> str:

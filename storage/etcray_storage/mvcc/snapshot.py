@@ -19,9 +19,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from etcray_storage.engine import sync_directory, sync_file, translated
+from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.limits import MIB, SNAPSHOT_CHUNK_BYTES
+from etcray_storage.syncing import sync_directory, sync_file
 from etcray_storage.types import Membership, SnapshotMeta
 
 SNAPSHOT_BYTES_MAX: Final = 16 * 1024 * MIB

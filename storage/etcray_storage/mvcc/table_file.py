@@ -7,10 +7,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from etcray_storage.disk_space import check_room
-from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine, sync_directory
+from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import OperatingError
 from etcray_storage.limits import MIB
 from etcray_storage.mvcc.generations import generation_path, wal_path
+from etcray_storage.syncing import sync_directory
 
 
 class TableFile:

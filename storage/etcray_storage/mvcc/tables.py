@@ -30,7 +30,7 @@ from typing import Final
 
 from etcray_storage import errors
 from etcray_storage.disk_space import check_room
-from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine, sync_directory
+from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import StorageCorruptError, StorageFatalError
 from etcray_storage.limits import KIB, MIB
 from etcray_storage.mvcc import schema, snapshot
@@ -56,6 +56,7 @@ from etcray_storage.mvcc.space import NOTHING_UNREAD, Space, count_garbage_share
 from etcray_storage.mvcc.staged import Staged, first_of, insert_staged, rows_between
 from etcray_storage.mvcc.table_file import TableFile
 from etcray_storage.mvcc.verification import FindDifference, Verifier
+from etcray_storage.syncing import sync_directory
 from etcray_storage.types import Index, Membership, SnapshotMeta, Term
 
 TABLES_WAL_BYTES: Final = 64 * MIB

@@ -1,0 +1,30 @@
+"""Making files and their names durable. Errors are those of `file_errors.failure`."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from etcray_storage.file_errors import failure
+
+
+def sync_directory(path: Path) -> None:
+    """Make creations, renames and removals in this directory durable."""
+    _sync(path, os.O_RDONLY | os.O_DIRECTORY)
+
+
+def sync_file(path: Path) -> None:
+    """Make a file's content durable. Never call it on a database that is open: closing the file
+    would release DuckDB's lock."""
+    _sync(path, os.O_RDONLY)
+
+
+def _sync(path: Path, flags: int) -> None:
+    try:
+        fd = os.open(path, flags)
+        try:
+            os.fsync(fd)
+        finally:
+            os.close(fd)
+    except OSError as e:
+        raise failure(f"sync {path}", e) from e
