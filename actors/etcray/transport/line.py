@@ -18,7 +18,7 @@ from typing import Final
 
 from etcray.tick_clock import TickClock
 from etcray.transport.frames import Kind, header
-from etcray.transport.sealed import SealedSocket, Wire
+from etcray.transport.sealed import SealedSocket, Wire, raw_of
 from etcray_storage.limits import MIB
 
 STREAM_BACKLOG_BYTES_MAX: Final = 64 * MIB
@@ -30,7 +30,10 @@ STREAM_STALLED_SECONDS: Final = 5.0
 
 
 class Line:
-    """Thread-safe. Whoever reads from the socket learns of its end, and closes it."""
+    """Thread-safe. Whoever reads from the socket learns of its end, and closes it.
+
+    The socket must have no time-out: Python would wait that long for room before each write, whatever its
+    flags say."""
 
     def __init__(
         self,
@@ -39,7 +42,7 @@ class Line:
         stalled_seconds: float = STREAM_STALLED_SECONDS,
     ) -> None:
         """`on_drained` is called, without any lock, whenever nothing waits any more."""
-        self._connection = connection.raw if isinstance(connection, SealedSocket) else connection
+        self._connection = raw_of(connection)
         self._seal = connection.seal if isinstance(connection, SealedSocket) else None
         self._on_drained = on_drained
         self._stalled_seconds = stalled_seconds

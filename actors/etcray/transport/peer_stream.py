@@ -20,6 +20,7 @@ no connection. The thread that each peer has here dials, waits for the connectio
 
 from __future__ import annotations
 
+import select
 import threading
 import time
 from collections.abc import Mapping
@@ -33,6 +34,7 @@ from etcray.transport.frames import Frame, FrameDecoder, FrameError, Kind
 from etcray.transport.handshake import Credentials
 from etcray.transport.line import Line
 from etcray.transport.member_calls import MemberCalls
+from etcray.transport.sealed import raw_of
 from etcray_storage.histogram import Histogram
 from etcray_storage.limits import STREAM_REQUEST_BYTES_MAX
 from etcray_storage.types import MemberId
@@ -153,11 +155,12 @@ class PeerStream:
 
     def flush(self) -> None:
         """Write what the outbox holds, unless another thread is at it."""
-        while self.peer.has_messages and self._sending.acquire(blocking=False):
+        while self.peer.has_messages:
+            # Looked at outside of `_sending`: whoever drains the line must not find it taken for nothing.
+            line = self._line
+            if line is None or line.is_backed_up or not self._sending.acquire(blocking=False):
+                return
             try:
-                line = self._line
-                if line is None or line.is_backed_up:
-                    return
                 self._send(line)
             finally:
                 self._sending.release()
@@ -194,6 +197,9 @@ class PeerStream:
             connection = dial(address, self._streams.credentials, self.peer.member, "member")
         except MemberUnreachableError:
             return self.peer.has_messages
+        connection.settimeout(0.0)
+        readable = select.poll()
+        readable.register(raw_of(connection), select.POLLIN)
         line = Line(connection, on_drained=self.flush)
         round_trips = _RoundTrips(line, self.peer.round_trips)
         with self._sending:
@@ -202,12 +208,12 @@ class PeerStream:
         try:
             self.flush()
             decoder = FrameDecoder(STREAM_REQUEST_BYTES_MAX)
-            connection.settimeout(LOOK_SECONDS)
             while not self._ended.is_set() and not self.peer.is_over:
                 round_trips.ask()
+                readable.poll(LOOK_SECONDS * 1_000)
                 try:
                     data = connection.recv(READ_BYTES)
-                except TimeoutError:
+                except BlockingIOError:
                     continue
                 if not data:
                     break

@@ -100,6 +100,10 @@ Wire = socket.socket | SealedSocket
 """A connection to a member, or from somebody."""
 
 
+def raw_of(connection: Wire) -> socket.socket:
+    return connection.raw if isinstance(connection, SealedSocket) else connection
+
+
 @cache
 def context_of(authority: Authority, *, listens: bool) -> ssl.SSLContext:
     """That of all connections."""
