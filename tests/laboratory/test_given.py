@@ -21,11 +21,12 @@ def test_given_clusters_are_loaded_and_keep_their_other_keys(tmp_path):
     with EtcdCluster(tmp_path, members=1) as etcd, Client(etcd.endpoints) as client:
         client.put("mine", "stays")
         both = [f"--{system}-endpoints={etcd.endpoints[0]}" for system in ("etcd", "etcray")]
-        done = versus(tmp_path / "results.duckdb", "--load=put-1,watch-create-10", "--etcd=/nowhere", *both)
+        loads = ["--load=put-1,watch-create-10", "--load=range-64"]
+        done = versus(tmp_path / "results.duckdb", *loads, "--etcd=/nowhere", *both)
         assert done.exit_code == 0, done.output
         assert {pair.key.partition(b"/")[0] for pair in client.get_prefix("").kvs} == {b"mine", b"bench"}
     (run,) = read_runs(tmp_path / "results.duckdb", 1)
-    assert [point.samples[0].requests > 0 for point in run.points] == [True] * 4
+    assert [point.samples[0].requests > 0 for point in run.points] == [True] * 6
 
 
 @pytest.mark.parametrize("load", ["failover", "all"])

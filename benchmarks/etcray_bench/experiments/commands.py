@@ -103,7 +103,7 @@ Given = Annotated[
 @experiment_app.command(name="versus-etcd")
 def versus_etcd(
     load: Annotated[
-        str | None,
+        list[str] | None,
         typer.Option(
             "--load",
             metavar="NAME,...",
@@ -121,7 +121,8 @@ def versus_etcd(
     """A three-member etcd and a three-member etcray under the same loads, in turns, and the ratios."""
     from etcray_bench.experiments import running
 
-    running.versus_etcd(load, wishes, {"etcray": etcray_endpoints, "etcd": etcd_endpoints}, markdown=markdown)
+    endpoints = {"etcray": etcray_endpoints, "etcd": etcd_endpoints}
+    running.versus_etcd(",".join(load) if load else None, wishes, endpoints, markdown=markdown)
 
 
 Source = Annotated[
