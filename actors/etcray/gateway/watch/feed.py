@@ -4,7 +4,8 @@ From whom the events come: the leader, if it is known. It applies first, and a f
 entry is committed only with the next message, so a put's event would take one more call between members;
 and the leader's answer to the put takes the same way at the same time. A poll costs the leader one answer
 per round of consensus and gateway. Reads of the past cost a member real work, so they go to followers first;
-except a new watcher's first, because the leader knows of every compaction that a client was told of.
+except a new watcher's first, because the leader knows of every compaction that a client was told of. Such a
+read may take long, so a follower is waited for as long as it answers for its status.
 
 A member that fails, is silent, or knows no leader is left for the next one at once. The hub's position
 goes along, so nothing is lost or repeated by a change. Then the pause between attempts grows, up to
@@ -16,9 +17,10 @@ from __future__ import annotations
 import asyncio
 import math
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final
 
+from etcray.gateway.dispatch.delivery import SILENCE_SECONDS
 from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.gateway.watch.catch_up import CatchUp
 from etcray.gateway.watch.hub import PROGRESS_SECONDS, WatchHub
@@ -32,7 +34,7 @@ POLL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 1.0
 HISTORY_TIMEOUT_SECONDS: Final = 10.0
 LEADER_CHECK_SECONDS: Final = 0.25
 AVOID_SECONDS: Final = 5.0
-"""A member whose poll failed is not asked for so long, if another one answers."""
+"""A member that failed is not asked for so long, if another one answers."""
 RETRY_SECONDS_MIN: Final = 0.02
 RETRY_SECONDS_MAX: Final = 0.5
 
@@ -57,7 +59,7 @@ class WatchFeed:
         self._looking: asyncio.TimerHandle
         """Of the poll under way."""
         self._failed_at: dict[MemberId, float] = {}
-        """When a poll last failed there."""
+        """When a poll last failed there, or it was silent."""
         self._awaiting: dict[Callable[[], None], None] = {}
         """Who waits for the hub's position."""
         self._soon: dict[Callable[[], None], None] = {}
@@ -163,13 +165,15 @@ class WatchFeed:
         members = self._dispatcher.members
         if not members:
             return NOBODY
-        now = self._loop.time()
-        good = [member for member in members if self._failed_at.get(member, -math.inf) < now - AVOID_SECONDS]
+        good = [member for member in members if not self._is_avoided(member)]
         delivery = self._dispatcher.delivery
         for member in (delivery.leader, self._poll_member):
             if member in good:
                 return member
         return min(good or members, key=lambda member: self._failed_at.get(member, -math.inf))
+
+    def _is_avoided(self, member: MemberId) -> bool:
+        return self._loop.time() <= self._failed_at.get(member, -math.inf) + AVOID_SECONDS
 
     async def _call_watch(self, member: MemberId, poll: bytes) -> api.WatchEvents | None:
         """The answer; None if there is none, or if another member leads by now: this one may be cut off."""
@@ -203,16 +207,13 @@ class WatchFeed:
 
     async def _read(self, catch_up: CatchUp) -> None:
         """Ask each member once. The one that sends the events has surely applied as far as is asked; it
-        comes first for new watchers, else last."""
+        comes first for new watchers, else last but for those that have just failed."""
         encoded = api.encode(catch_up.request)
         members = self._dispatcher.members
         members.sort(key=lambda member: (member == self._poll_member) != catch_up.unchecked)
+        members.sort(key=lambda member: member != self._poll_member and self._is_avoided(member))
         for member in members:
-            channel = self._dispatcher.channel(member)
-            if channel is None:
-                continue
-            data = await self._answer(channel.history(encoded))
-            reply = None if data is None else api.decode_history_reply(data)
+            reply = await self._call_history(member, encoded)
             if reply is not None and reply.outcome is api.Outcome.ANSWERED:
                 self.hub.catch_ups.answered(catch_up, reply)
                 self._advance()
@@ -221,12 +222,26 @@ class WatchFeed:
         self.hub.catch_ups.failed(catch_up)
         self._schedule()
 
-    async def _answer(self, call: Awaitable[bytes]) -> bytes | None:
-        """None if the call failed or took too long. It may go on behind our back."""
-        try:
-            return await self._dispatcher.clock.within(HISTORY_TIMEOUT_SECONDS, call)
-        except (MemberUnreachableError, TimeoutError):
+    async def _call_history(self, member: MemberId, request: bytes) -> api.HistoryReply | None:
+        """None if the call failed or took too long; it may go on behind our back. The member that sends the
+        events is given all the time: somebody has to answer where all are slow."""
+        dispatcher = self._dispatcher
+        channel = dispatcher.channel(member)
+        if channel is None:
             return None
+        call = asyncio.ensure_future(channel.history(request))
+        deadline = dispatcher.clock() + HISTORY_TIMEOUT_SECONDS
+        try:
+            while not call.done() and dispatcher.clock() < deadline:
+                await asyncio.wait((call,), timeout=SILENCE_SECONDS)
+                if not call.done() and member != self._poll_member and not await dispatcher.status_of(member):
+                    self._failed_at[member] = self._loop.time()
+                    break
+            return api.decode_history_reply(call.result()) if call.done() else None
+        except MemberUnreachableError:
+            return None
+        finally:
+            call.cancel()
 
 
 async def _fail(error: Exception) -> None:

@@ -1,0 +1,56 @@
+"""Watchers that begin in the past do not wait for a member that says nothing."""
+
+import asyncio
+from itertools import islice
+
+import pytest
+
+from etcray import Client
+from tests.metrics.served_cluster import ServedCluster
+
+VALUES = [bytes([number]) * 600_000 for number in range(6)]
+"""Several reads of the past."""
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    """Here no time-out helps out, and nobody is forgiven."""
+    monkeypatch.setattr("etcray.gateway.watch.feed.HISTORY_TIMEOUT_SECONDS", 3600.0)
+    monkeypatch.setattr("etcray.gateway.watch.feed.AVOID_SECONDS", 3600.0)
+    with ServedCluster(tmp_path) as served:
+        with Client(served.address) as client:
+            for value in VALUES:
+                client.put("key", value)
+        yield served
+
+
+def watched(cluster):
+    with Client(cluster.address) as client, client.watch("key", start_revision=1) as events:
+        return [event.kv.value for event in islice(events, len(VALUES))]
+
+
+async def never():
+    await asyncio.Event().wait()
+
+
+def test_silent_followers_are_asked_once(cluster):
+    asked = []
+    for member in cluster.followers():
+        channel = cluster._streams.channels[member]
+        channel.status = never
+        channel.history = lambda _request, member=member: asked.append(member) or never()
+    assert watched(cluster) == VALUES
+    assert sorted(asked) == sorted(cluster.followers())
+
+
+def test_members_that_are_all_too_busy_for_their_status_still_give_the_past(cluster, monkeypatch):
+    # The client's watch asks for a leader, of which a status would be the only proof.
+    monkeypatch.setattr("etcray.gateway.dispatch.dispatcher.LEADER_CONFIRMED_SECONDS", 3600.0)
+    for channel in cluster._streams.channels.values():
+
+        async def slowly(request, history=channel.history):
+            await asyncio.sleep(0.7)
+            return await history(request)
+
+        channel.status, channel.history = never, slowly
+    assert watched(cluster) == VALUES
