@@ -162,6 +162,20 @@ def test_a_watch_outlives_its_token(kind: str, tmp_path: Path) -> None:
                 stream.cancel()
 
 
+def test_calls_that_share_their_head_get_in_once_their_token_is_good(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As with a JWT that was made by a clock which is ahead."""
+    monkeypatch.setattr("etcray.gateway.auth.callers.REFUSED_SECONDS", 0.0)
+    with ServingGateway(client_auth=CHEAP) as gateway, grpc.insecure_channel(gateway.address) as channel:
+        root = as_user(populate(gateway))
+        get = channel.unary_unary(KV + "Range", None, None)
+        with monkeypatch.context() as early:
+            early.setattr(gateway.server.context.callers, "_read", lambda token: None)
+            for _ in range(3):
+                with pytest.raises(grpc.RpcError, match="invalid auth token"):
+                    get(GET_A, timeout=20, **root)
+        assert get(GET_A, timeout=20, **root)
+
+
 def test_health_and_metrics_are_open_as_at_etcd(closed: tuple[ServingGateway, str]) -> None:
     gateway, _ = closed
     for path in ("/health", "/readyz", "/livez", "/version", "/metrics/gateway"):

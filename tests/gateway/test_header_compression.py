@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hpack
 import pytest
+from hpack.huffman_table import decode_huffman
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -32,6 +33,18 @@ def test_requests_are_read_as_they_were_written(
             encoder.header_table_size = sizes[number]
         block = encoder.encode([(name.encode(), value) for name, value in fields], huffman=huffman)
         assert decoder.decode(block) == fields
+
+
+@given(st.binary(max_size=40))
+def test_any_bytes_mean_in_huffmans_code_what_they_mean_to_the_library(text: bytes) -> None:
+    block = b"\x00\x01a" + bytes([0x80 | len(text)]) + text
+    try:
+        value = decode_huffman(text)
+    except hpack.HPACKDecodingError:
+        with pytest.raises(HeaderError):
+            HeaderDecoder().decode(block)
+    else:
+        assert HeaderDecoder().decode(block) in ([("a", value)], [("", b"a" + value)])
 
 
 def test_repeated_block_is_steady_until_the_table_changes() -> None:

@@ -28,6 +28,8 @@ TOKENS_MAX: Final = 100_000
 """Checked tokens that one gateway remembers. Of more, those that came first are checked anew."""
 TOKEN_SECONDS: Final = 300
 """A simple token that is not used for so long ends, unless `--auth-token-ttl` says something else."""
+REFUSED_SECONDS: Final = 1.0
+"""Calls with the same header fields share a refusal for so long: a token may be good from some time on."""
 _REFUSED: Final[By] = ("", 0, 0, INVALID_AUTH_TOKEN.number)
 _BEARER: Final = "Bearer "
 
@@ -98,7 +100,7 @@ class Callers:
             await self._learn()
             session = self._read(token)
         if session is None:
-            call.session, call.by = CheckedToken(_REFUSED, float("inf"), 0), _REFUSED
+            call.session, call.by = CheckedToken(_REFUSED, time.monotonic() + REFUSED_SECONDS, 0), _REFUSED
             return
         self._sessions.pop(token, None)
         self._sessions[token] = session

@@ -6,6 +6,6 @@
 - `streaming_call`: any number in both directions, handled by a coroutine in a task of its own.
 - `direct_stream`: the same without a task, for the streams that there are thousands of: watches and renewals.
 
-`calls` is what they have in common: a deadline, and the early ends by client, server and time. `framing` is
-the wire format, `tally` counts calls for whoever watches the gateway.
+`calls` is what they have in common: the early ends by client, server and time. `deadlines` keeps that time,
+`framing` is the wire format, `tally` counts calls for whoever watches the gateway.
 """

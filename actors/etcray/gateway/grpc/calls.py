@@ -12,6 +12,7 @@ from typing import Final
 
 from mypy_extensions import i64, mypyc_attr
 
+from etcray.gateway.grpc.deadlines import Deadline, Deadlines, Limited
 from etcray.gateway.grpc.framing import Decompressor, Deframer, status_trailers
 from etcray.gateway.grpc.tally import OK, Tally
 from etcray.gateway.http.http2 import Application, Http2
@@ -82,6 +83,7 @@ class Gate(Application):
         """Asked before every handler. None admits the call; something else is awaited, and refuses the call
         by raising `EtcdError`."""
         self.audit = audit
+        self.deadlines = Deadlines()
         self.incomplete_bytes_max = REQUESTS_INCOMPLETE_BYTES_MAX
         self.incomplete_bytes = 0
         """Parts of messages that wait for their rest, over all calls, and bodies of plain requests."""
@@ -103,7 +105,7 @@ class Gate(Application):
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class CallStream(Stream):
+class CallStream(Stream, Limited):
     """A stream with a call on it, which may have a task that answers."""
 
     __slots__ = (
@@ -138,9 +140,7 @@ class CallStream(Stream):
         self._began_at = monotonic() if self._stands_for or gate.audit is not None else 0.0
         self.sent_bytes: i64 = 0
         """Of messages."""
-        self._deadline: asyncio.TimerHandle | None = None
-        if seconds is not None:
-            self._deadline = asyncio.get_running_loop().call_later(seconds, self._deadline_passed)
+        self._deadline: Deadline | None = None if seconds is None else gate.deadlines.after(seconds, self)
 
     def abandoned(self) -> None:
         self.finish()
@@ -179,7 +179,7 @@ class CallStream(Stream):
         self.gate.incomplete_bytes += incomplete_bytes - self._incomplete_bytes
         self._incomplete_bytes = incomplete_bytes
 
-    def _deadline_passed(self) -> None:
+    def deadline_passed(self) -> None:
         self.fail(EtcdError(Code.DEADLINE_EXCEEDED, "context deadline exceeded"))
 
     def fail(self, error: EtcdError) -> None:
@@ -206,7 +206,7 @@ class CallStream(Stream):
             self._account(0)
         self.task = None
         if self._deadline is not None:
-            self._deadline.cancel()
+            self._deadline.leave(self)
             self._deadline = None
 
     def crashed(self, error: Exception) -> None:

@@ -85,15 +85,12 @@ DirectStreamHandler = Callable[[Call, Responses], Conversation]
 class DirectStreamMethod:
     """What is done for a request head that asks for such a stream."""
 
-    __slots__ = ("call", "handler", "inflate", "seconds")
+    __slots__ = ("call", "handler", "inflate")
 
-    def __init__(
-        self, call: Call, handler: DirectStreamHandler, inflate: Decompressor | None, seconds: float | None
-    ) -> None:
+    def __init__(self, call: Call, handler: DirectStreamHandler, inflate: Decompressor | None) -> None:
         self.call = call
         self.handler = handler
         self.inflate = inflate
-        self.seconds = seconds
 
 
 @final
@@ -102,8 +99,10 @@ class DirectStream(RequestsStream, Responses):
 
     __slots__ = ("_conversation", "_is_behind", "_is_over", "_knows_end")
 
-    def __init__(self, connection: Http2, number: int, gate: Gate, method: DirectStreamMethod) -> None:
-        super().__init__(connection, number, gate, method.call, method.inflate, method.seconds)
+    def __init__(
+        self, connection: Http2, number: int, gate: Gate, method: DirectStreamMethod, seconds: float | None
+    ) -> None:
+        super().__init__(connection, number, gate, method.call, method.inflate, seconds)
         self._knows_end = False
         """The conversation was told that there are no more requests."""
         self._is_behind = False

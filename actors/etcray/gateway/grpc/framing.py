@@ -17,7 +17,7 @@ from etcray_storage import limits
 from etcray_storage.errors import Code, EtcdError
 
 _PREFIX_BYTES: Final = 5
-_TIMEOUT_UNITS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
+_TIMEOUT_UNITS: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
 _HTTP_TIMEOUT_DIGITS_MAX: Final = 8
 
 HEADERS: Final = [("content-type", "application/grpc")]
@@ -27,13 +27,12 @@ def parse_timeout(value: bytes | None) -> float | None:
     """The header `grpc-timeout` in seconds: at most 8 digits and a unit."""
     if value is None:
         return None
-    text = value.decode("latin-1")
-    digits, unit = text[:-1], text[-1:]
-    if not (digits.isascii() and digits.isdigit()) or unit not in _TIMEOUT_UNITS:
-        raise EtcdError(Code.INTERNAL, f"malformed grpc-timeout: {text!r}")
+    digits = value[:-1]
+    if not digits.isdigit() or value[-1] not in _TIMEOUT_UNITS:
+        raise EtcdError(Code.INTERNAL, f"malformed grpc-timeout: {value.decode('latin-1')!r}")
     if len(digits) > _HTTP_TIMEOUT_DIGITS_MAX:
-        raise EtcdError(Code.INTERNAL, f"malformed grpc-timeout: {text!r} is too long")
-    return int(digits) * _TIMEOUT_UNITS[unit]
+        raise EtcdError(Code.INTERNAL, f"malformed grpc-timeout: {value.decode('latin-1')!r} is too long")
+    return int(digits) * _TIMEOUT_UNITS[value[-1]]
 
 
 def frame(message: bytes) -> bytes:

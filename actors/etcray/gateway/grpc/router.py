@@ -92,13 +92,17 @@ class Router(Gate):
 
     def stream_opened(self, head: RequestHead, connection: Http2, number: int) -> Stream:
         method = head.note
+        if method is None:
+            return self._other_opened(head, connection, number)
+        self.call_count += 1
+        try:
+            seconds = parse_timeout(head.timeout)
+        except EtcdError as error:
+            return _refuse(connection, number, error)
         if isinstance(method, UnaryMethod):
-            self.call_count += 1
-            return UnaryCall(connection, number, self, method)
-        if isinstance(method, DirectStreamMethod):
-            self.call_count += 1
-            return DirectStream(connection, number, self, method)
-        return self._other_opened(head, connection, number)
+            return UnaryCall(connection, number, self, method, seconds)
+        assert isinstance(method, DirectStreamMethod), "nobody else leaves a note"
+        return DirectStream(connection, number, self, method, seconds)
 
     def _other_opened(self, head: RequestHead, connection: Http2, number: int) -> Stream:
         """The first stream with this head, or one whose call has a task."""
@@ -109,14 +113,14 @@ class Router(Gate):
         try:
             if head.method != "POST":
                 raise EtcdError(Code.INTERNAL, f"invalid gRPC request method {head.method!r}")
-            seconds = parse_timeout(head.headers.get("grpc-timeout"))
+            seconds = parse_timeout(head.timeout)
             inflate = find_decompressor(head.headers.get("grpc-encoding"))
             call = Call(head.path, head.headers, self.tallies.get(head.path), connection.peer)
             direct_stream = self.direct_stream_handlers.get(head.path)
             is_admitted = head.headers.get("hasleader") is None and call.credential is None
             if direct_stream is not None and is_admitted:
-                head.note = stream_method = DirectStreamMethod(call, direct_stream, inflate, seconds)
-                return DirectStream(connection, number, self, stream_method)
+                head.note = stream_method = DirectStreamMethod(call, direct_stream, inflate)
+                return DirectStream(connection, number, self, stream_method, seconds)
             handler = self.stream_handlers.get(head.path)
             if handler is not None:
                 return StreamingCall(connection, number, self, call, handler, inflate, seconds)
@@ -126,8 +130,8 @@ class Router(Gate):
         except EtcdError as error:
             return _refuse(connection, number, error)
         direct = self.direct_handlers.get(head.path)
-        head.note = method = UnaryMethod(call, unary, direct, inflate, seconds)
-        return UnaryCall(connection, number, self, method)
+        head.note = method = UnaryMethod(call, unary, direct, inflate)
+        return UnaryCall(connection, number, self, method, seconds)
 
     def unknown_method(self, path: str) -> EtcdError:
         """What a call of a method that is not here is answered with."""

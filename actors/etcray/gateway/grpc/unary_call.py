@@ -88,17 +88,15 @@ class _FutureAnswer(Responder):
 class UnaryMethod:
     """What is done for a request head that asks for a unary call."""
 
-    __slots__ = ("call", "direct", "handler", "inflate", "seconds")
+    __slots__ = ("call", "direct", "handler", "inflate")
 
     def __init__(
-        self, call: Call, handler: UnaryHandler, direct: DirectHandler | None, inflate: Decompressor | None,
-        seconds: float | None,
-    ) -> None:  # fmt: skip
+        self, call: Call, handler: UnaryHandler, direct: DirectHandler | None, inflate: Decompressor | None
+    ) -> None:
         self.call = call
         self.handler = handler
         self.direct = direct
         self.inflate = inflate
-        self.seconds = seconds
 
 
 @final
@@ -107,8 +105,10 @@ class UnaryCall(CallStream, Responder):
 
     __slots__ = ("_is_over", "_method", "_request")
 
-    def __init__(self, connection: Http2, number: int, gate: Gate, method: UnaryMethod) -> None:
-        super().__init__(connection, number, gate, method.call, method.inflate, method.seconds)
+    def __init__(
+        self, connection: Http2, number: int, gate: Gate, method: UnaryMethod, seconds: float | None
+    ) -> None:
+        super().__init__(connection, number, gate, method.call, method.inflate, seconds)
         self._method = method
         self._request: bytes | None = None
         self._is_over = False

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from hpack.exceptions import HPACKDecodingError
-from hpack.huffman_table import decode_huffman
+from hpack import huffman_table
 from hpack.table import HeaderTable
+from librt.strings import BytesWriter
 from mypy_extensions import i64
 
 Fields = list[tuple[str, bytes]]
@@ -29,6 +29,11 @@ _FIELD_BYTES: Final = 32
 _NUMBER_BITS_MAX: Final = 28
 _STATIC: Final = [(name.decode(), value) for name, value in HeaderTable.STATIC_TABLE]
 _STATIC_COUNT: Final = 61
+_HUFFMAN: Final = bytes(number for step in huffman_table.HUFFMAN_TABLE for number in step)
+"""For each state and the next four bits: the next state, flags, and a symbol."""
+_MAY_END: Final[i64] = huffman_table.HUFFMAN_COMPLETE
+_HAS_SYMBOL: Final[i64] = huffman_table.HUFFMAN_EMIT_SYMBOL
+_IS_WRONG: Final[i64] = huffman_table.HUFFMAN_FAIL
 
 
 class HeaderError(Exception):
@@ -39,7 +44,7 @@ class HeaderError(Exception):
 class HeaderDecoder:
     """The fields of requests."""
 
-    __slots__ = ("_bytes", "_bytes_max", "_table", "is_steady", "is_too_large")
+    __slots__ = ("_bytes", "_bytes_max", "_table", "is_steady", "list_bytes")
 
     def __init__(self) -> None:
         self._table: Fields = []
@@ -48,8 +53,13 @@ class HeaderDecoder:
         self._bytes_max: i64 = TABLE_BYTES_MAX
         self.is_steady = False
         """The last block was nothing but references."""
-        self.is_too_large = False
+        self.list_bytes: i64 = 0
+        """Of the last block's fields, as the table counts them."""
+
+    @property
+    def is_too_large(self) -> bool:
         """The last block had more fields than are permitted; the others are missing."""
+        return self.list_bytes > LIST_BYTES_MAX
 
     def decode(self, block: bytes) -> Fields:
         """The fields of one block. One that no request may have has an empty name. Raises `HeaderError`."""
@@ -87,7 +97,7 @@ class HeaderDecoder:
             size += len(name) + len(value) + _FIELD_BYTES
             if size <= LIST_BYTES_MAX:
                 fields.append((name, value))
-        self.is_too_large = size > LIST_BYTES_MAX
+        self.list_bytes = size
         return fields
 
     def _field(self, index: i64) -> tuple[str, bytes]:
@@ -131,13 +141,26 @@ def _text(block: bytes, at: i64) -> tuple[bytes, i64]:
     end = start + size
     if end > len(block):
         raise HeaderError("a text without an end")
-    text = block[start:end]
-    if is_compressed:
-        try:
-            text = decode_huffman(text)
-        except HPACKDecodingError as error:
-            raise HeaderError(str(error)) from error
-    return text, end
+    return _expanded(block, start, end) if is_compressed else block[start:end], end
+
+
+def _expanded(block: bytes, start: i64, end: i64) -> bytes:
+    """A text in Huffman's code, by the library's table: its own loop is interpreted, and most calls of Go's
+    clients bring a text."""
+    text = BytesWriter()
+    state: i64 = 0
+    flags: i64 = _MAY_END
+    for half in range(2 * start, 2 * end):
+        byte: i64 = block[half >> 1]
+        step: i64 = 3 * (state << 4 | (byte & 0x0F if half & 1 else byte >> 4))
+        state, flags = _HUFFMAN[step], _HUFFMAN[step + 1]
+        if flags & _IS_WRONG:
+            raise HeaderError("a text that is not in Huffman's code")
+        if flags & _HAS_SYMBOL:
+            text.append(_HUFFMAN[step + 2])
+    if not flags & _MAY_END:
+        raise HeaderError("a text that ends inside of a symbol")
+    return text.getvalue()
 
 
 @final

@@ -21,7 +21,7 @@ from etcray.gateway.http.header_compression import LIST_BYTES_MAX, Fields, Heade
 from etcray.gateway.http.http2_frames import Fault
 from etcray.gateway.http.http2_streams import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, Answering, Stream
 from etcray.gateway.http.messages import Exchange, HttpRequest, HttpResponse, Outlet
-from etcray.gateway.http.request_head import RequestHead, is_trailers, read_head
+from etcray.gateway.http.request_head import AlikeHeads, RequestHead, is_trailers
 
 STREAMS_PER_CONNECTION_MAX: Final = 4_096
 """Concurrent HTTP/2 streams of one connection. etcd's default has no bound; a bound is what keeps
@@ -83,6 +83,7 @@ class Http2(Answering):
         self._decoder = HeaderDecoder()
         self._heads: dict[bytes, RequestHead] = {}
         """Of blocks that mean the same until the table changes."""
+        self._alike = AlikeHeads()
         self._block = b""
         self._block_stream = 0
         """The stream whose block of header fields is not complete; 0 if there is none."""
@@ -248,9 +249,9 @@ class Http2(Answering):
     def _read_head(self, number: int, block: bytes) -> RequestHead | None:
         """None if the request is refused for its header fields."""
         fields = self._decode(block)
-        head = None if self._decoder.is_too_large else read_head(fields)
-        if head is None:
-            too_large = self._decoder.is_too_large  # as grpc-go answers it
+        too_large = self._decoder.is_too_large
+        head = None if too_large else self._alike.read(fields, self._decoder.list_bytes)
+        if head is None:  # as grpc-go answers it
             self.fail(number, frames.FRAME_SIZE_ERROR if too_large else frames.PROTOCOL_ERROR)
         elif self._decoder.is_steady:
             if len(self._heads) >= HEADS_KEPT_MAX:

@@ -11,6 +11,11 @@ _OF_CONNECTIONS: Final = frozenset(
     ("connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade")
 )
 """HTTP/1.1 has them; in HTTP/2 they are malformed."""
+_TIMEOUT: Final = "grpc-timeout"
+ALIKE_HEADS_MAX: Final = 32
+"""That one connection keeps for requests with a time-out,"""
+ALIKE_BYTES_MAX: Final = 4096
+"""and how large their fields may be."""
 
 
 @final
@@ -37,16 +42,54 @@ class HeaderFields:
 class RequestHead:
     """Requests with the same header fields may share one."""
 
-    __slots__ = ("body_bytes", "headers", "method", "note", "path")
+    __slots__ = ("body_bytes", "headers", "method", "note", "path", "timeout")
 
-    def __init__(self, method: str, path: str, headers: HeaderFields, body_bytes: int) -> None:
+    def __init__(
+        self, method: str, path: str, headers: HeaderFields, body_bytes: int, timeout: bytes | None
+    ) -> None:
         self.method = method
         self.path = path
         self.headers = headers
         self.body_bytes = body_bytes
         """As announced; -1 if nothing was said."""
+        self.timeout = timeout
+        """Of a gRPC call. Where there is a note, `headers` may have that of an earlier one."""
         self.note: object = None
-        """The application's own: what it found out about such requests."""
+        """The application's own: what it found out about such requests, whatever their time-out."""
+
+
+@final
+class AlikeHeads:
+    """A gRPC client tells each call how much time it has left, so no two have the same fields. Those of one
+    connection that differ in nothing else are read once, and share their note."""
+
+    __slots__ = ("_known",)
+
+    def __init__(self) -> None:
+        self._known: dict[tuple[object, ...], RequestHead] = {}
+
+    def read(self, fields: Fields, size: int) -> RequestHead | None:
+        """As `read_head`. `size`: of the fields, in bytes."""
+        place = len(fields) - 1
+        while place >= 0 and fields[place][0] != _TIMEOUT:
+            place -= 1
+        if place < 0 or size > ALIKE_BYTES_MAX:
+            return read_head(fields)
+        others: list[object] = [*fields]
+        others[place] = None
+        alike = tuple(others)
+        timeout = fields[place][1]
+        known = self._known.get(alike)
+        if known is not None and known.note is not None:
+            same = RequestHead(known.method, known.path, known.headers, known.body_bytes, timeout)
+            same.note = known.note
+            return same
+        head = read_head(fields)
+        if head is not None:
+            if len(self._known) >= ALIKE_HEADS_MAX:
+                self._known.clear()
+            self._known[alike] = head
+        return head
 
 
 def read_head(fields: Fields) -> RequestHead | None:
@@ -54,6 +97,7 @@ def read_head(fields: Fields) -> RequestHead | None:
     special: dict[str, bytes] = {}
     others: Fields = []
     body_bytes = -1
+    timeout: bytes | None = None
     for name, value in fields:
         if name.startswith(":"):
             if others or name in special:
@@ -66,13 +110,17 @@ def read_head(fields: Fields) -> RequestHead | None:
             if not value.isdigit() or body_bytes >= 0 or len(value) > 18:
                 return None
             body_bytes = int(value)
+        elif name == _TIMEOUT:
+            timeout = value
         others.append((name, value))
     method, path = special.pop(":method", b""), special.pop(":path", b"")
     scheme = special.pop(":scheme", b"")
     special.pop(":authority", None)
     if special or not method or not scheme or not path.isascii() or path[:1] not in (b"/", b"*"):
         return None
-    return RequestHead(method.decode("latin-1"), path.decode("latin-1"), HeaderFields(others), body_bytes)
+    return RequestHead(
+        method.decode("latin-1"), path.decode("latin-1"), HeaderFields(others), body_bytes, timeout
+    )
 
 
 def is_trailers(fields: Fields) -> bool:
