@@ -14,6 +14,7 @@ from etcray.member.opened import OpenMember
 from etcray.member.peers import Peer, Peers, SnapshotChannel
 from etcray.member.waiters import run
 from etcray.transport.addresses import MemberUnreachableError
+from etcray.transport.server import PEER_WRITE_SECONDS_MAX
 from etcray_storage.progress import Job
 from etcray_storage.types import MemberId
 
@@ -70,8 +71,13 @@ class CalledMember(BlockingMember):
         if self._opened is None:
             return b""
         back = self.hear(envelope)
-        self.settle()
+        self.settle(PEER_WRITE_SECONDS_MAX)
         return back or NOTHING
+
+
+class Unknown:
+    def snapshot_chunk(self, chunk: bytes) -> bytes:
+        raise MemberUnreachableError("nobody knows yet where it listens")
 
 
 class Calls:
@@ -95,8 +101,9 @@ class Calls:
         self._callers.append(Caller(self, peers, peer))
         return self._callers[-1]
 
-    def snapshot_channel(self, member: MemberId) -> PeerChannel:
-        return self.channels[member]
+    def snapshot_channel(self, member: MemberId) -> PeerChannel | Unknown:
+        """As with sockets, one that nobody has introduced cannot be reached."""
+        return self.channels.get(member) or Unknown()
 
     def close(self) -> None:
         """Its callers have ended with their peers."""

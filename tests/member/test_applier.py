@@ -87,6 +87,21 @@ def test_what_nobody_waits_for_is_left_to_the_appliers_thread(applier: Applier) 
     assert applier.applied_index == 0
 
 
+def test_entries_gather_until_they_are_many(applier: Applier) -> None:
+    applier.enqueue([entry(1)])
+    applier.wake()
+    while not applier._is_pausing:
+        time.sleep(0.001)
+    last = applier_module.UNAWAITED_BYTES // len(entry(1).data) + 1
+    with applier.state:  # a follower's thread has heartbeats to hear, however long applying takes
+        applier.enqueue([entry(index) for index in range(2, last + 1)])
+        applier.apply_here()
+    deadline = time.monotonic() + 50  # half of the pause
+    while applier.applied_index < last:
+        assert time.monotonic() < deadline
+        time.sleep(0.001)
+
+
 def test_much_is_left_to_the_appliers_thread(applier: Applier) -> None:
     count = applier_module.HERE_BYTES_MAX // len(entry(1).data) + 1
     waiter = applier.expect((SESSION, count - 1))

@@ -65,7 +65,7 @@ class HeldWriter:
     def wake(self) -> None:
         pass
 
-    def write(self) -> None:
+    def write(self, seconds_max: float) -> None:
         pass
 
     def sync(self) -> None:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from pathlib import Path
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from etcray_storage.errors import StorageFatalError
 from etcray_storage.log import Log, LogWriter, Record
-from etcray_storage.log import writer as writer_module
 from etcray_storage.log.record import merge
 from etcray_storage.types import Entry, HardState, Index, MemberId, Term
 
@@ -105,7 +104,7 @@ def test_records_are_written_by_whoever_brings_them(tmp_path: Path) -> None:
     wrote: list[threading.Thread] = []
     writer.submit(record(1), lambda: wrote.append(threading.current_thread()))
     assert wrote == []
-    writer.write()
+    writer.write(math.inf)
     assert wrote == [here]
     writer.close()
     log.close()
@@ -117,12 +116,12 @@ def test_what_comes_while_another_thread_writes_is_not_forgotten(tmp_path: Path)
     done: list[int] = []
     last = threading.Event()
     writer.submit(record(1), lambda: done.append(1))
-    other = threading.Thread(target=writer.write)
+    other = threading.Thread(target=writer.write, args=(math.inf,))
     other.start()
     log.entered.acquire()
     writer.submit(record(2), lambda: done.append(2))
     writer.submit(record(3), last.set)
-    writer.write()  # returns at once: the turn is the other thread's
+    writer.write(math.inf)  # returns at once: the turn is the other thread's
     assert done == []
     log.gate.release(2)
     assert last.wait(10)
@@ -132,8 +131,7 @@ def test_what_comes_while_another_thread_writes_is_not_forgotten(tmp_path: Path)
     log.close()
 
 
-def test_a_slow_disk_is_left_to_the_writers_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(writer_module, "SLOW_WRITE_SECONDS", -1.0)
+def test_a_slow_disk_is_left_to_the_writers_thread(tmp_path: Path) -> None:
     log = small(tmp_path / "log")
     writer = LogWriter(log, _no_failure)
     wrote: list[str] = []
@@ -145,7 +143,7 @@ def test_a_slow_disk_is_left_to_the_writers_thread(tmp_path: Path, monkeypatch: 
 
     for index in (1, 2):
         writer.submit(record(index), on_durable)
-        writer.write()
+        writer.write(0.0)
         done.acquire()
     assert wrote == [threading.current_thread().name, "log-writer"]
     writer.close()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 import stat
@@ -86,6 +87,26 @@ def _log_base(cluster: LocalCluster, member: MemberId) -> int:
     opened = cluster.board.members[member]._opened
     assert opened is not None
     return opened.log.base_index
+
+
+@pytest.mark.parametrize(("seconds_max", "thread"), [(math.inf, "stream-read"), (1e-9, "log-writer")])
+def test_a_gateways_thread_writes_its_batch_only_to_a_quick_disk(tmp_path, monkeypatch, seconds_max, thread):
+    monkeypatch.setattr("etcray.transport.server.GATEWAY_WRITE_SECONDS_MAX", seconds_max)
+    with StreamCluster(tmp_path, nodes=1) as cluster:
+        cluster.open_session(1)
+        member = cluster.leader()
+        opened = member._require_open()
+        wait_for(lambda: not opened.writer._turn.locked() or None, "a log at rest")
+        append, wrote = opened.log.append, []
+        opened.log.append = lambda record: wrote.append(threading.current_thread().name) or append(record)
+        values = [b"%d" % number * 300_000 for number in range(1, 6)]  # each is more than one read
+        with closing(calls_of(cluster.spec, member.spec.id, "gateway")) as calls:
+            for sequence, value in enumerate(values, start=1):
+                batch = encode_batch(put_batch(1, sequence, {b"key": value}))
+                reply = api.decode_propose_reply(calls.call(Kind.PROPOSE, batch, 30))
+                assert reply.outcome is api.Outcome.ANSWERED
+                assert cluster.get(b"key") == value
+        assert wrote[-1] == thread
 
 
 def test_the_calls_of_gateways_and_the_history_are_answered(tmp_path: Path) -> None:

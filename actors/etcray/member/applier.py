@@ -8,7 +8,8 @@ client waits for one thread less to wake up.
 
 Where nobody waits for an entry, as on a follower, it is applied a little later, with those that come
 meanwhile: that costs less than to begin for each of them anew, and an ack does not compete with it for the
-interpreter. Whoever begins to wait has everything applied at once.
+interpreter. Whoever begins to wait has everything applied at once. So has a follower that has gathered
+enough, when it has sent an ack: the next entry goes to another one (`raft.carriers`), so no ack waits then.
 
 Two kinds of callers wait here. A proposal waits for the answers to its batch. A linearizable read
 waits until the index that ReadIndex gave it is applied, then reads under the lock under which entries
@@ -23,7 +24,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final, final
 
 from etcray.member.event_ring import EventRing
 from etcray.member.waiters import Waiter
@@ -34,7 +35,8 @@ from etcray_storage.mvcc.rows import Point, RevisionRow, RowsNeededError, ValueR
 from etcray_storage.types import Entry, EntryKind, Index, Membership
 
 UNAWAITED_PAUSE_SECONDS: Final = 0.01
-"""For how long entries gather for which nobody waits."""
+UNAWAITED_BYTES: Final = 8 * 1024
+"""For how long entries gather for which nobody waits, and up to which size."""
 
 HERE_BYTES_MAX: Final = 32 * 1024
 """More than this is left to the applier's thread: whoever learned of the commit has the next messages of a
@@ -58,9 +60,14 @@ class BatchWaiter(Waiter[BatchAnswer]):
         """When this member learned that a majority has it, by `time.monotonic`. Set with the answers."""
 
 
-class _Committed(NamedTuple):
-    entries: Sequence[Entry]
-    at: float
+@final
+class _Committed:
+    __slots__ = ("at", "bytes", "entries")
+
+    def __init__(self, entries: Sequence[Entry]) -> None:
+        self.entries = entries
+        self.at = time.monotonic()
+        self.bytes: int = sum(len(entry.data) for entry in entries)
 
 
 class FetchedRows:
@@ -115,13 +122,14 @@ class Applier:
         self._queue: deque[_Committed] = deque()
         """Committed, durable, not yet applied. Bounded by what the core hands out: it stops at
         UNCOMMITTED_BYTES_MAX on the leader, and a follower is sent no more than its window."""
+        self._queued_bytes = 0
         self._answers: dict[BatchId, list[BatchWaiter]] = {}
         self._applied_waiters: list[tuple[Index, int, Waiter[bool]]] = []
         self._waiter_number = 0
         self._turn = threading.Lock()
         """Whoever holds it takes entries from the queue and applies them."""
         self._is_pausing = False
-        """The thread lets entries gather. Woken only by somebody who waits for one."""
+        """The thread lets entries gather. Woken only by somebody who waits for one, or when they are many."""
         self._closed = False
         self._runner = threading.Thread(target=self._run, name="applier", daemon=True)
 
@@ -135,15 +143,16 @@ class Applier:
     def enqueue(self, entries: Sequence[Entry]) -> None:
         """Committed entries, each exactly once and in order. Called under the driver's lock. They wait for
         the next `wake` or `apply_here`."""
-        committed = _Committed(entries, time.monotonic())
+        committed = _Committed(entries)
         with self._changing:
+            self._queued_bytes += committed.bytes
             self._queue.append(committed)
 
     def wake(self) -> None:
         """Have the applier's thread apply what is queued."""
         if self._queue:
             with self._changing:
-                if not self._is_pausing:
+                if not self._is_pausing or self._queued_bytes >= UNAWAITED_BYTES:
                     self._wakeup.notify()
 
     def apply_here(self) -> None:
@@ -152,16 +161,12 @@ class Applier:
         if not self._queue:
             return
         is_awaited = self._answers or self._applied_waiters
-        if is_awaited and self._is_little() and self._turn.acquire(blocking=False):
+        if is_awaited and self._queued_bytes <= HERE_BYTES_MAX and self._turn.acquire(blocking=False):
             try:
                 self._apply_all()
             finally:
                 self._turn.release()
         self.wake()
-
-    def _is_little(self) -> bool:
-        with self._changing:
-            return sum(len(entry.data) for one in self._queue for entry in one.entries) <= HERE_BYTES_MAX
 
     def expect(self, batch: BatchId) -> BatchWaiter:
         """Register for the answers to a batch, before it is proposed."""
@@ -229,6 +234,7 @@ class Applier:
         self.events.reset(machine.revision, machine.compact_revision)
         with self._changing:
             self._queue.clear()
+            self._queued_bytes = 0
             waiting, self._applied_waiters = self._applied_waiters, []
         for _, _, waiter in waiting:
             waiter.resolve(None)
@@ -251,6 +257,7 @@ class Applier:
             if not self._queue:
                 return False
             committed = self._queue.popleft()
+            self._queued_bytes -= committed.bytes
         for entry in committed.entries:
             self._apply(entry, committed.at)
         return True
@@ -264,7 +271,8 @@ class Applier:
                 with self._changing:
                     while not is_busy and not self._queue and not self._closed:
                         self._wakeup.wait()
-                    if not self._closed and not self._answers and not self._applied_waiters:
+                    is_due = self._answers or self._applied_waiters or self._queued_bytes >= UNAWAITED_BYTES
+                    if not self._closed and not is_due:
                         self._is_pausing = True
                         self._wakeup.wait(UNAWAITED_PAUSE_SECONDS)
                         self._is_pausing = False

@@ -74,6 +74,15 @@ BRIEF_READS_MAX: Final = 512
 
 _KEY: Final = bytes([ReadKind.KEY])
 _KEYS: Final = bytes([ReadKind.KEY, ReadKind.KEY_AS_USER])
+_MAY: Final = bytes([ReadKind.MAY])
+
+
+def _is_brief(request: ReadRequest) -> bool:
+    """Single keys; or one question of permission, as those share who create watchers together."""
+    kinds = request.kinds
+    if len(kinds) <= BRIEF_READS_MAX and not kinds.strip(_KEYS):
+        return True
+    return len(kinds) == 1 and inner_kinds(kinds, request.requests) == _MAY
 
 
 class Calls:
@@ -103,8 +112,9 @@ class Calls:
 
     # --- proposals ----------------------------------------------------------------------------
 
-    def propose(self, encoded_batch: bytes) -> Steps[ProposeReply]:
-        """Replicate a batch and return its answers once they are applied here.
+    def propose(self, encoded_batch: bytes, settles: bool = False) -> Steps[ProposeReply]:
+        """Replicate a batch and return its answers once they are applied here. A caller that `settles` calls
+        `Replica.settle` behind the first step.
 
         Raises msgspec.DecodeError for bytes that are no batch; nothing has entered the log then.
         """
@@ -113,16 +123,18 @@ class Calls:
             refusal = yield from self._examine(batch)
             if refusal is not None:
                 return refusal
-            return (yield from self._propose(batch, encoded_batch, EntryKind.MEMBERSHIP))
-        return (yield from self._propose(batch, encoded_batch, EntryKind.COMMANDS))
+            return (yield from self._propose(batch, encoded_batch, EntryKind.MEMBERSHIP, False))
+        return (yield from self._propose(batch, encoded_batch, EntryKind.COMMANDS, settles))
 
-    def _propose(self, batch: Batch, encoded_batch: bytes, kind: EntryKind) -> Steps[ProposeReply]:
+    def _propose(
+        self, batch: Batch, encoded_batch: bytes, kind: EntryKind, settles: bool
+    ) -> Steps[ProposeReply]:
         begun = time.monotonic()
         batch_id = (batch.session, batch.sequence)
         waiter = self._applier.expect(batch_id)
         payload = encode_payload(Payload(self._time_ms(), [encoded_batch]))
         try:
-            self._driver.propose(payload, kind=kind)
+            self._driver.propose(payload, kind=kind, settles=settles)
         except NotLeaderError as e:
             self._applier.forget(batch_id, waiter)
             return self._propose_reply(Outcome.NOT_LEADER, leader=e.leader)
@@ -193,7 +205,7 @@ class Calls:
         """Answer reads from the state machine, after a ReadIndex round if they ask for it."""
         begun = time.monotonic()
         request = decode_read_request(encoded_request)
-        is_brief = len(request.kinds) <= BRIEF_READS_MAX and not request.kinds.strip(_KEYS)
+        is_brief = _is_brief(request)
         if request.linearizable:
             try:
                 waiter = self._driver.read_index()

@@ -14,8 +14,8 @@ that blocks happens under the mutex.
     a gateway's call                         propose(data), read_index(), transfer_leadership(member)
     the timer thread                         tick(now)
 
-Writing the log and applying do block, and come after the mutex. Whoever brings a peer's messages may do
-both itself (`settles`); otherwise the log writer and the applier are woken.
+Writing the log and applying do block, and come after the mutex. Whoever brings a peer's messages, or a
+batch, may do both itself (`settles`); otherwise the log writer and the applier are woken.
 
 Durability before promises: a vote or an ack (`Ready.messages_after_sync`) leaves in the log writer's
 callback for the record that covers it, never earlier. The writer calls back in the order of
@@ -87,8 +87,8 @@ class RecordWriter(Protocol):
     def wake(self) -> None:
         """Have another thread write what was submitted."""
 
-    def write(self) -> None:
-        """Write it on this thread. Not under the mutex, which the callbacks take."""
+    def write(self, seconds_max: float) -> None:
+        """Write it on this thread, if that has been so quick. Not under the mutex, which callbacks take."""
 
 
 class ReadWaiter(Waiter[bool]):
@@ -212,14 +212,21 @@ class Driver:
                 self._raft.peers_found(self._clock())
                 self._perform()
 
-    def propose(self, data: bytes, term: Term | None = None, kind: EntryKind = EntryKind.COMMANDS) -> None:
+    def propose(
+        self,
+        data: bytes,
+        term: Term | None = None,
+        kind: EntryKind = EntryKind.COMMANDS,
+        *,
+        settles: bool = False,
+    ) -> None:
         """Append one entry, in `term` or in whichever term this member leads. Raises NotLeaderError, which
-        names the leader, or ProposalDroppedError; nothing was done then."""
+        names the leader, or ProposalDroppedError; nothing was done then. `settles`: see `step`."""
         with self._mutex:
             if self._retired or (term is not None and term != self.soft_state.term):
                 raise NotLeaderError(self.soft_state.leader)
             self._raft.propose(data, self._clock(), kind)
-            self._perform()
+            self._perform(settles=settles)
 
     def read_index(self) -> ReadWaiter:
         """A waiter that is resolved once everything that was committed when this was called is

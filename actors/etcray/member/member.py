@@ -145,10 +145,10 @@ class Member:
         opened = self._opened
         return None if opened is None else opened.replica.exchange.take(envelope)
 
-    def settle(self) -> None:
+    def settle(self, write_seconds_max: float) -> None:
         opened = self._opened
         if opened is not None:
-            opened.replica.settle()
+            opened.replica.settle(write_seconds_max)
 
     def receive_snapshot_chunk(self, payload: bytes) -> bytes:
         with self._in_use() as opened:

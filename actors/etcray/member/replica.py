@@ -193,10 +193,11 @@ class Replica:
             surroundings.streams.mutex,
         )
 
-    def settle(self) -> None:
-        """Write and apply what came of `exchange.take`, on this thread: no other one has to wake up first.
-        Once for all that came together, because a synced write costs the same for one record as for many."""
-        self._writer.write()
+    def settle(self, write_seconds_max: float) -> None:
+        """Write and apply what came of `exchange.take` or `calls.propose`, on this thread: no other one has
+        to wake up first. Once for all that came together, because a synced write costs the same for one
+        record as for many. A disk that takes longer is left to the log's own thread."""
+        self._writer.write(write_seconds_max)
         self.applier.apply_here()
 
     def begin(self) -> None:

@@ -6,6 +6,7 @@ See `etcray.transport`: this is where a member and its listener meet.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from etcray.member import api
@@ -38,11 +39,11 @@ class Serving:
         }
         """By their `Kind`: those that may block,"""
         calls = opened.replica.calls
-        self.waiting_calls: dict[int, Callable[[bytes], Steps[bytes]]] = {
-            Kind.PROPOSE: _encoded_later(calls.propose),
-            Kind.READ: _encoded_later(member.read_later),
-            Kind.KEEP_ALIVE: _encoded_later(calls.keep_alive),
-            Kind.WATCH: _encoded_later(opened.watching.watch),
+        self.waiting_calls: dict[int, Callable[[bytes], Steps[Any]]] = {
+            Kind.PROPOSE: partial(calls.propose, settles=True),
+            Kind.READ: member.read_later,
+            Kind.KEEP_ALIVE: calls.keep_alive,
+            Kind.WATCH: opened.watching.watch,
         }
         """and those that take moments, but for what they wait for."""
         self.hear = member.hear
@@ -51,13 +52,6 @@ class Serving:
 
 def _encoded(call: Callable[[bytes], Any]) -> Callable[[bytes], bytes]:
     return lambda request: api.encode(call(request))
-
-
-def _encoded_later(call: Callable[[bytes], Steps[Any]]) -> Callable[[bytes], Steps[bytes]]:
-    def begin(request: bytes) -> Steps[bytes]:
-        return api.encode((yield from call(request)))
-
-    return begin
 
 
 def serve(member: Member, opened: OpenMember, streams: PeerStreams) -> StreamServer:

@@ -72,8 +72,8 @@ class FrameDecoder:
         """Of the payload that is not complete; or, if `_head` is None, of a header."""
         self._head: tuple[int, int] | None = None
         """Kind and number of that payload's frame."""
-        self._missing = 0
-        """Bytes of that payload."""
+        self.missing = 0
+        """Bytes of that payload; 0 if there is none."""
 
     @property
     def is_empty(self) -> bool:
@@ -84,14 +84,14 @@ class FrameDecoder:
         """The frames that these bytes complete. Raises FrameError; the decoder is of no use then."""
         frames: list[Frame] = []
         if self._head is not None:
-            if len(data) < self._missing:
+            if len(data) < self.missing:
                 self._parts.append(data)
-                self._missing -= len(data)
+                self.missing -= len(data)
                 return frames
-            self._parts.append(data[: self._missing])
+            self._parts.append(data[: self.missing])
             frames.append(Frame(*self._head, b"".join(self._parts)))
-            data = data[self._missing :]
-            self._head = None
+            data = data[self.missing :]
+            self._head, self.missing = None, 0
         elif self._parts:
             data = self._parts[0] + data
         self._parts = []
@@ -103,7 +103,7 @@ class FrameDecoder:
             position += HEADER_BYTES
             if end - position < length:
                 self._head = kind, number
-                self._missing = length - (end - position)
+                self.missing = length - (end - position)
                 self._parts = [data[position:]]
                 return frames
             frames.append(Frame(kind, number, data[position : position + length]))

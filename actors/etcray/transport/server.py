@@ -2,10 +2,10 @@
 
 Each connection has a thread that reads. A peer's messages go to the core right there, and what came
 together is written to the log by the same thread; if the disk is slow, the log's own thread does it, and
-the next envelope is not kept waiting. A gateway's batch is proposed right there as well, its leases are
-renewed and its watch waits, and none of these holds a thread: the call is a generator (`member.waiters`),
-kept in a table until what it waits for is resolved, and whoever resolves that sends the answer. Other calls
-may block or take long, and run on workers.
+the next envelope is not kept waiting. A gateway's batch is proposed and written in the same way, its leases
+are renewed and its watch waits, and none of these holds a thread: the call is a generator
+(`member.waiters`), kept in a table until what it waits for is resolved, and whoever resolves that sends the
+answer. Other calls may block or take long, and run on workers.
 
 Who resolves a waiter may hold locks (`Waiter.then`), so only waits for answers to a batch, and for events,
 are continued on the spot: what follows them takes no lock but the applier's condition or the ring's. What
@@ -20,15 +20,16 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, final
 
 import msgspec
 
+from etcray.member import api
 from etcray.member.driver import ReadWaiter
 from etcray.member.waiters import Steps
 from etcray.transport.addresses import StreamAddress, listen_tcp, listen_unix, prepare, read_frame, sealed
@@ -50,25 +51,49 @@ STREAM_CONNECTIONS_MAX: Final = 256
 STREAM_WORKERS_MAX: Final = 64
 """Threads of a member for calls that block: at most so many run at once, the others wait."""
 
-
+FAILURE_BYTES_MAX: Final = 1_024
 READ_BYTES: Final = 64 * 1024
 SWEEP_SECONDS: Final = 0.25
 """How often calls are looked for that have waited too long; a watch without news is one of them."""
 
 
-class _Suspended(NamedTuple):
-    """A call that waits."""
-
-    steps: Steps[bytes]
-    answer: Callable[[Kind, bytes], None]
-    deadline: float
+PEER_WRITE_SECONDS_MAX: Final = 0.02
+"""A peer's thread writes the log while that takes no longer: meanwhile it does not hear the peer."""
+GATEWAY_WRITE_SECONDS_MAX: Final = 0.001
+"""The same for a gateway's, whose reads would wait."""
 
 
-class _Reader(threading.local):
-    """What a connection's thread has to do when it is through with what it read."""
+@final
+class _Call:
+    """From its frame to its answer."""
 
-    ready: list[int] | None = None
-    """Numbers of calls that go on then. None on all other threads, and while it reads."""
+    __slots__ = ("_connection", "_number", "deadline")
+
+    def __init__(self, connection: _Connection, number: int) -> None:
+        self._connection = connection
+        self._number = number
+        self.deadline = 0.0
+        """Of what it waits for."""
+
+    def answer(self, reply: bytes) -> None:
+        self._connection.answer(Kind.ANSWER, self._number, reply)
+
+    def fail(self, error: Exception) -> None:
+        told = f"{type(error).__name__}: {error}".encode()[:FAILURE_BYTES_MAX]
+        self._connection.answer(Kind.FAILED, self._number, told)
+
+    def work(self, call: Callable[[bytes], bytes], request: bytes) -> None:
+        """For a worker."""
+        try:
+            reply = call(request)
+        except Exception as error:
+            self.fail(error)
+        else:
+            self.answer(reply)
+
+    def answering(self, steps: Steps[Any]) -> Steps[None]:
+        """The same steps, and the answer behind the last."""
+        self.answer(api.encode((yield from steps)))
 
 
 class _Suspension:
@@ -77,54 +102,51 @@ class _Suspension:
     def __init__(self, workers: ThreadPoolExecutor) -> None:
         self._workers = workers
         self._numbers = count(1)
-        self._waiting: dict[int, _Suspended] = {}
+        self._waiting: dict[int, tuple[_Call, Steps[None]]] = {}
         """Whoever takes one out goes on with it: so it goes on once."""
-        self._reader = _Reader()
+        self.ready: dict[int, list[int]] = {}
+        """For the thread of each connection: numbers of calls that go on when it is through with what it
+        read."""
 
-    def go_on(self, steps: Steps[bytes], answer: Callable[[Kind, bytes], None]) -> None:
+    def go_on(self, call: _Call, steps: Steps[None]) -> None:
         """Up to the next wait, or to the answer."""
         try:
-            wait = next(steps)
-        except StopIteration as end:
-            answer(Kind.ANSWER, end.value)
-            return
+            wait = next(steps, None)
         except Exception as error:
-            answer(Kind.FAILED, describe(error))
+            call.fail(error)
+            return
+        if wait is None:
             return
         number = next(self._numbers)
-        self._waiting[number] = _Suspended(steps, answer, time.monotonic() + wait.seconds)
+        call.deadline = time.monotonic() + wait.seconds
+        self._waiting[number] = call, steps
         if isinstance(wait.waiter, ReadWaiter):
-            wait.waiter.then(lambda: self._hand_over(number, wait.is_brief_then))
+            is_brief = wait.is_brief_then
+            wait.waiter.then(lambda: self._hand_over(number, is_brief))
         else:
             wait.waiter.then(lambda: self._resume(number))
 
     def _resume(self, number: int) -> None:
-        call = self._waiting.pop(number, None)
-        if call is not None:
-            self.go_on(call.steps, call.answer)
+        waiting = self._waiting.pop(number, None)
+        if waiting is not None:
+            self.go_on(waiting[0], waiting[1])
 
     def _hand_over(self, number: int, is_brief: bool) -> None:
-        if is_brief and self._reader.ready is not None:
-            self._reader.ready.append(number)
+        ready = self.ready.get(threading.get_ident())
+        if is_brief and ready is not None:
+            ready.append(number)
             return
         with suppress(RuntimeError):  # the member is being closed
             self._workers.submit(self._resume, number)
 
-    @contextmanager
-    def reading(self) -> Generator[None]:
-        """For a connection's thread, around what it does with what it read: then it goes on with the calls
-        that were waiting for that."""
-        ready = self._reader.ready = []
-        try:
-            yield
-        finally:
-            for number in ready:  # which may grow meanwhile
-                self._resume(number)
-            self._reader.ready = None
+    def resume_all(self, ready: list[int]) -> None:
+        """And those that become ready meanwhile."""
+        while ready:
+            self._resume(ready.pop(0))
 
     def sweep(self, now: float) -> None:
         """Go on with those whose time is over. On a thread that holds no lock."""
-        for number, call in list(self._waiting.items()):
+        for number, (call, _) in self._waiting.copy().items():
             if call.deadline <= now:
                 self._resume(number)
 
@@ -142,7 +164,9 @@ class StreamServer:
         self._lock = threading.Lock()
         self._connections: set[_Connection] = set()
         self._listeners: list[socket.socket] = []
+        self.is_closed = False
         self._closed = threading.Event()
+        """The same, for whoever waits."""
         self.address = StreamAddress(hostname=socket.gethostname(), unix_path=str(path))
         """Replaced when it begins to listen for other hosts, too."""
         self._accept_on(listen_unix(path))
@@ -151,7 +175,7 @@ class StreamServer:
     def listen_beyond(self, host: str) -> None:
         """Listen on a TCP port of this address, too, for actors on other hosts. Idempotent."""
         with self._lock:
-            if self.address.port or self._closed.is_set():
+            if self.address.port or self.is_closed:
                 return
             if self._credentials.authority is not None:
                 context_of(self._credentials.authority, listens=True)  # if it is of no use, that is said here
@@ -162,6 +186,7 @@ class StreamServer:
 
     def close(self) -> None:
         """Cut all connections. Calls that are under way get no answer. Idempotent."""
+        self.is_closed = True
         self._closed.set()
         with self._lock:
             listeners, self._listeners = self._listeners, []
@@ -182,7 +207,7 @@ class StreamServer:
         threading.Thread(target=self._accept, args=(listener,), name="stream-accept", daemon=True).start()
 
     def _accept(self, listener: socket.socket) -> None:
-        while not self._closed.is_set():
+        while not self.is_closed:
             try:
                 connection, _ = listener.accept()
             except OSError as error:
@@ -191,7 +216,7 @@ class StreamServer:
                 sys.stderr.write(f"member {self._served.member:x} cannot accept: {error}\n")
                 continue
             with self._lock:
-                is_full = len(self._connections) >= STREAM_CONNECTIONS_MAX or self._closed.is_set()
+                is_full = len(self._connections) >= STREAM_CONNECTIONS_MAX or self.is_closed
                 if not is_full:
                     serving = _Connection(self, connection)
                     self._connections.add(serving)
@@ -224,7 +249,7 @@ class StreamServer:
         connection.sendall(header(Kind.WELCOME, 0, len(welcome)) + welcome)
         connection.settimeout(None)
 
-    def take(self, frame: Frame, line: Line, answer: Callable[[Kind, bytes], None]) -> None:
+    def take(self, frame: Frame, connection: _Connection) -> None:
         """What is in one frame. Raises FrameError for what makes no sense."""
         if frame.kind == Kind.MESSAGES:
             try:
@@ -232,32 +257,30 @@ class StreamServer:
             except msgspec.DecodeError as error:
                 raise FrameError(f"no envelope: {error}") from error
             if back is not None:
-                line.send(Kind.MESSAGES, 0, back)
+                connection.answer(Kind.MESSAGES, 0, back)
         elif (begin := self._served.waiting_calls.get(frame.kind)) is not None:
-            self.suspension.go_on(begin(frame.payload), answer)
-        elif (call := self._served.calls.get(frame.kind)) is not None:
+            call = _Call(connection, frame.number)
+            self.suspension.go_on(call, call.answering(begin(frame.payload)))
+        elif (work := self._served.calls.get(frame.kind)) is not None:
             try:
-                self._workers.submit(_work, call, frame.payload, answer)
+                self._workers.submit(_Call(connection, frame.number).work, work, frame.payload)
             except RuntimeError as error:
                 raise FrameError("the member is being closed") from error
         else:
             raise FrameError(f"a frame of kind {frame.kind}")
 
-    def settle(self) -> None:
-        self._served.settle()
+    def settle(self, write_seconds_max: float) -> None:
+        if not self.is_closed:
+            self._served.settle(write_seconds_max)
 
     def fail(self, error: BaseException) -> None:
         """A connection's thread ended of a defect."""
-        if not self._closed.is_set():
+        if not self.is_closed:
             self._served.fail(error)
 
     def forget(self, connection: _Connection) -> None:
         with self._lock:
             self._connections.discard(connection)
-
-    @property
-    def is_closed(self) -> bool:
-        return self._closed.is_set()
 
 
 class _Connection:
@@ -292,16 +315,37 @@ class _Connection:
 
     def _serve(self) -> None:
         decoder = FrameDecoder(STREAM_REQUEST_BYTES_MAX)
-        while data := self._connection.recv(READ_BYTES):
-            with self._server.suspension.reading():
-                hears = False
-                for frame in decoder.feed(data):
-                    if self._server.is_closed:
-                        return
-                    self._take(frame)
-                    hears = hears or frame.kind == Kind.MESSAGES
-                if hears:
-                    self._server.settle()
+        suspension, ready = self._server.suspension, list[int]()
+        suspension.ready[threading.get_ident()] = ready
+        try:
+            while data := self._receive(decoder.missing):
+                self._take_all(decoder.feed(data))
+                suspension.resume_all(ready)
+        finally:
+            del suspension.ready[threading.get_ident()]
+            suspension.resume_all(ready)
+
+    def _receive(self, missing: int) -> bytes:
+        """The rest of a large frame at once: behind each read this thread has to wait for Python's lock."""
+        if missing > READ_BYTES:
+            return self._connection.recv(missing, socket.MSG_WAITALL)
+        return self._connection.recv(READ_BYTES)
+
+    def _take_all(self, frames: list[Frame]) -> None:
+        """What came together is written together."""
+        write_seconds_max = 0.0
+        try:
+            for frame in frames:
+                if self._server.is_closed:
+                    raise FrameError("the member is being closed")
+                if frame.kind == Kind.MESSAGES:
+                    write_seconds_max = PEER_WRITE_SECONDS_MAX
+                elif frame.kind == Kind.PROPOSE:
+                    write_seconds_max = GATEWAY_WRITE_SECONDS_MAX
+                self._take(frame)
+        finally:
+            if write_seconds_max:
+                self._server.settle(write_seconds_max)
 
     def _take(self, frame: Frame) -> None:
         number = frame.number
@@ -309,24 +353,9 @@ class _Connection:
             if len(self._calls) >= STREAM_CALLS_MAX or number in self._calls:
                 raise FrameError(f"call {number} beside {len(self._calls)} others")
             self._calls.add(number)
+        self._server.take(frame, self)
 
-        def answer(kind: Kind, payload: bytes) -> None:
-            self._calls.discard(number)
-            self._line.send(kind, number, payload)
-
-        self._server.take(frame, self._line, answer)
-
-
-def _work(call: Callable[[bytes], bytes], request: bytes, answer: Callable[[Kind, bytes], None]) -> None:
-    """A call, on a worker."""
-    try:
-        reply = call(request)
-    except Exception as error:
-        answer(Kind.FAILED, describe(error))
-    else:
-        answer(Kind.ANSWER, reply)
-
-
-def describe(error: BaseException) -> bytes:
-    """For whoever made the call."""
-    return f"{type(error).__name__}: {error}".encode()[:1_024]
+    def answer(self, kind: Kind, number: int, payload: bytes) -> None:
+        """From any thread."""
+        self._calls.discard(number)
+        self._line.send(kind, number, payload)

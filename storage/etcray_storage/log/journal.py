@@ -30,7 +30,7 @@ from etcray_storage.log.record import (
     Row,
     decode_header,
     decode_row,
-    encode_row,
+    encode_numbers,
     row_checksum,
 )
 from etcray_storage.log.room import Room
@@ -89,15 +89,15 @@ class Journal:
 
     def append(self, row: Row) -> None:
         """Add a row; durable when it returns. Raises StorageFullError: the file is as it was before."""
-        stored = encode_row(row)
+        length = ROW_BYTES_MIN + len(row.payload)
         start = self._starts[-1]
         try:
-            self._write([_LENGTH.pack(len(stored)), stored], start)
+            self._write([_LENGTH.pack(length) + encode_numbers(row), row.payload], start)
         except OSError:
             with translated(f"write {self.path}"):
                 self.trim()  # an error of this ends the log, a full disk does not
                 raise
-        self._starts.append(start + _LENGTH.size + len(stored))
+        self._starts.append(start + _LENGTH.size + length)
         self.bytes += len(row.payload)
 
     def _write(self, parts: list[bytes], start: int) -> None:

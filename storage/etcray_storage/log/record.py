@@ -99,8 +99,13 @@ def make_row(
     return Row(sequence, term, vote, commit, first, last, checksum, payload)
 
 
+def encode_numbers(row: Row) -> bytes:
+    """What is stored in front of the payload."""
+    return _PREFIX.pack(*row[:7])
+
+
 def encode_row(row: Row) -> bytes:
-    return _PREFIX.pack(*row[:7]) + row.payload
+    return encode_numbers(row) + row.payload
 
 
 def decode_row(stored: bytes) -> Row:

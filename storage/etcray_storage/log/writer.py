@@ -29,8 +29,7 @@ LOG_QUEUE_RECORDS_MAX: Final = 65_536
 
 
 SLOW_WRITE_SECONDS: Final = 0.02
-"""After a write that took longer, nobody writes but the writer's own thread, until it is quick again: a peer
-whose call does not return for long does not say the next thing either."""
+"""A write that takes longer is told of."""
 
 
 @final
@@ -77,7 +76,8 @@ class LogWriter:
         self._jobs: Final[deque[_Job]] = deque()
         self._turn = threading.Lock()
         """Whoever holds it takes jobs and writes."""
-        self._is_slow = False
+        self._last_seconds = 0.0
+        """What the last write took."""
         self.writes: Final = disk_histogram()
         """How long each took, its sync included."""
         self.written_bytes = 0
@@ -104,15 +104,16 @@ class LogWriter:
         if self._jobs:
             self._wakeups.put(True)
 
-    def write(self) -> None:
+    def write(self, seconds_max: float) -> None:
         """Write what is queued on this thread, which has nothing better to do; or leave it to another one
-        that is at it, or to the writer's thread if the disk is slow. Nothing is forgotten:
+        that is at it, or to the writer's thread if the last write took more than `seconds_max`. Nothing is
+        forgotten:
 
         1. A takes its turn, and the record r1. 2. B submits r2, finds the turn taken, and goes.
         3. A lets go of the turn, looks at the queue, finds r2, and wakes the writer's thread.
 
         If B submits after A has looked, the turn is free when B tries to take it."""
-        if not self._is_slow and self._jobs:
+        if self._last_seconds <= seconds_max and self._jobs:
             if not self._turn.acquire(blocking=False):
                 return
             self._write_next()
@@ -149,10 +150,10 @@ class LogWriter:
                 begun = time.monotonic()
                 self._store(jobs)
                 seconds = time.monotonic() - begun
-                self._is_slow = seconds > SLOW_WRITE_SECONDS
+                self._last_seconds = seconds
                 self.writes.note(seconds)
                 self.written_bytes += sum([each.bytes for each in jobs])
-                if self._is_slow:
+                if seconds > SLOW_WRITE_SECONDS:
                     self._on_slow(seconds)
                 self._check_owned()
                 for each in jobs:
