@@ -92,6 +92,17 @@ def response_header(cluster_id: int, member_id: int, revision: int, term: int) -
     )
 
 
+def header_around(start: bytes, revision: i64, end: bytes) -> bytes:
+    """The same, of fields that are encoded already: those before the revision, and those behind it."""
+    writer = BytesWriter()
+    write_number(writer, 0x0A, len(start) + (number_bytes(revision) if revision else 0) + len(end))
+    writer.write(start)
+    if revision:
+        write_number(writer, 0x18, revision)
+    writer.write(end)
+    return writer.getvalue()
+
+
 def revision_header(revision: int) -> bytes:
     """Field 1 of the response to an operation inside a transaction: only a revision."""
     return bytes_field(1, varint_field(3, revision))

@@ -61,9 +61,10 @@ class WatchingGateway:
                 self.hub.catch_ups.answered(read, found)
             else:
                 self.hub.catch_ups.failed(read)
-        while (data := self.hub.take(self.stream)) is not None:
-            response = WatchResponse.FromString(data)
-            self.recordings[response.watch_id].responses.append(response)
+        while some := self.hub.take(self.stream):
+            for data in some:
+                response = WatchResponse.FromString(data)
+                self.recordings[response.watch_id].responses.append(response)
 
     def advance_until(self, reached: Callable[[], bool], what: str, only: MemberId | None = None) -> None:
         def check() -> bool | None:

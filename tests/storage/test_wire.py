@@ -207,3 +207,9 @@ def test_a_found_pair_is_the_whole_answer(value: bytes) -> None:
     pair = KeyValue(key=b"k", value=value)
     response = RangeResponse(kvs=[pair], count=1)
     assert wire.found_pair(pair.SerializeToString()) == response.SerializeToString()
+
+
+@pytest.mark.parametrize("revision", [0, 1, 127, 128, 1 << 14, 1 << 40, (1 << 63) - 1])
+def test_a_header_of_encoded_fields_is_the_same(revision: int) -> None:
+    start, end = wire.varint_field(1, 1 << 63) + wire.varint_field(2, 5), wire.varint_field(4, 300)
+    assert wire.header_around(start, revision, end) == wire.response_header(1 << 63, 5, revision, 300)

@@ -33,8 +33,9 @@ def begin(request: WatchCreateRequest) -> tuple[WatchHub, WatchStream]:
 
 def taken(hub: WatchHub, stream: WatchStream) -> list[WatchResponse]:
     found = []
-    while (data := hub.take(stream)) is not None:
-        found.append(WatchResponse.FromString(data))
+    while some := hub.take(stream):
+        for data in some:
+            found.append(WatchResponse.FromString(data))
     return found
 
 

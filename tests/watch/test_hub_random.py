@@ -167,9 +167,9 @@ class World:
     def read_some(self) -> None:
         client = self.rng.choice(self.clients)
         for _ in range(self.rng.choice([1, 3, 1000])):
-            data = self.hub.take(client.stream)
-            if data is None:
+            if not client.stream.queue:
                 return
+            (data,) = self.hub.take(client.stream, bytes_max=1)
             client.read(data)
 
     def ask_progress(self) -> None:
@@ -200,8 +200,9 @@ class World:
                 assert found is not None
                 self.hub.catch_ups.answered(read, found)
             for client in self.clients:
-                while (data := self.hub.take(client.stream)) is not None:
-                    client.read(data)
+                while some := self.hub.take(client.stream):
+                    for data in some:
+                        client.read(data)
             if self.hub.position == self.store.revision and self.all_synced():
                 return
         raise AssertionError("it never settles")

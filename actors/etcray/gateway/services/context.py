@@ -81,8 +81,7 @@ class ServiceContext:
             self._header_revision = -1
         if reply.revision != self._header_revision:
             self._header_revision = reply.revision
-            revision = wire.varint_field(3, reply.revision)
-            self._header = wire.bytes_field(1, self._header_start + revision + self._header_end)
+            self._header = wire.header_around(self._header_start, reply.revision, self._header_end)
         return self._header + reply.body
 
     def admit(self, call: Call) -> Awaitable[None] | None:

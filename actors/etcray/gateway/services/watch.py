@@ -15,8 +15,9 @@ running one.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from typing import Final, final
+
+from mypy_extensions import mypyc_attr
 
 from etcray.gateway.dispatch.leader_guard import LeaderGuard
 from etcray.gateway.dispatch.proposals import Reply
@@ -114,6 +115,7 @@ class WatchService:
         self._is_looking = False
 
 
+@mypyc_attr(acyclic=True)
 @final
 class _Request:
     """It waits for its turn."""
@@ -151,7 +153,7 @@ class _Watching(Conversation):
         self._by = by
         self._service = service
         service.open[self] = None
-        self._waiting: deque[_Request] = deque()
+        self._waiting: list[_Request] = []
         """Creations whose permission is being asked for, and what came behind them."""
         self._asked: asyncio.Future[Reply] | None = None
         """The last of these questions: it tells us when it is answered."""
@@ -202,14 +204,24 @@ class _Watching(Conversation):
     def _go_on(self) -> None:
         """In the order in which they came."""
         waiting = self._waiting
-        while waiting and ((allowed := waiting[0].allowed) is None or allowed.done()):
-            request = waiting.popleft()
+        answered: asyncio.Future[Reply] | None = None  # many in a row may share it
+        refusal: BaseException | None = None
+        count = 0
+        while count < len(waiting):
+            request = waiting[count]
+            allowed = request.allowed
+            if allowed is not None and allowed is not answered:
+                if not allowed.done():
+                    break
+                answered, refusal = allowed, allowed.exception()
+            count += 1
             if allowed is not None:
-                self._create(request, allowed.exception())
+                self._create(request, refusal)
                 if request.since != self._service.changes:
                     self._service.look_again()
             elif request.message is not None:
                 self._obey(request.message)
+        del waiting[:count]
 
     def _create(self, request: _Request, refusal: BaseException | None) -> None:
         answered = self._context.dispatcher.highest_revision
@@ -260,7 +272,7 @@ class _Watching(Conversation):
         stream, responses = self._stream, self._responses
         was_busy = bool(stream.queue) and self.is_busy()
         while stream.queue and not responses.is_behind():
-            responses.send(self._hub.take_some(stream))
+            responses.send(self._hub.take(stream))
         if stream.error is not None:
             responses.fail(stream.error)
         elif was_busy and not self.is_busy():

@@ -124,6 +124,7 @@ class WatchHub:
             self._drop(watcher)
         self.buffered_bytes -= stream.queued_bytes
         stream.queue.clear()
+        stream.tails.clear()
         stream.queued_bytes = 0
 
     def end_stream(self, stream: WatchStream, error: EtcdError) -> None:
@@ -133,12 +134,17 @@ class WatchHub:
             stream.error = error
             stream.notify()
 
-    def take(self, stream: WatchStream) -> bytes | None:
-        """The next response, for the client that is ready to read it."""
-        if not stream.queue:
-            return None
-        head, tail = stream.queue.popleft()
-        size = len(head) + len(tail)
+    def take(self, stream: WatchStream, bytes_max: int = TAKEN_BYTES) -> list[bytes]:
+        """The next responses, for the client that is ready to read them: one if there is any, and more until
+        they have so many bytes."""
+        heads, tails = stream.queue, stream.tails
+        taken: list[bytes] = []
+        size = 0
+        while len(taken) < len(heads) and size < bytes_max:
+            head, tail = heads[len(taken)], tails[len(taken)]
+            taken.append(head + tail if len(tail) else head)
+            size += len(head) + len(tail)
+        del heads[: len(taken)], tails[: len(taken)]
         stream.queued_bytes -= size
         self.buffered_bytes -= size
         if stream.parked and stream.read_enough:
@@ -146,15 +152,6 @@ class WatchHub:
                 self.catch_ups.wait(watcher)
             stream.parked.clear()
             self.schedule()
-        return head + tail
-
-    def take_some(self, stream: WatchStream) -> list[bytes]:
-        """The next responses, as many as are worth one write."""
-        taken: list[bytes] = []
-        size = 0
-        while size < TAKEN_BYTES and (response := self.take(stream)) is not None:
-            taken.append(response)
-            size += len(response)
         return taken
 
     # --- what clients ask for -----------------------------------------------------------------
@@ -388,7 +385,8 @@ class WatchHub:
     def _queue(self, stream: WatchStream, head: bytes, tail: bytes) -> None:
         if not stream.queue:
             stream.notify()
-        stream.queue.append((head, tail))
+        stream.queue.append(head)
+        stream.tails.append(tail)
         size = len(head) + len(tail)
         stream.queued_bytes += size
         self.buffered_bytes += size

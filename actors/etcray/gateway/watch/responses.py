@@ -17,6 +17,8 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final, NamedTuple, final
 
+from librt.strings import BytesWriter
+
 from etcray.gateway.watch.stream import Watcher
 from etcray.member.api import HistoryReply, WatchEvents
 from etcray_storage import wire
@@ -33,6 +35,7 @@ WATCH_FRAGMENT_BYTES: Final = 2 * MIB
 _FRAGMENT: Final = b"\x38\x01"
 _CREATED: Final = b"\x18\x01"
 _CANCELED: Final = b"\x20\x01"
+_ID_TAG: Final = 0x10
 _EVENT_TAG: Final = b"\x5a"
 _DELETION: Final = 0x08
 """An event's first byte if it has a type, which only deletions have."""
@@ -180,7 +183,12 @@ def id_field(watch_id: int) -> bytes:
 
 
 def created(identity: Identity, revision: int, watch_id: int) -> bytes:
-    return identity.header(revision) + id_field(watch_id) + _CREATED
+    writer = BytesWriter()
+    writer.write(identity.header(revision))
+    if watch_id:
+        wire.write_number(writer, _ID_TAG, watch_id)
+    writer.write(_CREATED)
+    return writer.getvalue()
 
 
 def refused(identity: Identity, revision: int, reason: str) -> bytes:

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -74,6 +73,7 @@ class WatchStream:
         "progress_at",
         "queue",
         "queued_bytes",
+        "tails",
         "watchers",
     )
 
@@ -81,8 +81,10 @@ class WatchStream:
         self.notify = notify
         self.watchers: dict[int, Watcher] = {}
         self.next_id = 0
-        self.queue: deque[tuple[bytes, bytes]] = deque()
-        """Each response in two parts, because the second is shared by many watchers."""
+        self.queue: list[bytes] = []
+        """The head of each response,"""
+        self.tails: list[bytes] = []
+        """and its rest, which is shared by many watchers."""
         self.queued_bytes = 0
         self.parked: dict[Watcher, None] = {}
         """Watchers that found no room; they wait for the client to read."""
