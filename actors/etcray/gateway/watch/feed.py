@@ -146,7 +146,7 @@ class WatchFeed:
                     self.when_auth_changed()
                 self._send()
                 self._announce_position()
-                self._advance()
+                self._schedule()
                 await asyncio.sleep(0)  # the events leave first: a poll keeps a core busy, which clients need
             else:
                 self._failed_at[self._poll_member] = self._loop.time()
