@@ -30,8 +30,9 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 SOURCE_ROOTS = ("actors", "storage", "benchmarks")
 
 # Modules of all libraries call each other without Python in between. There is one for each folder, so that
-# each core has something to do. Level 2 of the C compiler takes twice the time of level 1, for code that is
-# no faster: it spends its time in Python's own functions. Level 0 takes half of it, which is for tests.
+# each core has something to do. Most of this code spends its time in Python's own functions, so the C
+# compiler gets the level that is quickest for itself, g. Level 1 takes twice as long, and pays for the loops
+# over keys and bytes; level 2 pays nowhere.
 _SETUP = """
 import os
 import sys
@@ -45,12 +46,13 @@ for module in modules:
     libraries.setdefault(folder.replace("/", "_"), []).append(module)
 groups = [(members, name) for name, members in libraries.items()]
 arguments = ["--config-file", "mypy.ini", "--cache-dir", os.devnull, *modules]
-level = os.environ.get("MYPYC_OPT_LEVEL", "1")
-extensions = mypycify(arguments, opt_level=level, debug_level="0", separate=groups)
+extensions = mypycify(arguments, opt_level="g", debug_level="0", separate=groups)
 # Calls within a library go straight there. Looking for warnings would take a third of the compiler's time.
 flags = ["-fvisibility=hidden", "-fno-plt", "-Wno-all", "-w"]
+with_loops = ("etcray_storage__mypyc", "etcray_storage_mvcc__mypyc", "etcray_bench_load__mypyc")
 for extension in extensions:
-    extension.extra_compile_args = [*extension.extra_compile_args, *flags]
+    level = ["-O1"] if extension.name in with_loops else []
+    extension.extra_compile_args = [*extension.extra_compile_args, *flags, *level]
 extensions.sort(key=lambda one: -os.path.getsize(one.sources[0]))  # so that all cores end together
 build = ["-q", "build_ext", "--inplace", "--parallel", str(os.cpu_count() or 1)]
 setup(name="compiled", packages=[], ext_modules=extensions, script_args=build)

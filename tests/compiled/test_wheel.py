@@ -78,9 +78,9 @@ def libraries_in(wheel: Path) -> list[str]:
 
 @pytest.fixture(scope="module")
 def installed(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """What stands for site-packages. A usual run has the C compiler optimize nothing."""
+    """What stands for site-packages."""
     is_long = bool(request.config.getoption("--long"))
-    options = {"ETCRAY_COMPILE_BENCH": "1"} if is_long else {"MYPYC_OPT_LEVEL": "0"}
+    options = {"ETCRAY_COMPILE_BENCH": "1"} if is_long else {}
     wheel = build_wheel(tmp_path_factory.mktemp("wheel"), **options)
     assert libraries_in(wheel)
     directory = tmp_path_factory.mktemp("installed")
