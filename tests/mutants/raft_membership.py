@@ -124,9 +124,9 @@ MUTANTS = (
         "R1",
         (
             Edit(
-                "_become_candidate",
-                "        state.send_after_sync(\n            VoteRequest(",
-                "        state.send(\n            VoteRequest(",
+                "_ask_for_vote",
+                "    state.send_after_sync(\n",
+                "    state.send(\n",
             ),
         ),
         (_ELECTION + "vote_requests_wait_for_the_candidates_own_vote",),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from etcray.raft.messages import AppendResponse, PreVoteRequest, PreVoteResponse, VoteRequest, VoteResponse
@@ -395,3 +397,39 @@ def test_finding_peers_does_not_disturb_an_election() -> None:
     deadline = cluster[1].raft.next_deadline()
     cluster.find_peers(1)
     assert cluster[1].raft.next_deadline() == deadline
+
+
+def leaderless_seconds(seed: int) -> float:
+    """The leader dies while it replicates. Each survivor hears of that, before or after what the leader sent
+    it last, and in any case once more behind it: that was a sign of life."""
+    rng = random.Random(seed)
+    cluster = Cluster()
+    cluster.elect(1)
+    for data in (b"a", b"b"):
+        cluster.propose(1, data)
+    last_words = cluster.take(sender=1)
+    cluster.crash(1)
+    news = {}
+    for member in (2, 3):
+        sent = [message for message in last_words if message.recipient == member][: rng.randrange(3)]
+        sent.insert(rng.randrange(len(sent) + 1), None)
+        news[member] = [*sent, None]
+    died_at = cluster.now
+    while not cluster.leaders():
+        cluster.now += HEARTBEAT_S / 100
+        cluster.tick_due()
+        for member, coming in news.items():
+            if coming and rng.random() < 0.15:
+                message = coming.pop(0)
+                cluster.suspect(member, 1) if message is None else cluster.arrive(message)
+            if rng.random() < 0.5:
+                cluster.deliver(recipient=member)
+        cluster.sync()
+    return cluster.now - died_at
+
+
+def test_a_dead_leaders_last_words_make_nobody_wait_for_a_timeout() -> None:
+    """Who still believes in the leader says nothing to a candidate, and its log may grow meanwhile. Of three
+    members: more survivors may split their votes, which takes a timeout."""
+    slow = [seed for seed in range(300) if leaderless_seconds(seed) >= ELECTION_S]
+    assert not slow

@@ -76,7 +76,7 @@ def _become_pre_candidate(state: State) -> None:
     state.votes = {state.member: True}
     state.draw_election_timeout()
     for voter in _other_voters(state):
-        state.send(PreVoteRequest(state.member, voter, state.term, state.log.last_index, state.log.last_term))
+        _ask_for_pre_vote(state, voter)
     _count_pre_votes(state)
 
 
@@ -88,10 +88,29 @@ def _become_candidate(state: State, transfer: bool) -> None:
     state.grant_vote(state.member)
     state.votes = {state.member: True}
     for voter in _other_voters(state):
-        state.send_after_sync(
-            VoteRequest(state.member, voter, state.term, state.log.last_index, state.log.last_term, transfer)
-        )
+        _ask_for_vote(state, voter, transfer)
     _count_votes(state)
+
+
+def _ask_for_pre_vote(state: State, voter: MemberId) -> None:
+    state.send(PreVoteRequest(state.member, voter, state.term, state.log.last_index, state.log.last_term))
+
+
+def _ask_for_vote(state: State, voter: MemberId, transfer: bool) -> None:
+    state.send_after_sync(
+        VoteRequest(state.member, voter, state.term, state.log.last_index, state.log.last_term, transfer)
+    )
+
+
+def _ask_again(state: State, voter: MemberId) -> None:
+    """A voter that still believed in the leader has said nothing to this member's campaign. That it asks for
+    pre-votes now, in vain, shows that it would answer: otherwise both would wait for their timeouts."""
+    if voter in state.votes or voter not in state.membership.voters:
+        return
+    if state.role is Role.PRE_CANDIDATE:
+        _ask_for_pre_vote(state, voter)
+    elif state.role is Role.CANDIDATE:
+        _ask_for_vote(state, voter, False)
 
 
 def _other_voters(state: State) -> list[MemberId]:
@@ -115,6 +134,8 @@ def answer_pre_vote(state: State, candidate: MemberId, granted: bool) -> None:
     commit_term = state.log.term(state.commit)
     assert commit_term is not None, f"no term for the committed entry {state.commit}"
     state.send(PreVoteResponse(state.member, candidate, state.term, granted, state.commit, commit_term))
+    if not granted:
+        _ask_again(state, candidate)
 
 
 def handle_vote_request(state: State, message: VoteRequest) -> None:
@@ -128,6 +149,9 @@ def handle_vote_request(state: State, message: VoteRequest) -> None:
     if granted:
         state.grant_vote(message.sender)
         state.draw_election_timeout()
+    elif state.vote == NOBODY and state.leader == NOBODY:
+        # Its log has grown since the pre-vote. If others elect the candidate, it hears of that in time.
+        state.election_deadline = min(state.election_deadline, state.now + state.config.heartbeat_s)
     state.send_after_sync(VoteResponse(state.member, message.sender, state.term, granted))
 
 
