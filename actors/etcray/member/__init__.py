@@ -15,7 +15,7 @@ How a put passes through
 A gateway's batch is one log entry, so consensus costs the same for one request as for a thousand::
 
     gateway --batch--> Driver.propose: the core appends an entry ==append==> follower: step, write, sync
-                       log writer: one write, synced, in parallel                |
+                       the log: one write, synced, in parallel                   |
     gateway <-answers- apply, commit <==================ack======================+
 
 One mutex guards the core (`driver`), and is never held over I/O. Locks, in the order in which they may be
@@ -24,8 +24,8 @@ state machine), then the lease keeper's lock; neither is ever held together with
 event ring's lock is the innermost.
 
 Threads, not an event loop: a commit blocks its thread anyway, and there is no `await` in the middle of a
-vote through which a second vote could slip. Besides those that bring messages there are the log writer, the
-applier (for what nobody applied on the spot), the raft timer, the lease keeper, the flusher (short and
+vote through which a second vote could slip. Besides those that bring messages there are the log writer and
+the applier (for what nobody did on the spot), the raft timer, the lease keeper, the flusher (short and
 regular: room on the disk, alarms, logs, rows for the tables), and the maintainer (checkpoints, snapshots, the
 check of what is stored).
 

@@ -11,8 +11,8 @@ How it works
 Between members there are no calls: each keeps one stream to every other, and writes envelopes into it. An
 answer is a message like any other. Nobody waits, so the leader's appends are pipelined, and an ack leaves
 as soon as its sync is done. The thread that lets go of the driver's mutex carries what was queued meanwhile
-to the sockets (`peer_stream`), and the thread that reads a peer's messages writes and applies what comes of
-them (`server`): no other one has to wake up on the way of a put.
+to the sockets (`peer_stream`), and the thread that reads a peer's messages, or a gateway's batch, writes and
+applies what comes of them (`server`): no other one has to wake up on the way of a put.
 
 A gateway's calls are numbered, and many are on their way on one connection. A batch of commands, renewals
 and a watch hold no thread of the member while they wait: whoever resolves their waiter sends the answer. So

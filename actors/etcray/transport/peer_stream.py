@@ -3,7 +3,7 @@
 Messages for peers are put into their outboxes under the driver's mutex (`member.peers`). The thread that lets
 go of the mutex takes them from there, so no other one has to wake up: `DriverMutex` is that mutex, and when
 it is released what is waiting is written to the sockets. So an append leaves on the thread that proposed, and
-an ack on the log writer's, which has just synced.
+an ack on the one that has just synced.
 
 Several threads may come at once. For each peer one of them writes, and takes along what the others put into
 the outbox meanwhile; they do not wait for it. So envelopes to one peer leave in order:
