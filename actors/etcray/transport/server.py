@@ -56,7 +56,6 @@ READ_BYTES: Final = 64 * 1024
 SWEEP_SECONDS: Final = 0.25
 """How often calls are looked for that have waited too long; a watch without news is one of them."""
 
-
 PEER_WRITE_SECONDS_MAX: Final = 0.02
 """A peer's thread writes the log while that takes no longer: meanwhile it does not hear the peer."""
 GATEWAY_WRITE_SECONDS_MAX: Final = 0.001
@@ -121,15 +120,14 @@ class _Suspension:
         call.deadline = time.monotonic() + wait.seconds
         self._waiting[number] = call, steps
         if isinstance(wait.waiter, ReadWaiter):
-            is_brief = wait.is_brief_then
-            wait.waiter.then(lambda: self._hand_over(number, is_brief))
+            wait.waiter.then(lambda: self._hand_over(number, wait.is_brief_then))
         else:
             wait.waiter.then(lambda: self._resume(number))
 
     def _resume(self, number: int) -> None:
         waiting = self._waiting.pop(number, None)
         if waiting is not None:
-            self.go_on(waiting[0], waiting[1])
+            self.go_on(*waiting)
 
     def _hand_over(self, number: int, is_brief: bool) -> None:
         ready = self.ready.get(threading.get_ident())
@@ -164,9 +162,7 @@ class StreamServer:
         self._lock = threading.Lock()
         self._connections: set[_Connection] = set()
         self._listeners: list[socket.socket] = []
-        self.is_closed = False
         self._closed = threading.Event()
-        """The same, for whoever waits."""
         self.address = StreamAddress(hostname=socket.gethostname(), unix_path=str(path))
         """Replaced when it begins to listen for other hosts, too."""
         self._accept_on(listen_unix(path))
@@ -186,7 +182,6 @@ class StreamServer:
 
     def close(self) -> None:
         """Cut all connections. Calls that are under way get no answer. Idempotent."""
-        self.is_closed = True
         self._closed.set()
         with self._lock:
             listeners, self._listeners = self._listeners, []
@@ -281,6 +276,10 @@ class StreamServer:
     def forget(self, connection: _Connection) -> None:
         with self._lock:
             self._connections.discard(connection)
+
+    @property
+    def is_closed(self) -> bool:
+        return self._closed.is_set()
 
 
 class _Connection:
