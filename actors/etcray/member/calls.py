@@ -34,7 +34,7 @@ from etcray.member.api import (
     decode_read_request,
     decode_transfer_request,
 )
-from etcray.member.applier import Applier
+from etcray.member.applier import Applier, BatchId
 from etcray.member.driver import Driver, ReadWaiter
 from etcray.member.leases import LeaseKeeper, Renewed
 from etcray.member.reconfiguration import LeaderView, objection, unwrap
@@ -119,18 +119,19 @@ class Calls:
         Raises msgspec.DecodeError for bytes that are no batch; nothing has entered the log then.
         """
         batch = decode_batch(encoded_batch)
+        batch_id = (batch.session, batch.sequence)
         if len(batch.kinds) == 1 and is_reconfiguration(batch):
             refusal = yield from self._examine(batch)
             if refusal is not None:
                 return refusal
-            return (yield from self._propose(batch, encoded_batch, EntryKind.MEMBERSHIP, False))
-        return (yield from self._propose(batch, encoded_batch, EntryKind.COMMANDS, settles))
+            return (yield from self._propose(batch_id, encoded_batch, EntryKind.MEMBERSHIP, False))
+        del batch  # while its requests are in the processor's cache
+        return (yield from self._propose(batch_id, encoded_batch, EntryKind.COMMANDS, settles))
 
     def _propose(
-        self, batch: Batch, encoded_batch: bytes, kind: EntryKind, settles: bool
+        self, batch_id: BatchId, encoded_batch: bytes, kind: EntryKind, settles: bool
     ) -> Steps[ProposeReply]:
         begun = time.monotonic()
-        batch_id = (batch.session, batch.sequence)
         waiter = self._applier.expect(batch_id)
         payload = encode_payload(Payload(self._time_ms(), [encoded_batch]))
         try:
