@@ -124,6 +124,15 @@ def sorted_by_key(tables: Iterable[pa.Table]) -> pa.Table:
     return rows.take(compute.sort_indices(rows, [("key", "ascending"), ("main", "ascending")]))
 
 
+def in_groups_by_key(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
+    """The same of rows that come in the order of their revisions, a row group at a time: so they are not in
+    memory once more."""
+    rows = pa.concat_tables(tables).combine_chunks()
+    order = compute.sort_indices(rows["key"])  # which is stable
+    for start in range(0, len(order), HISTORY_ROW_GROUP_ROWS):
+        yield rows.take(order.slice(start, HISTORY_ROW_GROUP_ROWS))
+
+
 def newest_of_each(rows: pa.Table) -> pa.Table:
     """The last row of each key in rows that are in order."""
     if rows.num_rows < 2:

@@ -22,7 +22,7 @@ from etcray_storage.errors import (
 )
 from etcray_storage.history.base import BaseBuilder
 from etcray_storage.history.manifest import FORMAT, PARTS, Manifest, Part, read_manifest, write_manifest
-from etcray_storage.history.merge import newest_rows, side_by_side, sorted_by_key, without_deletions
+from etcray_storage.history.merge import in_groups_by_key, newest_rows, side_by_side, without_deletions
 from etcray_storage.history.parts import remove_strangers, why_damaged, write_part
 from etcray_storage.history.retention import Retention, gaps_after_cut, parts_to_drop
 from etcray_storage.history.rows import ROWS_SCHEMA, Gap, HistoryBatch
@@ -217,7 +217,7 @@ class HistoryStore:
         if not self._tail.rows:
             return None
         name = f"{self._manifest.sequence:08}-{first}-{last}.parquet"
-        return write_part([sorted_by_key(self._tail.tables)], self.directory, name, first, last)
+        return write_part(in_groups_by_key(self._tail.tables), self.directory, name, first, last)
 
     def commit(self, parts: tuple[Part, ...], gaps: tuple[Gap, ...], position: int) -> None:
         """Let these parts, and an empty tail behind them, be the history: at once.
