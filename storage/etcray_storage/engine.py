@@ -251,10 +251,13 @@ class Engine:
             self._connection.unregister("arrow_rows")
 
     @contextmanager
-    def transaction(self, size_bytes: int = 0) -> Iterator[None]:
+    def transaction(self, size_bytes: int = 0, wal_bytes: int = 0) -> Iterator[None]:
         """Commit at the end of the block, roll back on any exception out of it. `size_bytes`: about how much
-        is written. DuckDB has it in memory several times until the end, beyond its limit if need be."""
-        if size_bytes:
+        is written. DuckDB has it in memory several times until the end, beside what the WAL holds, and beyond
+        its limit if need be. Only then the memory is settled: to take it from the system anew costs a third
+        of a large insert."""
+        needs_more = 4 * size_bytes + 2 * wal_bytes > self._memory_mib * MIB
+        if needs_more:
             self.execute(f"SET memory_limit = '{self._memory_mib + 4 * size_bytes // MIB}MiB'")
         try:
             self.execute("BEGIN TRANSACTION")
@@ -266,12 +269,12 @@ class Engine:
                 raise
             self.execute("COMMIT")
         finally:
-            if size_bytes:
+            if needs_more:
                 self.settle_memory()
 
     def settle_memory(self) -> None:
         """Return to the memory limit after something needed more. What cannot be dropped stays for now: a
-        later call, after a checkpoint, will do it."""
+        later call, after a checkpoint, will do it. What is free goes back to the system."""
         with suppress(duckdb.Error):
             self._connection.execute(f"SET memory_limit = '{self._memory_mib}MiB'")
 

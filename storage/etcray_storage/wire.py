@@ -112,14 +112,26 @@ def key_value(
     key: bytes, create_revision: i64, mod_revision: i64, version: i64, value: bytes, lease: i64
 ) -> bytes:
     """A serialized `mvccpb.KeyValue` with its fields in canonical order."""
-    writer = BytesWriter()
+    return write_key_value(BytesWriter(), key, create_revision, mod_revision, version, value, lease)
+
+
+def write_key_value(
+    writer: BytesWriter, key: bytes, create_revision: i64, mod_revision: i64, version: i64, value: bytes,
+    lease: i64,
+) -> bytes:  # fmt: skip
+    """The same. What the writer holds is replaced: one for many pairs is cheaper than one for each."""
+    writer.truncate(0)
     write_number(writer, 0x0A, len(key))
     writer.write(key)
-    _write_numbers(writer, create_revision, mod_revision, version)
+    write_number(writer, 0x10, create_revision)
+    write_number(writer, 0x18, mod_revision)
+    write_number(writer, 0x20, version)
     if value:
         write_number(writer, 0x2A, len(value))
-    pair = writer.getvalue() + value
-    return pair + varint_field(6, lease) if lease else pair
+        writer.write(value)
+    if lease:
+        write_number(writer, 0x30, lease)
+    return writer.getvalue()
 
 
 def put_event(pair: bytes) -> bytes:
@@ -174,6 +186,25 @@ def plain_put(data: bytes) -> i64:
         value_size += (upper - 1) << 7
         start += 1
     return key_end if value_size and start + value_size == size else 0
+
+
+def plain_put_keys(requests: list[bytes], position: i64, end: i64) -> list[bytes]:
+    """The keys of the requests from a position on, up to `end` or the first that is no `plain_put`."""
+    keys: list[bytes] = []
+    while position < end:
+        data = requests[position]
+        key_end = plain_put(data)
+        if key_end == 0:
+            break
+        keys.append(data[2:key_end])
+        position += 1
+    return keys
+
+
+def plain_value(data: bytes) -> bytes:
+    """Of a `plain_put`."""
+    size_at: i64 = data[1] + 3
+    return data[size_at + (1 if data[size_at] < _MORE_FOLLOW else 2) :]
 
 
 def plain_watch(data: bytes) -> tuple[bytes, bytes]:
@@ -250,13 +281,6 @@ def number_bytes(n: i64) -> i64:
     return size
 
 
-def _write_numbers(writer: BytesWriter, create_revision: i64, mod_revision: i64, version: i64) -> None:
-    """The fields of a pair between its key and its value."""
-    write_number(writer, 0x10, create_revision)
-    write_number(writer, 0x18, mod_revision)
-    write_number(writer, 0x20, version)
-
-
 def write_response_op(writer: BytesWriter, kind: i64, revision: i64, body: bytes) -> None:
     """One of the responses of a `txn_response`, with its `revision_header`. `kind` is its field."""
     header_size = number_bytes(revision)
@@ -266,16 +290,3 @@ def write_response_op(writer: BytesWriter, kind: i64, revision: i64, body: bytes
     write_number(writer, 0x0A, header_size)
     write_number(writer, 0x18, revision)
     writer.write(body)
-
-
-def plain_pair(
-    writer: BytesWriter, data: bytes, key_end: i64, create_revision: i64, mod_revision: i64, version: i64
-) -> bytes:
-    """The `mvccpb.KeyValue` that a `plain_put` makes: key and value, with their sizes, as they came. What the
-    writer holds is replaced: one for many pairs saves its memory from being taken anew for each."""
-    writer.truncate(0)
-    writer.write(data[:key_end])
-    _write_numbers(writer, create_revision, mod_revision, version)
-    writer.append(0x2A)
-    writer.write(data[key_end + 1 :])
-    return writer.getvalue()

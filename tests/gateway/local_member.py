@@ -20,8 +20,9 @@ from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc import schema
 from etcray_storage.mvcc.events import EventRows, in_range, take_piece
+from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.kv_hash import KvHash, hash_revisions
-from etcray_storage.mvcc.rows import Flush, Point, RevisionRow, row_of
+from etcray_storage.mvcc.rows import Point, RevisionRow
 from etcray_storage.types import NOBODY, Entry, EntryKind, Incarnation, Index, MemberId, Term
 
 CLUSTER_ID = 0x1234
@@ -35,7 +36,7 @@ class RowsInMemory:
         self._rows: dict[Point, RevisionRow] = {}
 
     def stage(self, flush: Flush) -> None:
-        for row in map(row_of, flush.changes):
+        for row in flush.rows:
             self._rows[Point(row.key, row.main)] = row
 
     def events(

@@ -245,9 +245,9 @@ MUTANTS = (
         "S20",
         (
             Edit(
-                "encoded",
-                "change.pair or wire.delete_event(change.key, change.main)",
-                "change.pair",
+                "ChangeWriter.add",
+                "pair or wire.delete_event(key, main)",
+                "pair",
             ),
         ),
         (_HASH + "::test_deletion_of_another_key_on_one_member_is_told",),
@@ -270,8 +270,8 @@ MUTANTS = (
         (
             Edit(
                 "StateHash.advance",
-                "zlib.crc32(done, upper) << 32 | zlib.adler32(done, lower)",
-                "zlib.crc32(done) << 32 | zlib.adler32(done)",
+                "self.value >> 32, self.value & _MASK",
+                "0, 1",
             ),
         ),
         (_HASH,),

@@ -44,9 +44,9 @@ MUTANTS = (
         "M4",
         (
             Edit(
-                "Store._changed",
-                "Change(main, self._sub, ",
-                "Change(main, 0, ",
+                "Store.put",
+                "self.revision + 1, self._sub, ",
+                "self.revision + 1, 0, ",
             ),
         ),
         ("tests/storage/test_txn.py::test_one_revision_for_all_changes_numbered_by_sub_revision",),
@@ -220,7 +220,7 @@ MUTANTS = (
         "W11",
         (
             Edit(
-                "Store.put",
+                "Store._put",
                 "key, pair, previous)",
                 "key, pair, pair)",
             ),
@@ -368,10 +368,10 @@ MUTANTS = (
             ),
             Edit(
                 "Tables._write",
-                "        with engine.transaction(size_bytes):\n",
+                "        with engine.transaction(size_bytes, self._file.wal_bytes()):\n",
                 "        with self._staged_lock:\n"
                 "            self._staged = self._staged[len(staged) :]\n"
-                "        with engine.transaction(size_bytes):\n",
+                "        with engine.transaction(size_bytes, self._file.wal_bytes()):\n",
             ),
         ),
         (_TABLES + "::test_staged_rows_are_found_before_during_and_after_the_write",),

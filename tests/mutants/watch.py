@@ -22,8 +22,8 @@ MUTANTS = (
         (
             Edit(
                 "EventRing.append",
-                "                self._floor = dropped.last\n",
-                "                self._floor = dropped.last - 1\n",
+                "                self._floor = dropped.last()\n",
+                "                self._floor = dropped.last() - 1\n",
             ),
         ),
         (_TEST_RING + "old_events_are_dropped_at_either_bound",),

@@ -17,7 +17,8 @@ import msgspec
 from etcray_storage.errors import DataDirectoryInUseError, QuarantinedError, StorageCorruptError
 from etcray_storage.log import CompactedError, Record
 from etcray_storage.mvcc.events import EventRows, in_range, take_piece
-from etcray_storage.mvcc.rows import Flush, LoadedRows, Point, RevisionRow, StateItem, row_of
+from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem
 from etcray_storage.mvcc.schema import Meta
 from etcray_storage.mvcc.snapshot import SnapshotFile
 from etcray_storage.types import (
@@ -324,14 +325,14 @@ class Tables:
     def stage(self, flush: Flush) -> None:
         newest = self._staged[-1] if self._staged else self._durable.meta
         assert flush.applied_index >= newest.applied_index, f"flush of {flush.applied_index} is old"
-        if flush.changes:
-            first = flush.changes[0].main
+        if flush.rows:
+            first = flush.rows.main(0)
             assert newest.revision < first, f"rows from {first} on are not new"
         self._staged = (*self._staged, flush)
 
     @property
     def staged_rows(self) -> int:
-        return sum(len(flush.changes) for flush in self._staged)
+        return sum(len(flush.rows) for flush in self._staged)
 
     def write(self) -> None:
         with self._write_lock:
@@ -345,7 +346,7 @@ class Tables:
         durable, newest = self._durable, staged[-1]
         membership = getattr(newest, "membership", durable.meta.membership)
         for flush in staged:
-            durable.rows += map(row_of, flush.changes)
+            durable.rows += flush.rows
             for part, key, value in flush.items:
                 durable.items.pop((part, key), None)
                 if value is not None:
@@ -357,7 +358,7 @@ class Tables:
     def rows(self, points: list[Point]) -> list[RevisionRow]:
         self._disk.read()
         known: dict[tuple[bytes, int], RevisionRow] = {}
-        for rows in (self._durable.rows, *(map(row_of, flush.changes) for flush in self._staged)):
+        for rows in (self._durable.rows, *(flush.rows for flush in self._staged)):
             known.update(((row.key, row.main), row) for row in rows)
         for point in points:
             if point not in known:
@@ -376,7 +377,7 @@ class Tables:
             return None
         found = [
             row
-            for rows in (self._durable.rows, *(map(row_of, flush.changes) for flush in self._staged))
+            for rows in (self._durable.rows, *(flush.rows for flush in self._staged))
             for row in rows
             if first <= row.main <= last and in_range(row.key, key, range_end)
         ]

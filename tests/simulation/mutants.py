@@ -17,7 +17,7 @@ from etcray.raft.ready import Role
 from etcray.raft.state import Leadership, State
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.sessions import Sessions
-from etcray_storage.mvcc.rows import Flush
+from etcray_storage.mvcc.flush import Flush
 from etcray_storage.types import Index
 from tests.simulation import files
 from tests.simulation.primitives import the

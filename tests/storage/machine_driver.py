@@ -29,7 +29,8 @@ from etcray_storage.commands import (
 )
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
-from etcray_storage.mvcc.rows import Flush, Point, RevisionRow, StateItem, row_of
+from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.rows import Point, RevisionRow, StateItem
 from etcray_storage.proto.rpc_pb2 import (
     AlarmRequest,
     AlarmResponse,
@@ -83,8 +84,8 @@ ResponseT = TypeVar("ResponseT", bound=Message)
 
 
 def with_rows(flush: Flush | None) -> Any:
-    """The same with rows in the place of changes: to be compared and printed."""
-    return flush and flush._replace(changes=[row_of(change) for change in flush.changes])  # type: ignore[misc]
+    """The same with a list of rows: to be compared and printed."""
+    return flush and flush._replace(rows=list(flush.rows))  # type: ignore[misc]
 
 
 class MemoryTables:
@@ -103,8 +104,8 @@ class MemoryTables:
     def store(self, flush: Flush | None) -> None:
         if flush is None:
             return
-        assert [(c.main, c.sub) for c in flush.changes] == sorted((c.main, c.sub) for c in flush.changes)
-        for row in map(row_of, flush.changes):
+        assert [(c.main, c.sub) for c in flush.rows] == sorted((c.main, c.sub) for c in flush.rows)
+        for row in flush.rows:
             point = Point(row.key, row.main)
             assert point not in self.by_point
             self.by_point[point] = row

@@ -8,9 +8,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from etcray_storage import wire
-from etcray_storage.mvcc.change import Change
+from etcray_storage.mvcc.columns import Rows, RowWriter
+from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.install import prepare_install
-from etcray_storage.mvcc.rows import SUPERSEDED, Flush, LoadedRows, Point, RevisionRow, StateItem
+from etcray_storage.mvcc.rows import SUPERSEDED, LoadedRows, Point, RevisionRow, StateItem
 from etcray_storage.mvcc.tables import Tables
 from etcray_storage.types import Index, MemberId, Membership, Term
 
@@ -25,18 +26,22 @@ def delete(main: int, key: bytes, sub: int = 0) -> RevisionRow:
     return RevisionRow(main, sub, key, b"", 0, 0, 0, True, 1_700_000_000_000 + main, "")
 
 
-def change_of(row: RevisionRow) -> Change:
-    """What the state machine would have handed out for this row."""
-    return Change(row.main, row.sub, row.time_ms, row.key, b"" if row.tombstone else pair_of(row), b"")
+def rows_of(rows: Iterable[RevisionRow]) -> Rows:
+    """As the state machine would have handed them out."""
+    writer = RowWriter()
+    for row in rows:
+        assert row.tombstone == (row.create_revision == 0)
+        writer.add(*row[:7], row.time_ms, row.author)
+    return writer.take()
 
 
 def flush(
     index: int, rows: Iterable[RevisionRow] = (), compact_revision: int = -1, **changes: object
 ) -> Flush:
     """A flush whose revision is that of its last row; without rows, name the revision."""
-    ordered = [change_of(row) for row in rows]
+    ordered = list(rows)
     revision = ordered[-1].main if ordered else 1
-    made = Flush(Index(index), Term(1), revision, compact_revision, ordered, [], MEMBERSHIP)
+    made = Flush(Index(index), Term(1), revision, compact_revision, rows_of(ordered), [], MEMBERSHIP)
     return made._replace(**changes)  # type: ignore[arg-type]
 
 
@@ -72,9 +77,8 @@ class Model:
         rows = [row for _ in range(revisions) for row in self._make_revision()]
         items = [self._make_item() for _ in range(self._random.randint(0, 3))]
         self.rows += rows
-        changes = [change_of(row) for row in rows]
         return Flush(
-            Index(self.index), Term(1), self.revision, self.compact_revision, changes, items, MEMBERSHIP
+            Index(self.index), Term(1), self.revision, self.compact_revision, rows_of(rows), items, MEMBERSHIP
         )
 
     def _make_revision(self) -> list[RevisionRow]:

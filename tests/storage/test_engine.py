@@ -73,3 +73,16 @@ print(len(pandas.DataFrame({"a": [1, 2]})))
         [sys.executable, "-c", code], env=environment, capture_output=True, text=True, check=True
     )
     assert done.stdout.split() == ["False", "system", "2"]
+
+
+@pytest.mark.parametrize(
+    ("size_mib", "wal_mib", "inside"),
+    [(0, 0, "256.0"), (48, 32, "256.0"), (48, 33, "448.0"), (65, 0, "516.0")],
+)
+def test_only_a_transaction_that_may_not_fit_gets_more_memory(
+    engine: Engine, size_mib: int, wal_mib: int, inside: str
+) -> None:
+    limit = "SELECT current_setting('memory_limit')"
+    with engine.transaction(size_mib << 20, wal_mib << 20):
+        assert engine.query(limit) == [(f"{inside} MiB",)]
+    assert engine.query(limit) == [("256.0 MiB",)]

@@ -96,10 +96,10 @@ def test_a_revoke_deletes_the_keys_in_order_and_in_one_revision() -> None:
     assert driver.revision == before + 1
     flush = driver.flush()
     assert flush is not None
-    assert [(row.main, row.sub, row.key) for row in flush.changes] == [
+    assert [(row.main, row.sub, row.key) for row in flush.rows] == [
         (before + 1, sub, name) for sub, name in enumerate(names)
     ]
-    assert not any(row.pair for row in flush.changes)
+    assert all(row.tombstone for row in flush.rows)
     assert driver.error(LeaseRevokeRequest(ID=7)) == errors.LEASE_NOT_FOUND.number
 
 
@@ -157,7 +157,7 @@ def test_several_leases_end_in_one_entry_each_in_its_own_revision() -> None:
     assert driver.expire(9, 5, 8, 7, 9) == 0
     flush = driver.flush()
     assert flush is not None
-    assert [(row.main - before, row.key) for row in flush.changes] == [(1, b"b"), (1, b"c"), (2, b"a")]
+    assert [(row.main - before, row.key) for row in flush.rows] == [(1, b"b"), (1, b"c"), (2, b"a")]
     assert driver.revision == before + 2
     assert driver.lease_ids() == []
 

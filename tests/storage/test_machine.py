@@ -13,7 +13,7 @@ from etcray_storage import errors
 from etcray_storage.commands import Batch, BatchAnswer, CommandKind, ReadKind, encode_batch
 from etcray_storage.machine import state_hash
 from etcray_storage.machine.machine import StateMachine
-from etcray_storage.mvcc.rows import RevisionRow, row_of
+from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.proto.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,
@@ -112,7 +112,7 @@ def test_rows_carry_the_clock_of_the_entry_and_the_flush_its_index() -> None:
     flush = driver.flush()
     assert flush is not None
     assert (flush.applied_index, flush.applied_term, flush.revision, flush.compact_revision) == (3, 3, 3, -1)
-    assert [row_of(change) for change in flush.changes] == [
+    assert list(flush.rows) == [
         RevisionRow(2, 0, b"a", b"1", 2, 1, 0, False, 1_010, ""),
         RevisionRow(3, 0, b"a", b"", 0, 0, 0, True, 1_015, ""),
     ]
@@ -128,7 +128,7 @@ def test_time_never_goes_back_not_even_over_a_restart() -> None:
         driver.put(b"a")
         flush = driver.flush()
         assert flush is not None
-        assert flush.changes[-1].time_ms == latest
+        assert list(flush.rows)[-1].time_ms == latest
         driver.restart()
 
 
@@ -140,7 +140,7 @@ def test_an_entry_without_data_moves_only_the_index() -> None:
     assert (machine.applied_index, machine.applied_term, machine.revision) == (2, 9, 1)
     flush = driver.flush()
     assert flush is not None
-    assert (flush.applied_index, flush.changes) == (2, [])
+    assert (flush.applied_index, list(flush.rows)) == (2, [])
     assert [item.part for item in flush.items] == [state_hash.PART]
     assert driver.flush() is None
 

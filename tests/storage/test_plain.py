@@ -11,9 +11,11 @@ import random
 import pytest
 
 from etcray.gateway.services.kv import TXN_OPS_MAX
-from etcray_storage.commands import CommandKind, ReadKind
+from etcray_storage.commands import Batch, CommandKind, ReadKind
 from etcray_storage.machine import plain, validate
+from etcray_storage.mvcc.key_index import AHEAD
 from etcray_storage.proto.rpc_pb2 import (
+    CompactionRequest,
     Compare,
     DeleteRangeRequest,
     PutRequest,
@@ -21,8 +23,9 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
+from tests.watch.truth import fields
 
-from .machine_driver import MachineDriver, with_rows
+from .machine_driver import SESSION, MachineDriver, with_rows
 
 UNKNOWN_FIELD = b"\x78\x01"
 KEYS = [b"a", b"b", b"c" * 130, b"\xff"]
@@ -158,3 +161,39 @@ def test_reads_of_keys_have_the_same_answers_together() -> None:
     assert machine.read_keys(requests) == [machine.read(ReadKind.KEY, data).body for data in requests]
     assert machine.ranges == 2 * len(requests)
     assert machine.read_keys([*requests, UNKNOWN_FIELD + requests[0]]) is None
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_runs_of_plain_puts_come_to_what_protobuf_makes_of_them(seed: int) -> None:
+    """Keys repeat within a run, and some are new, deleted, compacted or attached to a lease."""
+    draw = random.Random(seed)
+    one, other = MachineDriver(), MachineDriver()
+    for driver in (one, other):
+        driver.grant(LEASE)
+
+    def a_command(others: float) -> tuple[CommandKind, bytes]:
+        key = b"k%d" % draw.randrange(40)
+        if draw.random() >= others:
+            value = b"v" * draw.choice([1, 127, 128, 2_000])
+            return CommandKind.PUT, PutRequest(key=key, value=value).SerializeToString()
+        kind, request = draw.choice(
+            [
+                (CommandKind.PUT, PutRequest(key=key, lease=LEASE)),
+                (CommandKind.DELETE_RANGE, DeleteRangeRequest(key=key, range_end=key + b"9")),
+                (CommandKind.COMPACT, CompactionRequest(revision=one.revision)),
+            ]
+        )
+        return kind, request.SerializeToString()
+
+    for sequence in range(2, 30):
+        count, others = draw.choice([1, AHEAD - 1, AHEAD, AHEAD + 1, 3 * AHEAD]), draw.choice([0, 0.2])
+        kinds, requests = zip(*(a_command(others) for _ in range(count)), strict=True)
+        answers = [
+            driver.apply_batches(Batch(SESSION, sequence, 0, bytes(kinds), [front + r for r in requests]))
+            for driver, front in ((one, b""), (other, UNKNOWN_FIELD))
+        ]
+        assert answers[0] == answers[1]
+        assert fields(one.machine.changes) == fields(other.machine.changes)
+        assert one.machine._store.index.attached(LEASE) == other.machine._store.index.attached(LEASE)
+    assert one.revision > 1_000
+    assert with_rows(one.flush()) == with_rows(other.flush())

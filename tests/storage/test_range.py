@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcray_storage import errors
+from etcray_storage.mvcc.change import LOOKS_MAX
 from etcray_storage.mvcc.rows import Point
 from etcray_storage.mvcc.store import RECENT_BYTES
 from etcray_storage.proto.rpc_pb2 import RangeRequest, RangeResponse
@@ -263,3 +264,18 @@ def test_later_pages_of_a_list_need_no_disk_for_what_was_changed_meanwhile() -> 
     forget_recent(driver)
     assert later_page() == expected
     assert driver.tables.calls, "so much is not remembered"
+
+
+def test_what_a_large_deletion_ended_is_read_from_rows_whether_they_are_flushed_or_not() -> None:
+    """To look for each key among all changes of the deletion would take the square of their number."""
+    driver = MachineDriver()
+    count = 3 * LOOKS_MAX
+    for number in range(count):
+        driver.put(b"k%04d" % number, b"%d" % number)
+        if number == 2 * LOOKS_MAX - 1:
+            driver.flush()
+    before = driver.read(RangeRequest(key=ALL, range_end=ALL))
+    driver.delete(ALL, ALL)
+    assert driver.read(RangeRequest(key=ALL, range_end=ALL, revision=count + 1)).kvs == before.kvs
+    assert driver.tables.calls == [[Point(b"k%04d" % n, n + 2) for n in range(LOOKS_MAX, 2 * LOOKS_MAX)]]
+    assert len(driver.flush().rows) == LOOKS_MAX + count

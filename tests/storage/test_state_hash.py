@@ -13,20 +13,25 @@ from hypothesis import strategies as st
 
 from etcray_storage import wire
 from etcray_storage.commands import (
+    INTERNAL_SESSION,
     Batch,
+    CommandKind,
     LeaseCheckpoint,
     LeaseExpiry,
     MemberAdd,
     MemberPublish,
     MemberRemove,
+    Payload,
     SpaceReport,
+    encode_batch,
+    encode_payload,
 )
 from etcray_storage.loading import load_machine
 from etcray_storage.machine import state_hash
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.tables import Tables
-from etcray_storage.proto.rpc_pb2 import LeaseGrantRequest, PutRequest
-from etcray_storage.types import MemberId
+from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest, PutRequest
+from etcray_storage.types import Entry, EntryKind, MemberId
 from tests.storage.tables_model import install_snapshot
 
 from .machine_driver import MEMBERS, SESSION, MachineDriver, MemberCommand, with_rows
@@ -210,3 +215,18 @@ def test_hash_is_the_same_in_every_process() -> None:
     run = subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True)
     assert run.returncode == 0, run.stderr
     assert int(run.stdout) == history()
+
+
+def test_it_is_the_number_that_the_released_version_computes() -> None:
+    """Members of both versions compare theirs during an upgrade. This one is from commit 8399d82."""
+    commands = [
+        (CommandKind.LEASE_GRANT, LeaseGrantRequest(ID=7, TTL=60)),
+        (CommandKind.PUT, PutRequest(key=b"a", value=b"1")),
+        (CommandKind.PUT, PutRequest(key=b"b", lease=7)),
+        (CommandKind.DELETE_RANGE, DeleteRangeRequest(key=b"a", range_end=b"c")),
+    ]
+    kinds, requests = zip(*commands, strict=True)
+    batch = Batch(INTERNAL_SESSION, 0, 0, bytes(kinds), [one.SerializeToString() for one in requests])
+    machine = StateMachine(None, [])
+    machine.apply(Entry(1, 1, EntryKind.COMMANDS, encode_payload(Payload(1_000, [encode_batch(batch)]))))
+    assert machine.state_hash == 0x6E8F86A27EF913BF

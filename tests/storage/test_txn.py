@@ -147,7 +147,7 @@ def test_one_revision_for_all_changes_numbered_by_sub_revision() -> None:
     assert driver.revision == 4
     flush = driver.flush()
     assert flush is not None
-    assert [(c.main, c.sub, c.key, not c.pair) for c in flush.changes] == [
+    assert [(c.main, c.sub, c.key, c.tombstone) for c in flush.rows] == [
         (4, 0, b"c", False),
         (4, 1, b"a", True),
         (4, 2, b"b", True),
@@ -237,7 +237,7 @@ def test_what_cannot_be_done_is_found_before_anything_is_written(
     assert driver.read(RangeRequest(key=b"z")).count == 0
     flush = driver.flush()
     assert flush is not None
-    assert flush.changes == []
+    assert not flush.rows
 
 
 def test_the_first_impossible_operation_names_the_error() -> None:

@@ -16,12 +16,12 @@ from etcray_storage.log import Log, Record, verification
 from etcray_storage.log.verification import Verifier as LogVerifier
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc import verification as tables_verification
-from etcray_storage.mvcc.rows import RevisionRow, row_of
+from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.tables import Tables
 from etcray_storage.mvcc.verification import Verifier as TablesVerifier
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
 from tests.storage.machine_driver import MEMBERS, SESSION, MachineDriver
-from tests.storage.tables_model import change_of, delete, flush, put, puts, read_history, write_as_it_is
+from tests.storage.tables_model import delete, flush, put, puts, read_history, rows_of, write_as_it_is
 
 
 def nothing_differs(_rows: Sequence[RevisionRow]) -> RevisionRow | None:
@@ -183,7 +183,7 @@ def test_memory_and_disk_that_differ_are_found(tmp_path: Path, damage: str) -> N
     driver.put(b"a", b"2")
     made = driver.machine.take_flush()
     assert made is not None
-    rows = [row_of(change) for change in made.changes]
+    rows = list(made.rows)
     if damage == "value":
         rows[3] = rows[3]._replace(value=b"3")
     elif damage == "missing":
@@ -192,7 +192,7 @@ def test_memory_and_disk_that_differ_are_found(tmp_path: Path, damage: str) -> N
         rows[2] = rows[2]._replace(key=b"c")
     else:
         rows[2] = put(rows[2].main, b"b")
-    tables.stage(made._replace(changes=[change_of(row) for row in rows]))
+    tables.stage(made._replace(rows=rows_of(rows)))
     tables.write()
     with pytest.raises(StorageCorruptError, match="is not what memory holds"):
         tables.verifier(driver.machine.find_difference).step()

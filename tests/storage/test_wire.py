@@ -130,21 +130,20 @@ def test_what_is_read_as_a_plain_put_is_one(data: bytes) -> None:
         request = PutRequest.FromString(data)
         assert request == PutRequest(key=data[2:key_end], value=request.value)
         assert request.value
-        assert wire.plain_pair(BytesWriter(), data, key_end, 5, 1 << 20, 7) == wire.key_value(
-            request.key, 5, 1 << 20, 7, request.value, 0
-        )
+        assert wire.plain_value(data) == request.value
+        assert wire.plain_put_keys([b"", data, data, b"", data], 1, 5) == [request.key] * 2
 
 
 @given(st.sampled_from(EDGES), st.sampled_from(EDGES), st.sampled_from(EDGES))
-def test_the_pair_of_a_plain_put_is_what_protobuf_writes(create: int, mod: int, version: int) -> None:
-    data = PutRequest(key=b"key", value=b"value").SerializeToString()
+def test_a_used_writer_makes_the_pair_that_protobuf_writes(create: int, mod: int, version: int) -> None:
+    writer = BytesWriter()
+    writer.write(b"another pair")
     message = KeyValue(key=b"key", create_revision=create, mod_revision=mod, version=version, value=b"value")
-    pair = wire.plain_pair(BytesWriter(), data, wire.plain_put(data), create, mod, version)
+    pair = wire.write_key_value(writer, b"key", create, mod, version, b"value", 0)
     assert pair == message.SerializeToString()
 
 
 def test_a_size_in_more_bytes_than_it_takes_is_left_to_protobuf() -> None:
-    """It would be copied into the stored pair, which would be another one than the tables make of its row."""
     data = b"\x0a\x01k\x12\x83\x00abc"
     assert PutRequest.FromString(data) == PutRequest(key=b"k", value=b"abc")
     assert wire.plain_put(data) == 0

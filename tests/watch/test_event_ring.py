@@ -10,19 +10,25 @@ from hypothesis import strategies as st
 
 from etcray.member.event_ring import EventRing, RingAnswer
 from etcray.member.waiters import run
-from etcray_storage.mvcc.change import Change
+from etcray_storage.mvcc.change import Change, Changes
+
+from .truth import fields, packed
 
 
-def entry(first: int, revisions: int, changes_each: int = 1, size: int = 10) -> list[Change]:
-    return [
+def entry(first: int, revisions: int, changes_each: int = 1, size: int = 10) -> Changes:
+    return packed(
         Change(main, n, 0, b"key%d" % n, b"p" * size, b"")
         for main in range(first, first + revisions)
         for n in range(changes_each)
-    ]
+    )
 
 
 def mains(changes: list[Change]) -> list[int]:
     return [change.main for change in changes]
+
+
+def plain(answer) -> tuple[object, ...]:
+    return (*answer[:3], fields(answer.changes))
 
 
 def poll(ring: EventRing, after: int, bytes_max: int = 1000, wait_seconds: float = 0.0) -> RingAnswer | None:
@@ -65,7 +71,7 @@ def test_waiting_poll_is_woken_by_an_event_and_by_the_end() -> None:
         act()
         waiter.join(10)
         assert not waiter.is_alive()
-    assert answers[0] == (2, -1, False, news)
+    assert plain(answers[0]) == (2, -1, False, fields(news))
     assert answers[1] is None
 
 
@@ -86,7 +92,7 @@ def test_waiting_poll_holds_no_thread_and_is_answered_by_who_tells_it() -> None:
 
     waiter.then(go_on)
     ring.tell()
-    assert found == [(2, -1, False, news)]
+    assert list(map(plain, found)) == [(2, -1, False, fields(news))]
     ring.tell()
 
 
@@ -160,5 +166,5 @@ def test_polls_in_turn_bring_everything_above_the_floor_once(
         if found.revision == position:
             break
         position = found.revision
-    assert came == [change for change in truth if change.main > after]
+    assert fields(came) == fields(change for change in truth if change.main > after)
     assert position == revision

@@ -40,7 +40,6 @@ class Past:
         return self.machine._store
 
     def write(self, rng: random.Random) -> None:
-        self.store.changes = []
         self.store.begin(1)
         for key in rng.sample(KEYS, rng.choice([1, 1, 3])):
             if rng.random() < 0.3:
@@ -48,7 +47,7 @@ class Past:
             else:
                 self.store.put(key, b"v%d" % rng.randrange(100), 0)
         self.store.end()
-        self.truth += self.machine.changes
+        self.truth += self.store.end_entry()
         self.machine.applied_index += 1  # type: ignore[assignment]
 
     def flush(self) -> None:

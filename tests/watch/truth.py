@@ -2,15 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from etcray.member import api
 from etcray.member.event_ring import NO_EVENTS, Columns, EventRing, columns_of
 from etcray.member.waiters import run
-from etcray_storage.mvcc.change import Change
+from etcray_storage.mvcc.change import Change, Changes, ChangeWriter
 from etcray_storage.mvcc.events import in_range
 from etcray_storage.proto.kv_pb2 import Event, KeyValue
 from etcray_storage.types import MemberId, Term
+
+
+def packed(changes: Iterable[Change]) -> Changes:
+    """As a member has those of one entry."""
+    writer = ChangeWriter()
+    for c in changes:
+        writer.add(c.main, c.sub, c.time_ms, c.key, c.pair, c.previous, "")
+    return writer.take()
+
+
+def fields(changes: Iterable[Change]) -> list[tuple[object, ...]]:
+    """To be compared."""
+    return [(c.main, c.sub, c.time_ms, c.key, c.pair, c.previous) for c in changes]
 
 
 class TrueStore:
@@ -97,7 +110,7 @@ class TrueMember:
         """As a member does: an entry at a time."""
         for piece in self.store.pieces[self.applied - 1 : self.applied - 1 + count]:
             self.applied = piece[0].main
-            self.ring.append(piece, self.applied, self.store.compact_revision)
+            self.ring.append(packed(piece), self.applied, self.store.compact_revision)
 
     def restart(self) -> None:
         """Memory is lost; so the ring begins at what is applied."""

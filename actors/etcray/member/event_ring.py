@@ -10,8 +10,7 @@ something, and reads the tables instead.
 Compaction takes nothing away here. Events that a gateway has not seen yet are still true, and a live
 watcher must not lose them to a compaction that somebody else asked for.
 
-Memory: the pairs are the objects that the key index holds, so an event whose pair is still the newest of
-its key costs no more than its `Change`. The byte bound counts everything in full, as if no pair were shared.
+Memory: the store remembers the very same `Changes`, for reads of what was replaced lately.
 """
 
 from __future__ import annotations
@@ -22,23 +21,16 @@ from collections.abc import Sequence
 from itertools import takewhile
 from typing import Final, NamedTuple
 
+from mypy_extensions import i64
+
 from etcray.member.waiters import Steps, Wait, Waiter
 from etcray_storage import wire
 from etcray_storage.limits import MIB
-from etcray_storage.mvcc.change import Change
+from etcray_storage.mvcc.change import Change, Changes
 
 EVENT_RING_BYTES: Final = 32 * MIB
 EVENT_RING_REVISIONS: Final = 50_000
 """Newest events that a member keeps in memory; a gateway that is further behind reads the tables."""
-
-
-class _Piece(NamedTuple):
-    """What one log entry changed: whole revisions."""
-
-    first: int
-    last: int
-    bytes: int
-    changes: list[Change]
 
 
 class Columns(NamedTuple):
@@ -89,7 +81,7 @@ class EventRing:
         self._bytes_max = bytes_max
         self._revisions_max = revisions_max
         self._changing = threading.Lock()
-        self._pieces: deque[_Piece] = deque()
+        self._pieces: deque[Changes] = deque()
         """In order; the first begins right above `_floor`, the last ends at `_revision`."""
         self._bytes = 0
         self._floor = revision
@@ -99,23 +91,22 @@ class EventRing:
         """Who waits for something above which revision."""
         self._closed = False
 
-    def append(self, changes: list[Change], revision: int, compact_revision: int) -> None:
+    def append(self, changes: Changes, revision: int, compact_revision: int) -> None:
         """What one log entry changed, and where the store is after it. Nobody is woken before `tell`."""
         with self._changing:
             self._compact_revision = compact_revision
-            if not changes:
+            if not len(changes):
                 return
-            first = changes[0].main
+            first, last = changes.first(), changes.last()
             assert first == self._revision + 1, f"revision {first} behind {self._revision}"
-            assert changes[-1].main == revision, f"changes up to {changes[-1].main}, store at {revision}"
-            size = sum(change.size() for change in changes)
-            self._pieces.append(_Piece(first, revision, size, changes))
+            assert last == revision, f"changes up to {last}, store at {revision}"
+            self._pieces.append(changes)
             self._revision = revision
-            self._bytes += size
+            self._bytes += changes.size
             while self._bytes > self._bytes_max or revision - self._floor > self._revisions_max:
                 dropped = self._pieces.popleft()
-                self._bytes -= dropped.bytes
-                self._floor = dropped.last
+                self._bytes -= dropped.size
+                self._floor = dropped.last()
 
     def reset(self, revision: int, compact_revision: int) -> None:
         """Go on from an installed snapshot: what it skipped is not here."""
@@ -159,7 +150,7 @@ class EventRing:
                 return None
             if after < self._floor:
                 return RingAnswer(self._revision, self._compact_revision, True, [])
-            pieces = list(takewhile(lambda piece: piece.last > after, reversed(self._pieces)))
+            pieces = list(takewhile(lambda piece: piece.last() > after, reversed(self._pieces)))
             compact_revision = self._compact_revision
         pieces.reverse()
         changes, through = _cut(pieces, after, bytes_max)
@@ -177,19 +168,14 @@ class EventRing:
             self._waiting.pop(waiter, None)
 
 
-def _cut(pieces: Sequence[_Piece], after: int, bytes_max: int) -> tuple[list[Change], int]:
+def _cut(pieces: Sequence[Changes], after: i64, bytes_max: i64) -> tuple[list[Change], int]:
     """Whole revisions above `after`; at least one, then until the limit is passed."""
     taken: list[Change] = []
-    size, main = 0, after
+    size: i64 = 0
+    main = after
     for piece in pieces:
-        if size + piece.bytes <= bytes_max and piece.first > after:
-            taken += piece.changes
-            size += piece.bytes
-            main = piece.last
-            continue
-        for change in piece.changes:
-            if change.main <= after:
-                continue
+        for place in range(piece.place(after + 1), len(piece)):
+            change = piece.at(place)
             if change.main != main:
                 if size >= bytes_max:
                     return taken, main

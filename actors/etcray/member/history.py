@@ -25,8 +25,9 @@ from etcray_storage import wire
 from etcray_storage.errors import COMPACTED, EtcdError
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.events import EventRows
+from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.key_index import record_of
-from etcray_storage.mvcc.rows import Flush, Point, RevisionRow
+from etcray_storage.mvcc.rows import Point, RevisionRow
 
 ATTEMPTS = 4
 """How often a read is begun anew because a compaction took a previous pair, or a snapshot the tables."""

@@ -37,8 +37,9 @@ from etcray_storage.machine.members import ListedMember, Members
 from etcray_storage.machine.quotas import PrefixUse, Quotas
 from etcray_storage.machine.sessions import Sessions, refusal
 from etcray_storage.machine.state_hash import StateHash
-from etcray_storage.mvcc.change import Change
-from etcray_storage.mvcc.rows import Flush, LoadedRows, Point, RevisionRow, StateItem, ValueReader
+from etcray_storage.mvcc.change import NO_CHANGES, Changes
+from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem, ValueReader
 from etcray_storage.mvcc.store import Store
 from etcray_storage.types import Entry, EntryKind, Index, MemberId, Membership, Term
 
@@ -58,6 +59,8 @@ class StateMachine:
     def __init__(self, reader: ValueReader, founders: Sequence[ListedMember]) -> None:
         self.applied_index = Index(0)
         self.applied_term = Term(0)
+        self.changes: Changes = NO_CHANGES
+        """What the last applied entry changed."""
         self._flushed_index = Index(0)
         self._store = Store(reader)
         self.leases = Leases(self._store)
@@ -166,7 +169,6 @@ class StateMachine:
         self.applied_term = entry.term
         self._handlers.index = entry.index
         self._handlers.may_reconfigure = entry.kind == EntryKind.MEMBERSHIP
-        self._store.changes = []
         parts = (self.leases, self._alarms, self._members, self._auth, self._quotas)
         for part in parts:
             part.effects = []
@@ -176,15 +178,14 @@ class StateMachine:
             payload = decode_payload(entry.data)
             self._clock.advance(payload.time_ms)
             answers = [self._apply_batch(data, place) for place, data in enumerate(payload.batches)]
-        if self._quotas.is_limited:
-            self._quotas.end_entry()
+        self.changes = self._store.end_entry()
         self._state_hash.advance(
             entry,
             self._clock.time_ms,
             self.revision,
             self.compact_revision,
             answers,
-            self._store.changes,
+            self.changes,
             [effect for part in parts for effect in part.effects],
         )
         return answers
@@ -275,11 +276,6 @@ class StateMachine:
         return bodies
 
     # --- watching -----------------------------------------------------------------------------
-    @property
-    def changes(self) -> list[Change]:
-        """What the last applied entry changed, in order of (main, sub). The list is not touched again."""
-        return self._store.changes
-
     def previous_points(self, points: Sequence[Point]) -> list[Point | None]:
         """For changes named by (key, main): the row that each of them replaced, as of the revision
         before; None for a creation, and where compaction has taken that revision."""

@@ -42,9 +42,6 @@ class Quotas:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._quotas: dict[bytes, int] = {}
-        self._used: dict[bytes, int] = {}
-        self._counted = 0
-        """So many changes of the entry under way are in `_used`."""
         self._is_dirty = False
         self.effects: list[bytes] = []
         """For the state hash, as those of other parts."""
@@ -53,7 +50,8 @@ class Quotas:
     @property
     def all(self) -> tuple[PrefixUse, ...]:
         """May be looked at from any thread."""
-        return tuple(PrefixUse(prefix, self._used.get(prefix, 0), n) for prefix, n in self._quotas.items())
+        used = self._store.used
+        return tuple(PrefixUse(prefix, used.get(prefix, 0), n) for prefix, n in self._quotas.items())
 
     def set(self, command: PrefixQuotas) -> bytes:
         """From now on these hold, and no others."""
@@ -61,11 +59,6 @@ class Quotas:
         self._is_dirty = True
         self.effects.append(encode_prefix_quotas(command))
         return b""
-
-    def end_entry(self) -> None:
-        """All changes of an entry are there."""
-        self._count()
-        self._counted = 0
 
     # --- puts that want in --------------------------------------------------------------------
     def check_put(self, request: bytes | PutRequest) -> None:
@@ -86,7 +79,6 @@ class Quotas:
             self._check(_puts_of(request.failure))
 
     def _check(self, puts: Iterable[_Put]) -> None:
-        self._count()
         more = dict.fromkeys(self._quotas, 0)
         for key, value_bytes in puts:
             prefixes = [prefix for prefix in self._quotas if key.startswith(prefix)]
@@ -96,23 +88,13 @@ class Quotas:
                 for prefix in prefixes:
                     more[prefix] += len(key) + value_bytes - before
         for prefix, growth in more.items():
-            if growth > 0 and self._used[prefix] + growth > self._quotas[prefix]:
+            if growth > 0 and self._store.used[prefix] + growth > self._quotas[prefix]:
                 raise error_by_number(errors.NO_SPACE.number)
 
     # --- what is in use -----------------------------------------------------------------------
-    def _count(self) -> None:
-        changes = self._store.changes
-        for position in range(self._counted, len(changes)):
-            change = changes[position]
-            for prefix in self._quotas:
-                if change.key.startswith(prefix):
-                    self._used[prefix] += len(change.pair) - len(change.previous)
-        self._counted = len(changes)
-
     def _adopt(self, command: PrefixQuotas) -> None:
         self._quotas = dict(command.quotas)
-        self._used = {prefix: self._measure(prefix) for prefix in self._quotas}
-        self._counted = len(self._store.changes)
+        self._store.used = {prefix: self._measure(prefix) for prefix in self._quotas}
         self.is_limited = bool(self._quotas)
 
     def _measure(self, prefix: bytes) -> int:

@@ -29,7 +29,7 @@ import msgspec
 from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.commands import BatchAnswer
-from etcray_storage.mvcc.change import Change, encoded
+from etcray_storage.mvcc.change import Changes
 from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.types import Entry
 
@@ -59,7 +59,7 @@ class StateHash:
         revision: int,
         compact_revision: int,
         answers: Sequence[BatchAnswer],
-        changes: list[Change],
+        changes: Changes,
         effects: Sequence[bytes],
     ) -> None:
         """Take in what an entry did."""
@@ -67,11 +67,10 @@ class StateHash:
             return
         parts = [_HEADER.pack(entry.index, entry.term, time_ms, revision, compact_revision)]
         parts += [_encode_answer(answer) for answer in answers]
-        parts += encoded(changes)
-        parts += effects
-        done = b"".join(parts)
         upper, lower = self.value >> 32, self.value & _MASK
-        self.value = zlib.crc32(done, upper) << 32 | zlib.adler32(done, lower)
+        for done in (b"".join(parts), changes.encoded, *effects):
+            upper, lower = zlib.crc32(done, upper), zlib.adler32(done, lower)
+        self.value = upper << 32 | lower
         # Adler-32 is 0 only for sums that nothing but a wanted collision hits; a hash that became
         # `UNKNOWN` would be worse than one that is a little less even.
         self.value = self.value or _FIRST

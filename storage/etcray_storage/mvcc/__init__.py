@@ -17,17 +17,17 @@ Two halves
   memory does not hold. It serves SQL, and is what a member starts from. Rows on their way there are `staged`;
   `table_file`, `current_file` and `generations` say which file counts while a new one takes its place.
 
-`rows` is the contract between them, with `change`, of which its messages are made. Memory hands out a
-`Flush` from time to time, with the index of the log entry up to which it is complete, and the tables store
-it in one transaction. What a crash loses is in the log. When a read of an old revision needs a value,
-memory knows which rows it wants (`Point`s), and asks for all of them in one call.
+`rows` is the contract between them. Memory hands out a `flush` from time to time, with the index of the log
+entry up to which it is complete, and the tables store it in one transaction; `loading` reads it again. What
+a crash loses is in the log. When a read of an old revision needs a value, memory knows which rows it wants
+(`Point`s), and asks for all of them in one call.
 
 A key changes at most once in a main revision (`machine.validate`). So (key, main) names a row, and a key's
 history in memory is one number a revision.
 
-Every member does for every put what is here, so single objects count. A plain put makes the stored pair,
-whose bytes are copied from the request, and one `Change`, which the state hash, the watchers and the tables
-share. `columns` cuts numbers and value out of the pair when a flush is written.
+Every member does for every put what is here, and most of that time is spent waiting for memory. So the
+stored pair is the only object that a put leaves behind. What the state hash and the watchers need of it is
+packed with the other changes of its entry (`change`), and its row is appended to `columns`.
 
 Compacting at revision R keeps, for each key, the newest revision at or below R unless that is a tombstone,
 and all above R. Reads below R fail from then on. In memory, what has become unreachable is dropped piece by
@@ -43,7 +43,7 @@ lagging member back: `export` writes it, `install` takes it over.
 
 What it leaves out
 ------------------
-Who is told of changes: `Store.changes` has those of an entry, `Tables.events` and `Tables.feed` older ones.
-Which leases there are, and when they end: a pair carries the id of its lease, and the index finds the pairs
-by it.
+Who is told of changes: `Store.end_entry` gives those of an entry, `Tables.events` and `Tables.feed` older
+ones. Which leases there are, and when they end: a pair carries the id of its lease, and the index finds the
+pairs by it.
 """

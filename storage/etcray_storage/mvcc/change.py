@@ -1,23 +1,39 @@
-# etcray: compiled
-"""One changed key, from the entry that changed it to the tables.
+# etcray: pure, compiled
+"""What a log entry did to the keys: for watchers, the state hash, and reads of what was replaced lately.
 
-The same object tells watchers, the state hash and the tables what happened. Both of its pairs are the very
-objects that the key index holds or held, so remembering a change copies no value; whoever wants a part of a
-pair cuts it out.
+A member remembers tens of thousands of changes, and as a rule nobody asks for them. As objects they would be
+made and freed all over the memory, and each time the processor would wait for it. So those of an entry are
+packed into a few buffers, and a `Change` is made for whoever asks. A pair that was replaced is free at once,
+and the next pair takes its place.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections.abc import Iterator
 from typing import Final, final
 
-from mypy_extensions import i64, mypyc_attr
+from librt.strings import BytesWriter, read_i32_le, read_i64_le, write_i32_le, write_i64_le
+from mypy_extensions import i32, i64, mypyc_attr
 
 from etcray_storage import wire
+from etcray_storage.limits import MIB
 
-ROW_BYTES: Final = 100
-"""What a row takes beside its key and value, about."""
-_CHANGE_BYTES: Final = 150
-"""What a change takes beside its pairs, about."""
+COPIED_BYTES_MAX: Final = 1_024
+"""A previous pair is copied if it is small, and if another takes its place. Any other is kept as it is: a
+deletion may end any number of them, and must not need their memory a second time."""
+
+REUSED_BYTES_MAX: Final = 4 * MIB
+"""The writer keeps its memory for the next entry, unless this one was larger."""
+LOOKS_MAX: Final = 128
+"""Through so many changes of one revision a key is looked for; a deletion of a range has any number."""
+
+_RECORD_BYTES: Final = 48
+"""Of a change's numbers: main, time, where its encoded part and its key begin, in eight bytes each; sub, and
+the sizes of key, pair and previous pair, in four. The last is `~place` for a pair that is kept."""
+_KEPT_BYTES: Final = 48
+_ENTRY_BYTES: Final = 256
+"""What the objects of a kept pair, and of an entry, take beside their content, about."""
 
 
 @mypyc_attr(acyclic=True, free_list_len=1)
@@ -25,11 +41,9 @@ _CHANGE_BYTES: Final = 150
 class Change:
     """What (main, sub) did to a key. Never changed once made."""
 
-    __slots__ = ("author", "key", "main", "pair", "previous", "sub", "time_ms")
+    __slots__ = ("key", "main", "pair", "previous", "sub", "time_ms")
 
-    def __init__(
-        self, main: i64, sub: i64, time_ms: i64, key: bytes, pair: bytes, previous: bytes, author: str = ""
-    ) -> None:
+    def __init__(self, main: i64, sub: i64, time_ms: i64, key: bytes, pair: bytes, previous: bytes) -> None:
         self.main = main
         self.sub = sub
         self.time_ms = time_ms
@@ -39,36 +53,166 @@ class Change:
         """The serialized `mvccpb.KeyValue` afterwards; empty for a deletion."""
         self.previous = previous
         """The same before; empty for a creation."""
-        self.author = author
-        """Who did it, if he said who he is."""
 
     def size(self) -> i64:
-        """How many bytes of memory it takes, about, if no pair is shared."""
-        return len(self.key) + len(self.pair) + len(self.previous) + _CHANGE_BYTES
+        """Its bytes, about."""
+        return len(self.key) + len(self.pair) + len(self.previous) + _RECORD_BYTES
 
 
-def encoded(changes: list[Change]) -> list[bytes]:
-    """What became of each key, with all its numbers: the pair, or the event of its deletion; and by whom."""
-    parts: list[bytes] = []
-    for change in changes:
-        parts.append(change.pair or wire.delete_event(change.key, change.main))
-        if change.author:
-            parts.append(change.author.encode())
-    return parts
+@mypyc_attr(acyclic=True)
+@final
+class Changes:
+    """Those of one entry, in order of (main, sub). Never changed, so any thread may read them."""
+
+    __slots__ = ("_before", "_kept", "_records", "encoded", "size")
+
+    def __init__(self, records: bytes, encoded: bytes, before: bytes, kept: list[bytes], size: i64) -> None:
+        self._records = records
+        self.encoded = encoded
+        """What became of each key, with all its numbers: the pair, or the event of its deletion; and by
+        whom."""
+        self._before = before
+        """Each key, and its previous pair if that was copied."""
+        self._kept = kept
+        self.size = size
+        """How many bytes of memory they take, about."""
+
+    def __len__(self) -> int:
+        return len(self._records) // _RECORD_BYTES
+
+    def __iter__(self) -> Iterator[Change]:
+        return map(self.at, range(len(self)))
+
+    def at(self, place: i64) -> Change:
+        """The change with so many before it."""
+        records, at = self._records, place * _RECORD_BYTES
+        pair_begin, key_begin = read_i64_le(records, at + 16), read_i64_le(records, at + 24)
+        key_end = key_begin + i64(read_i32_le(records, at + 36))
+        previous = i64(read_i32_le(records, at + 44))
+        return Change(
+            read_i64_le(records, at),
+            i64(read_i32_le(records, at + 32)),
+            read_i64_le(records, at + 8),
+            self._before[key_begin:key_end],
+            self.encoded[pair_begin : pair_begin + i64(read_i32_le(records, at + 40))],
+            self._before[key_end : key_end + previous] if previous >= 0 else self._kept[~previous],
+        )
+
+    def is_of(self, place: i64, key: bytes) -> bool:
+        """Whether that change is of this key."""
+        at = place * _RECORD_BYTES
+        begin = read_i64_le(self._records, at + 24)
+        return self._before[begin : begin + i64(read_i32_le(self._records, at + 36))] == key
+
+    def main(self, place: i64) -> i64:
+        """The main revision of that change."""
+        return read_i64_le(self._records, place * _RECORD_BYTES)
+
+    def first(self) -> i64:
+        """The main revision of the first change; there is one."""
+        return self.main(0)
+
+    def last(self) -> i64:
+        """The same of the last."""
+        return self.main(len(self) - 1)
+
+    def place(self, main: i64) -> i64:
+        """How many changes are of earlier revisions."""
+        low: i64 = 0
+        high: i64 = len(self)
+        while low < high:
+            middle = (low + high) >> 1
+            if self.main(middle) < main:
+                low = middle + 1
+            else:
+                high = middle
+        return low
 
 
-def end_of_piece(changes: list[Change], begin: i64, last: i64, bytes_max: i64) -> tuple[i64, i64]:
-    """Where whole revisions end that follow one another from `begin` on, up to revision `last` and until
-    `bytes_max` are reached; and how many bytes their rows take, about."""
-    size: i64 = 0
-    main: i64 = 0
-    position = begin
-    while position < len(changes):
-        change = changes[position]
-        if change.main != main:
-            if change.main > last or size >= bytes_max:
-                break
-            main = change.main
-        size += len(change.key) + len(change.pair) + ROW_BYTES
-        position += 1
-    return position, size
+NO_CHANGES: Final = Changes(b"", b"", b"", [], 0)
+
+
+@final
+class ChangeWriter:
+    """The changes of the entry under way."""
+
+    def __init__(self) -> None:
+        self._records, self._encoded, self._before = BytesWriter(), BytesWriter(), BytesWriter()
+        self._kept: list[bytes] = []
+        self._kept_bytes: i64 = 0
+
+    def add(
+        self, main: i64, sub: i64, time_ms: i64, key: bytes, pair: bytes, previous: bytes, author: str
+    ) -> None:
+        """As in a `Change`. `author` is who did it, if he said who he is."""
+        records = self._records
+        write_i64_le(records, main)
+        write_i64_le(records, time_ms)
+        write_i64_le(records, len(self._encoded))
+        write_i64_le(records, len(self._before))
+        write_i32_le(records, i32(sub))
+        write_i32_le(records, i32(len(key)))
+        write_i32_le(records, i32(len(pair)))
+        self._encoded.write(pair or wire.delete_event(key, main))
+        if len(author):
+            self._encoded.write(author.encode())
+        self._before.write(key)
+        if pair and len(previous) <= COPIED_BYTES_MAX:
+            write_i32_le(records, i32(len(previous)))
+            self._before.write(previous)
+        else:
+            write_i32_le(records, i32(~len(self._kept)))
+            self._kept.append(previous)
+            self._kept_bytes += len(previous) + _KEPT_BYTES
+
+    def take(self) -> Changes:
+        """All since the last call."""
+        if not len(self._records):
+            return NO_CHANGES
+        records, encoded, before = self._records.getvalue(), self._encoded.getvalue(), self._before.getvalue()
+        size = len(records) + len(encoded) + len(before) + self._kept_bytes + _ENTRY_BYTES
+        changes = Changes(records, encoded, before, self._kept, size)
+        self._kept, self._kept_bytes = [], 0
+        if size > REUSED_BYTES_MAX:
+            self._records, self._encoded, self._before = BytesWriter(), BytesWriter(), BytesWriter()
+        else:
+            self._records.truncate(0)
+            self._encoded.truncate(0)
+            self._before.truncate(0)
+        return changes
+
+
+@final
+class RecentChanges:
+    """Those of the newest entries, up to so many bytes."""
+
+    def __init__(self, bytes_max: i64) -> None:
+        self._bytes_max = bytes_max
+        self._bytes: i64 = 0
+        self._entries: list[Changes] = []
+        self._lasts: list[int] = []
+        """The last main revision of each."""
+
+    def append(self, changes: Changes) -> None:
+        """Of the next entry. The oldest leave, a part at a time, so that the lists are seldom moved."""
+        self._entries.append(changes)
+        self._lasts.append(changes.last())
+        self._bytes += changes.size
+        if self._bytes > self._bytes_max:
+            count = 0
+            while self._bytes > self._bytes_max - self._bytes_max // 32:
+                self._bytes -= self._entries[count].size
+                count += 1
+            del self._entries[:count], self._lasts[:count]
+
+    def replaced(self, key: bytes, main: i64) -> bytes:
+        """The pair of a key that this revision replaced or deleted; empty if it is not at hand."""
+        number = bisect_left(self._lasts, main)
+        if number == len(self._entries):
+            return b""
+        changes = self._entries[number]
+        first = changes.place(main)
+        for place in range(first, min(changes.place(main + 1), first + LOOKS_MAX)):
+            if changes.is_of(place, key):
+                return changes.at(place).previous
+        return b""

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from etcray_storage.mvcc.change import ROW_BYTES
 from etcray_storage.mvcc.rows import RevisionRow
+
+ROW_BYTES: Final = 100
+"""What a row takes beside its key and value, about."""
 
 
 class EventRows(NamedTuple):

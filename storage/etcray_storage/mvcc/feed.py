@@ -6,20 +6,17 @@ fifth of reading them as rows. A piece ends with a whole revision, because a cop
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import closing
-from operator import attrgetter
 from typing import NamedTuple
 
 import pyarrow as pa
 
 from etcray_storage.engine import Engine
-from etcray_storage.mvcc.change import end_of_piece
+from etcray_storage.mvcc.columns import CHUNK_ROWS, Rows
+from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.schema import REVISIONS, REVISIONS_ARROW
-from etcray_storage.mvcc.staged import BATCH_ROWS, Staged
-
-_main_of = attrgetter("main")
+from etcray_storage.mvcc.staged import as_arrow
 
 
 class FeedRows(NamedTuple):
@@ -37,7 +34,7 @@ def read_feed(engine: Engine, first: int, last: int, bytes_max: int) -> FeedRows
     sql = f"{REVISIONS} main BETWEEN {first:d} AND {last:d}"
     batches: list[pa.RecordBatch] = []
     size = 0
-    with closing(engine.stream(sql, BATCH_ROWS)) as stream:
+    with closing(engine.stream(sql, CHUNK_ROWS)) as stream:
         for batch in stream:
             if not batch.num_rows:
                 continue
@@ -64,18 +61,11 @@ def _whole_revisions(batches: list[pa.RecordBatch]) -> FeedRows | None:
     return FeedRows(table.slice(0, length), last - 1)
 
 
-def feed_staged(staged: Sequence[Staged], first: int, last: int, bytes_max: int) -> FeedRows:
+def feed_staged(staged: Sequence[Flush], first: int, last: int, bytes_max: int) -> FeedRows:
     """What is in memory from revision `first` to `last`, as `read_feed` does it with what is on the disk."""
-    pieces: list[pa.Table] = []
-    size = 0
-    for each in staged:
-        changes = each.flush.changes
-        begin = bisect_left(changes, first, key=_main_of)
-        end, piece_bytes = end_of_piece(changes, begin, last, bytes_max - size)
-        if begin < end:
-            pieces.append(each.table.slice(begin, end - begin))
-            size += piece_bytes
-        if end < len(changes):
-            last = min(last, changes[end].main - 1)
-            break
-    return FeedRows(pa.concat_tables(pieces), last)
+    rows = Rows([chunk for flush in staged if flush.revision >= first for chunk in flush.rows.chunks])
+    begin = rows.place(first)
+    end = rows.end_of_piece(begin, last, bytes_max)
+    if end < len(rows):
+        last = min(last, rows.main(end) - 1)
+    return FeedRows(as_arrow(rows, begin, end), last)

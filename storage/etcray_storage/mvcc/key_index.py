@@ -30,6 +30,9 @@ UNBOUNDED: Final = b"\x00"
 """As a range end: every key from the range's start on. A real end can never be it, because only the
 empty key sorts before it."""
 
+AHEAD: Final = 64
+"""Keys at which `look_ahead` looks at once: what it fetches has to stay in the processor's first caches."""
+
 _NO_HISTORY: Final = vec[i64]()
 
 
@@ -95,6 +98,8 @@ class KeyIndex:
         self._changed: list[bytes | KeyRecord] = []
         """In step: at this main, this key was new, or the one of this record changed. Ascending, so that a
         compaction, which may drop what it had before, takes from the left and costs only what it drops."""
+        self._fetched: i64 = 0
+        """Means nothing; without it the C compiler would leave out what `look_ahead` reads."""
         self._trimmed: i64 = 0
         """So many of them are dropped. They leave the two lists when they are half of it."""
 
@@ -104,6 +109,28 @@ class KeyIndex:
         if isinstance(found, bytes):
             return found
         return b"" if found is None else found.key_value
+
+    def look_ahead(self, keys: list[bytes]) -> list[KeyRecord | None]:
+        """For keys that are about to be put, at most `AHEAD`: the record of each that has one. It is the
+        key's until the next `trim`.
+
+        The processor waits for many places of the memory at once if short loops ask for them, and for one
+        after the other if a long one does. So what a put will read is fetched here, a step at a time for all
+        keys."""
+        newest = self._newest
+        records = [found if isinstance(found := newest.get(key), KeyRecord) else None for key in keys]
+        fetched: i64 = 0
+        for record in records:
+            if record is not None:
+                fetched += len(record.key_value)
+        for record in records:
+            if record is not None:
+                fetched += len(record.history)
+        for record in records:
+            if record is not None and len(record.history):
+                fetched += record.history[len(record.history) - 1] & 1
+        self._fetched = fetched
+        return records
 
     def get(self, key: bytes) -> KeyRecord | None:
         """The same as a record, for whoever wants more than one thing of it."""
@@ -210,9 +237,9 @@ class KeyIndex:
                     give_way()
         return found
 
-    def put(self, key: bytes, pair: bytes, main: i64, lease: i64) -> None:
-        """Make this the newest pair of its key, as of revision `main`."""
-        found = self._newest.get(key)
+    def put(self, key: bytes, pair: bytes, main: i64, lease: i64, known: KeyRecord | None = None) -> None:
+        """Make this the newest pair of its key, as of revision `main`. `known`: from `look_ahead`."""
+        found = self._newest.get(key) if known is None else known
         if found is None:
             self._newest[key] = pair
             self._queue(main, key)

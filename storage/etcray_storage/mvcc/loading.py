@@ -1,9 +1,8 @@
 # etcray: compiled
-"""From changed keys to the columns of the `revisions` table, in one loop, and from there to the pairs again.
+"""From the columns of the `revisions` table to the pairs again, at a start.
 
-Arrow's columns are plain memory: numbers side by side; for bytes, the offsets at which each ends, and all of
-them joined. So they are written as such here. To have Arrow make them from Python's objects, a column at a
-time, costs ten times as much, because each number has to be an object first.
+Arrow's buffers are read as the plain memory that they are (`columns`). To have Arrow make Python's objects
+of them costs ten times as much.
 """
 
 from __future__ import annotations
@@ -12,80 +11,11 @@ from collections.abc import Iterator
 from typing import final
 
 import pyarrow as pa
-from librt.strings import BytesWriter, read_i32_le, read_i64_le, write_i32_le, write_i64_le
-from mypy_extensions import i32, i64
+from librt.strings import read_i32_le, read_i64_le
+from mypy_extensions import i64
 
 from etcray_storage import wire
-from etcray_storage.giving_way import EVERY, give_way
-from etcray_storage.mvcc import pair as pairs
-from etcray_storage.mvcc.change import Change
 from etcray_storage.mvcc.rows import SUPERSEDED, LoadedRows
-
-
-def columns_of(changes: list[Change]) -> list[list[bytes | bytearray]]:
-    """The columns of their rows, each as Arrow's buffers: offsets, if it has some, and content."""
-    mains, subs, times = BytesWriter(), BytesWriter(), BytesWriter()
-    creates, versions, leases = BytesWriter(), BytesWriter(), BytesWriter()
-    keys: list[bytes] = []
-    key_ends = BytesWriter()
-    key_end: i64 = 0
-    values: list[bytes] = []
-    value_ends = BytesWriter()
-    value_end: i64 = 0
-    write_i32_le(key_ends, 0)
-    write_i32_le(value_ends, 0)
-    tombstones = bytearray((len(changes) + 7) >> 3)
-    for row, change in enumerate(changes):
-        write_i64_le(mains, change.main)
-        write_i32_le(subs, i32(change.sub))
-        write_i64_le(times, change.time_ms)
-        keys.append(change.key)
-        key_end += len(change.key)
-        write_i32_le(key_ends, i32(key_end))
-        create: i64 = 0
-        version: i64 = 0
-        lease: i64 = 0
-        pair = change.pair
-        if pair:
-            create, version, lease = pairs.create_revision(pair), pairs.version(pair), pairs.lease(pair)
-            start, end = pairs.value_place(pair)
-            values.append(pair[start:end])
-            value_end += end - start
-        else:
-            tombstones[row >> 3] |= 1 << (row & 7)
-        write_i64_le(creates, create)
-        write_i64_le(versions, version)
-        write_i64_le(leases, lease)
-        write_i32_le(value_ends, i32(value_end))
-        if row % EVERY == EVERY - 1:
-            give_way()
-    return [
-        [mains.getvalue()],
-        [subs.getvalue()],
-        [key_ends.getvalue(), b"".join(keys)],
-        [value_ends.getvalue(), b"".join(values)],
-        [creates.getvalue()],
-        [versions.getvalue()],
-        [leases.getvalue()],
-        [tombstones],
-        [times.getvalue()],
-        _authors(changes),
-    ]
-
-
-def _authors(changes: list[Change]) -> list[bytes | bytearray]:
-    """As a rule there is none."""
-    names: list[bytes] = []
-    ends = BytesWriter()
-    end: i64 = 0
-    write_i32_le(ends, 0)
-    for change in changes:
-        if change.author:
-            name = change.author.encode()
-            names.append(name)
-            end += len(name)
-        write_i32_le(ends, i32(end))
-    return [ends.getvalue(), b"".join(names)]
 
 
 @final

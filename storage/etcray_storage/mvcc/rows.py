@@ -1,16 +1,8 @@
-"""The rows that pass between the state machine (memory) and the tables (disk).
-
-The state machine never writes: it hands out a `Flush` now and then, and the tables store it in one
-transaction together with the applied index that it covers.
-"""
+"""The rows that pass between the state machine (memory) and the tables (disk)."""
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple, Protocol
-
-from etcray_storage.mvcc.change import Change
-from etcray_storage.proto.kv_pb2 import KeyValue
-from etcray_storage.types import Index, Membership, Term
 
 
 class RevisionRow(NamedTuple):
@@ -49,26 +41,6 @@ class LoadedRows(NamedTuple):
 SUPERSEDED: Final = b"?"
 
 
-def row_of(change: Change) -> RevisionRow:
-    """The row that the tables will have of it."""
-    main, sub, time_ms = change.main, change.sub, change.time_ms
-    if not change.pair:
-        return RevisionRow(main, sub, change.key, b"", 0, 0, 0, True, time_ms, change.author)
-    pair = KeyValue.FromString(change.pair)
-    return RevisionRow(
-        main,
-        sub,
-        change.key,
-        pair.value,
-        pair.create_revision,
-        pair.version,
-        pair.lease,
-        False,
-        time_ms,
-        change.author,
-    )
-
-
 class StateItem(NamedTuple):
     """One item of the small state: a session, an alarm, a member. The newest row of a (part, key) wins."""
 
@@ -76,22 +48,6 @@ class StateItem(NamedTuple):
     key: bytes
     value: bytes | None
     """None: the item is gone."""
-
-
-class Flush(NamedTuple):
-    """Everything that changed since the last flush, up to and including `applied_index`."""
-
-    applied_index: Index
-    applied_term: Term
-    revision: int
-    """The store's current main revision."""
-    compact_revision: int
-    """-1: never compacted."""
-    changes: list[Change]
-    """In order of (main, sub)."""
-    items: list[StateItem]
-    membership: Membership
-    """As of `applied_index`."""
 
 
 class Point(NamedTuple):

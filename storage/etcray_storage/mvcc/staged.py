@@ -2,98 +2,60 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator, Sequence
-from operator import attrgetter
 from typing import Final
 
 import pyarrow as pa
 
 from etcray_storage.engine import Engine
-from etcray_storage.mvcc.change import Change
-from etcray_storage.mvcc.columns import columns_of
-from etcray_storage.mvcc.rows import Flush, Point, RevisionRow, row_of
+from etcray_storage.mvcc.columns import Chunk, Rows
+from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.schema import REVISIONS_ARROW
 
 SMALL_INSERT_ROWS: Final = 128
 """Up to here DuckDB's appender is cheaper than Arrow, whose fixed cost is 1 to 2 ms."""
 
-BATCH_ROWS: Final = 2_048
-"""Rows of one Arrow batch, which is also DuckDB's own unit. What so many are made of stays in the processor's
-cache, and its memory serves the next ones."""
 
-_main_of = attrgetter("main")
-
-
-class Staged:
-    """One flush. Its changes become rows of one form or the other only if somebody asks for it, and once."""
-
-    def __init__(self, flush: Flush) -> None:
-        self.flush = flush
-        self._by_point: dict[tuple[bytes, int], Change] | None = None
-        self._table: pa.Table | None = None
-
-    def get(self, point: Point) -> RevisionRow | None:
-        changes = self.flush.changes
-        if not changes or not changes[0].main <= point.main <= changes[-1].main:
-            return None
-        if self._by_point is None:
-            self._by_point = {(change.key, change.main): change for change in changes}
-        change = self._by_point.get((point.key, point.main))
-        return None if change is None else row_of(change)
-
-    @property
-    def table(self) -> pa.Table:
-        """All of its rows: for the disk, and for a copy of all revisions that is close behind. Two threads
-        that ask at once may both make it."""
-        if self._table is None:
-            changes = self.flush.changes
-            batches = [_batch(changes[at : at + BATCH_ROWS]) for at in range(0, len(changes), BATCH_ROWS)]
-            self._table = pa.Table.from_batches(batches, REVISIONS_ARROW)
-        return self._table
-
-    @property
-    def bytes(self) -> int:
-        """What it will take in memory, and in DuckDB's WAL, about."""
-        changes = self.flush.changes
-        if len(changes) > SMALL_INSERT_ROWS:
-            return int(self.table.nbytes)
-        return sum(len(change.key) + len(change.pair) for change in changes)
+def as_arrow(rows: Rows, begin: int, end: int) -> pa.Table:
+    """The rows from one place to another, in the same memory, with the columns of `REVISIONS_ARROW`."""
+    batches: list[pa.RecordBatch] = []
+    for chunk in rows.chunks:
+        if begin < chunk.count and end > 0:
+            batches.append(_batch(chunk)[max(begin, 0) : end])
+        begin, end = begin - chunk.count, end - chunk.count
+    return pa.Table.from_batches(batches, REVISIONS_ARROW)
 
 
-def _batch(changes: list[Change]) -> pa.RecordBatch:
+def _batch(chunk: Chunk) -> pa.RecordBatch:
     arrays = [
-        pa.Array.from_buffers(field.type, len(changes), [None, *map(pa.py_buffer, buffers)])
-        for field, buffers in zip(REVISIONS_ARROW, columns_of(changes), strict=True)
+        pa.Array.from_buffers(field.type, chunk.count, [None, *map(pa.py_buffer, buffers)])
+        for field, buffers in zip(REVISIONS_ARROW, chunk.columns, strict=True)
     ]
     return pa.RecordBatch.from_arrays(arrays, schema=REVISIONS_ARROW)
 
 
-def first_of(staged: Sequence[Staged], bytes_max: int) -> Sequence[Staged]:
+def first_of(staged: Sequence[Flush], bytes_max: int) -> Sequence[Flush]:
     """The first flushes that have at most so many bytes together; the very first in any case."""
     size = 0
-    for count, each in enumerate(staged):
-        size += each.bytes
+    for count, flush in enumerate(staged):
+        size += flush.rows.size
         if count and size > bytes_max:
             return staged[:count]
     return staged
 
 
-def rows_between(staged: Sequence[Staged], first: int, last: int) -> Iterator[RevisionRow]:
+def rows_between(staged: Sequence[Flush], first: int, last: int) -> Iterator[RevisionRow]:
     """The rows of some revisions, both included, of flushes in their order."""
-    for each in staged:
-        changes = each.flush.changes
-        for position in range(bisect_left(changes, first, key=_main_of), len(changes)):
-            change = changes[position]
-            if change.main > last:
-                return
-            yield row_of(change)
+    for flush in staged:
+        rows = flush.rows
+        yield from rows.between(rows.place(first), rows.place(last + 1))
 
 
-def insert_staged(engine: Engine, staged: Sequence[Staged]) -> None:
+def insert_staged(engine: Engine, staged: Sequence[Flush]) -> None:
     """Write the rows of flushes, in their order."""
-    count = sum(len(each.flush.changes) for each in staged)
-    if count > SMALL_INSERT_ROWS:
-        engine.insert("revisions", pa.concat_tables([each.table for each in staged]))
-    elif count:
-        engine.append("revisions", [row_of(change) for each in staged for change in each.flush.changes])
+    rows = Rows([chunk for flush in staged for chunk in flush.rows.chunks])
+    if len(rows) > SMALL_INSERT_ROWS:
+        engine.insert("revisions", as_arrow(rows, 0, len(rows)))
+    elif rows:
+        engine.append("revisions", list(rows))

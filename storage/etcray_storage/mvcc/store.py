@@ -8,9 +8,7 @@ see the changes (a transaction reads its own writes).
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
-from operator import attrgetter
 from typing import Final
 
 from librt.strings import BytesWriter
@@ -21,22 +19,20 @@ from etcray_storage.errors import error_by_number
 from etcray_storage.giving_way import EVERY, give_way
 from etcray_storage.limits import MIB
 from etcray_storage.mvcc import pair as pairs
-from etcray_storage.mvcc.change import Change
-from etcray_storage.mvcc.key_index import KeyIndex, KeyRecord, record_of
-from etcray_storage.mvcc.rows import LoadedRows, Point, ValueReader
+from etcray_storage.mvcc.change import Changes, ChangeWriter, RecentChanges
+from etcray_storage.mvcc.columns import Rows, RowWriter
+from etcray_storage.mvcc.key_index import AHEAD, KeyIndex, KeyRecord, record_of
+from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, ValueReader
 
 FIRST_REVISION: Final = 1
 NEVER_COMPACTED: Final = -1
 TRIM_STEPS_MAX: Final = 1_000
 """At how many changes one log entry's apply looks after a compaction, to forget what they superseded."""
 
-RECENT_BYTES: Final = 16 * MIB
-"""Of changes that are remembered although the tables have them, counted as if no pair were shared. Whoever
-lists keys page by page, as of one revision, asks for what was replaced meanwhile: from the tables that costs
-milliseconds a page. A member keeps the same objects for its watchers."""
-RECENT_FLUSHES_MAX: Final = 1_024
-
-_main_of = attrgetter("main")
+RECENT_BYTES: Final = 32 * MIB
+"""Of the newest changes, which are remembered. Whoever lists keys page by page, as of one revision, asks for
+what was replaced meanwhile: from the tables that costs milliseconds a page. A member keeps the same objects
+for its watchers."""
 
 
 class Store:
@@ -56,17 +52,16 @@ class Store:
         self._sub: i64 = 0
         """How many changes were made since `begin`."""
         self._time_ms: i64 = 0
-        self._pending: list[Change] = []
-        """Not handed to the tables yet, in order of (main, sub)."""
-        self._pending_bytes: i64 = 0
-        """Counted as they come: later their pairs would have to be fetched from all over the memory."""
-        self._recent: list[list[Change]] = []
-        """What `take_pending` gave, the newest `RECENT_BYTES` of it. Each list has whole revisions."""
-        self._recent_bytes: list[int] = []
-        """Of each of these lists."""
-        self.changes: list[Change] = []
-        """What watchers have to be told, in order. Emptied by the owner before each log entry, so it is
-        bounded by what one entry can change."""
+        self._writer = BytesWriter()
+        self._pending = RowWriter()
+        self._taken_revision: i64 = FIRST_REVISION
+        """The rows up to here are handed to the tables; those that follow are pending."""
+        self._changes = ChangeWriter()
+        """Since `end_entry`, so it is bounded by what one entry can change."""
+        self._recent = RecentChanges(RECENT_BYTES)
+        self.used: dict[bytes, int] = {}
+        """For each prefix that somebody has entered here, the bytes of the pairs below it: kept up to date
+        with every change."""
 
     # --- reading ------------------------------------------------------------------------------
     @property
@@ -88,7 +83,7 @@ class Store:
 
     def pairs_at(self, found: Sequence[tuple[KeyRecord, int]]) -> list[bytes]:
         """Load what `KeyIndex.mains_at` found: newest pairs from memory, those that were replaced lately from
-        the changes that did it, and all others with one call of the reader."""
+        the changes that did it, and all others from their rows."""
         result: list[bytes] = []
         points: list[Point] = []
         positions: list[int] = []
@@ -96,35 +91,26 @@ class Store:
             if record.mod_revision == main:
                 result.append(record.key_value)
                 continue
-            replaced_by = self._recent_change(record.key, record.main_behind(main))
-            if replaced_by is not None:
-                result.append(replaced_by.previous)
-            else:
+            replaced = self._recent.replaced(record.key, record.main_behind(main))
+            if not replaced:
                 positions.append(len(result))
                 points.append(Point(record.key, main))
-                result.append(b"")
+            result.append(replaced)
         if points:
-            rows = self.reader.rows(points)
-            assert len(rows) == len(points), f"{len(rows)} rows for {len(points)} points"
-            for position, point, row in zip(positions, points, rows, strict=True):
+            for position, point, row in zip(positions, points, self._rows(points), strict=True):
                 assert (row.key, row.main) == point, f"row {row.key!r}@{row.main} for point {point}"
                 result[position] = record_of(row).key_value
         return result
 
-    def _recent_change(self, key: bytes, main: int) -> Change | None:
-        """What this revision did to the key; None if that is not remembered."""
-        changes = self._pending
-        if not changes or main < changes[0].main:
-            behind = bisect_right(self._recent, main, key=_first_main)
-            if behind == 0:
-                return None
-            changes = self._recent[behind - 1]
-        for position in range(bisect_left(changes, main, key=_main_of), len(changes)):
-            change = changes[position]
-            if change.key == key:
-                assert change.main == main, f"{key!r} was not changed by revision {main}"
-                return change
-        raise AssertionError(f"no change of {key!r} at revision {main}")
+    def _rows(self, points: list[Point]) -> list[RevisionRow]:
+        """With at most one call of the reader."""
+        stored = [point for point in points if point.main <= self._taken_revision]
+        rows = self.reader.rows(stored) if stored else []
+        if len(stored) == len(points):
+            return rows
+        found = self._pending.so_far().find(points)
+        found.update(zip(stored, rows, strict=True))
+        return [found[point] for point in points]
 
     def previous_point(self, point: Point) -> Point | None:
         """What the key held at the revision before this change of it; None if nothing, or if that
@@ -142,42 +128,37 @@ class Store:
 
     def put(self, key: bytes, value: bytes, lease: int) -> None:
         """Write a pair. The caller has checked everything: from here on nothing can fail."""
-        main = self.revision + 1
-        self.puts += 1
-        previous = self.index.pair(key)
-        create, version = _life(previous, main)
-        pair = wire.key_value(key, create, main, version, value, lease)
-        self.index.put(key, pair, main, lease)
-        self._changed(main, key, pair, previous)
+        self._put(key, value, lease, self.revision + 1, self._sub, None)
+        self._sub += 1
 
     def put_plain(self, requests: list[bytes], position: i64, end: i64, time_ms: i64) -> i64:
         """Execute PutRequests from a position on, up to `end` or the first that is no `wire.plain_put`. Each
         is a change of its own, and nothing can fail. Returns how many there were.
 
         This loop is what a member spends most of its time with."""
-        assert self._sub == 0, f"revision {self.revision + 1} is still open"
-        index, changes, pending, author = self.index, self.changes, self._pending, self.author
-        writer = BytesWriter()
-        first = main = self.revision
+        self.begin(time_ms)
+        first = position
         while position < end:
-            data = requests[position]
-            key_end = wire.plain_put(data)
-            if key_end == 0:
+            keys = wire.plain_put_keys(requests, position, min(end, position + AHEAD))
+            records = self.index.look_ahead(keys)
+            for at in range(len(keys)):
+                self.revision += 1
+                self._put(keys[at], wire.plain_value(requests[position]), 0, self.revision, 0, records[at])
+                position += 1
+            if len(keys) < AHEAD:
                 break
-            main += 1
-            key = data[2:key_end]
-            previous = index.pair(key)
-            create, version = _life(previous, main)
-            pair = wire.plain_pair(writer, data, key_end, create, main, version)
-            index.put(key, pair, main, 0)
-            change = Change(main, 0, time_ms, key, pair, previous, author)
-            changes.append(change)
-            pending.append(change)
-            self._pending_bytes += change.size()
-            position += 1
-        self.revision = main
-        self.puts += main - first
-        return main - first
+        return position - first
+
+    def _put(
+        self, key: bytes, value: bytes, lease: i64, main: i64, sub: i64, known: KeyRecord | None
+    ) -> None:
+        self.puts += 1
+        previous = self.index.pair(key) if known is None else known.key_value
+        create, version = _life(previous, main)
+        pair = wire.write_key_value(self._writer, key, create, main, version, value, lease)
+        self.index.put(key, pair, main, lease, known)
+        self._pending.add(main, sub, key, value, create, version, lease, self._time_ms, self.author)
+        self._changed(main, sub, key, pair, previous)
 
     def delete(self, key: bytes, range_end: bytes) -> int:
         """Delete a key (empty `range_end`) or a range; returns how many keys there were."""
@@ -185,23 +166,32 @@ class Store:
         self.deletes += 1
         ended = self.index.delete(key, range_end, main)
         for name, previous in ended:
-            self._changed(main, name, b"", previous)
+            self._pending.add(main, self._sub, name, b"", 0, 0, 0, self._time_ms, self.author)
+            self._changed(main, self._sub, name, b"", previous)
+            self._sub += 1
             if self._sub % EVERY == 0:
                 give_way()
         return len(ended)
 
-    def _changed(self, main: i64, key: bytes, pair: bytes, previous: bytes) -> None:
-        change = Change(main, self._sub, self._time_ms, key, pair, previous, self.author)
-        self.changes.append(change)
-        self._pending.append(change)
-        self._pending_bytes += change.size()
-        self._sub += 1
+    def _changed(self, main: i64, sub: i64, key: bytes, pair: bytes, previous: bytes) -> None:
+        self._changes.add(main, sub, self._time_ms, key, pair, previous, self.author)
+        if len(self.used):
+            for prefix in self.used:
+                if key.startswith(prefix):
+                    self.used[prefix] += len(pair) - len(previous)
 
     def end(self) -> None:
         """Close the change; the revision moves if there was one."""
         if self._sub:
             self.revision += 1
             self._sub = 0
+
+    def end_entry(self) -> Changes:
+        """A log entry is applied: what it changed."""
+        changes = self._changes.take()
+        if len(changes):
+            self._recent.append(changes)
+        return changes
 
     def compact(self, revision: int) -> None:
         """Make everything below `revision` unreadable, at once; memory follows in `trim`."""
@@ -218,19 +208,13 @@ class Store:
     # --- tables -------------------------------------------------------------------------------
     @property
     def pending_rows(self) -> int:
-        """How many changes `take_pending` would give."""
-        return len(self._pending)
+        """How many `take_pending` would give."""
+        return self._pending.count
 
-    def take_pending(self) -> list[Change]:
-        """Changes since the last call. From here on the reader finds their rows."""
-        pending, self._pending = self._pending, []
-        if pending:
-            self._recent.append(pending)
-            self._recent_bytes.append(self._pending_bytes)
-            self._pending_bytes = 0
-            while len(self._recent) > RECENT_FLUSHES_MAX or sum(self._recent_bytes) > RECENT_BYTES:
-                del self._recent[0], self._recent_bytes[0]
-        return pending
+    def take_pending(self) -> Rows:
+        """The rows since the last call. From here on the reader finds them."""
+        self._taken_revision = self.revision
+        return self._pending.take()
 
     def restore(
         self,
@@ -240,14 +224,10 @@ class Store:
     ) -> None:
         """Fill a fresh store from the tables (see `StateMachine.restore`)."""
         assert self.revision == FIRST_REVISION, f"restore into a store at revision {self.revision}"
-        self.revision = revision
+        self.revision = self._taken_revision = revision
         self.compact_revision = compact_revision
         self.index.restore(rows)
         self.index.trim(compact_revision)
-
-
-def _first_main(changes: list[Change]) -> int:
-    return changes[0].main
 
 
 def _life(previous: bytes, main: i64) -> tuple[i64, i64]:

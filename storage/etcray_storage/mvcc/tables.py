@@ -34,11 +34,11 @@ from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import StorageCorruptError, StorageFatalError
 from etcray_storage.limits import KIB, MIB
 from etcray_storage.mvcc import schema, snapshot
-from etcray_storage.mvcc.columns import NewestValues, loaded_rows
 from etcray_storage.mvcc.current_file import CurrentFile
 from etcray_storage.mvcc.events import EventRows, in_range, take_piece
 from etcray_storage.mvcc.export import export_parquet
 from etcray_storage.mvcc.feed import FeedRows, feed_staged, read_feed
+from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.generations import (
     Builder,
     clean,
@@ -49,11 +49,12 @@ from etcray_storage.mvcc.generations import (
 )
 from etcray_storage.mvcc.install import commit_install
 from etcray_storage.mvcc.kv_hash import KvHash, hash_revisions
+from etcray_storage.mvcc.loading import NewestValues, loaded_rows
 from etcray_storage.mvcc.rewrite import Rewrite
-from etcray_storage.mvcc.rows import Flush, LoadedRows, Point, RevisionRow, StateItem
+from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem
 from etcray_storage.mvcc.schema import Meta
 from etcray_storage.mvcc.space import NOTHING_UNREAD, Space, count_garbage_share
-from etcray_storage.mvcc.staged import Staged, first_of, insert_staged, rows_between
+from etcray_storage.mvcc.staged import first_of, insert_staged, rows_between
 from etcray_storage.mvcc.table_file import TableFile
 from etcray_storage.mvcc.verification import FindDifference, Verifier
 from etcray_storage.syncing import sync_directory
@@ -62,7 +63,8 @@ from etcray_storage.types import Index, Membership, SnapshotMeta, Term
 TABLES_WAL_BYTES: Final = 64 * MIB
 """The tables are checkpointed once their WAL has this size, and before it would become larger: about 0.3 s of
 work, and about as long to replay at the next start. DuckDB has it in memory until then."""
-
+BUSY_BYTES: Final = 8 * MIB
+"""Behind a write of this size DuckDB keeps its memory for the next one; behind any other it gives it back."""
 
 _EMPTY_BYTES: Final = 12 * KIB
 """What DuckDB needs for a file without rows."""
@@ -82,7 +84,7 @@ class Tables:
         """What is on disk. Replaced as a whole after each commit, under the write lock."""
         self._complete_from = schema.read_complete_from(file.writer)
         """Moves before a file is swapped for one with fewer rows."""
-        self._staged: tuple[Staged, ...] = ()
+        self._staged: tuple[Flush, ...] = ()
         """In order of their applied index, all above `_meta`'s. Replaced as a whole, never changed,
         so that a reader may look at it without a lock."""
         self._staged_lock = Lock()
@@ -197,22 +199,22 @@ class Tables:
 
     def stage(self, flush: Flush) -> None:
         """Take over a flush: from now on `rows` finds its rows. The caller must not change it."""
-        newest = self._staged[-1].flush if self._staged else None
+        newest = self._staged[-1] if self._staged else None
         applied = newest.applied_index if newest else self.applied_index
         revision = newest.revision if newest else self.revision
         assert flush.applied_index >= applied, f"flush of {flush.applied_index} staged after {applied}"
-        if flush.changes:
-            first, last = flush.changes[0].main, flush.changes[-1].main
+        if flush.rows:
+            first, last = flush.rows.main(0), flush.rows.main(len(flush.rows) - 1)
             assert revision < first <= last <= flush.revision, (
                 f"flush of revision {flush.revision} after {revision} has rows {first} to {last}"
             )
         with self._staged_lock:
-            self._staged = (*self._staged, Staged(flush))
+            self._staged = (*self._staged, flush)
 
     @property
     def staged_rows(self) -> int:
         """How many rows `write` would store."""
-        return sum(len(staged.flush.changes) for staged in self._staged)
+        return sum(len(flush.rows) for flush in self._staged)
 
     def write(self) -> bool:
         """Store everything staged, durably, in few transactions. False if there was nothing.
@@ -222,27 +224,30 @@ class Tables:
         """
         is_anything = False
         with self._write_lock:
+            is_busy = sum(flush.rows.size for flush in self._staged) >= BUSY_BYTES
             while staged := first_of(self._staged, TABLES_WAL_BYTES):
-                size_bytes, wal_bytes = sum(each.bytes for each in staged), self._file.wal_bytes()
+                size_bytes, wal_bytes = sum(flush.rows.size for flush in staged), self._file.wal_bytes()
                 if wal_bytes and wal_bytes + size_bytes > TABLES_WAL_BYTES:
                     self._current.checkpoint()
                 self._write(staged, size_bytes)
                 is_anything = True
+            if not is_busy:
+                self._file.writer.settle_memory()
         return is_anything
 
-    def _write(self, staged: Sequence[Staged], size_bytes: int) -> None:
-        newest = staged[-1].flush
+    def _write(self, staged: Sequence[Flush], size_bytes: int) -> None:
+        newest = staged[-1]
         meta = Meta(*newest[:4], newest.membership)
         engine = self._file.writer
-        with engine.transaction(size_bytes):
+        with engine.transaction(size_bytes, self._file.wal_bytes()):
             insert_staged(engine, staged)
-            for s in staged:
-                schema.insert_items(engine, s.flush.items, s.flush.applied_index)
+            for flush in staged:
+                schema.insert_items(engine, flush.items, flush.applied_index)
             schema.insert_meta(engine, meta)
         # The first commit after a checkpoint creates the WAL's file; its name must last, too.
         sync_directory(self._directory)
-        for s in staged:
-            self._space.wrote(s.flush.items)
+        for flush in staged:
+            self._space.wrote(flush.items)
         self._meta = meta
         with self._staged_lock:
             self._staged = self._staged[len(staged) :]
@@ -255,27 +260,20 @@ class Tables:
         Raises COMPACTED for a missing one at or below the compact revision, which a reader outside
         of the state lock can meet; above it, StorageCorruptError: the key index knows what exists.
         """
-        staged = self._staged  # before the disk: see the story above
-        found: dict[tuple[bytes, int], RevisionRow] = {}
-        missing: set[tuple[bytes, int]] = set()
-        for point in points:
-            row = next((r for s in staged if (r := s.get(point)) is not None), None)
-            if row is None:
-                missing.add(point)
-            else:
-                found[point] = row
+        found: dict[Point, RevisionRow] = {}
+        for flush in self._staged:  # before the disk: see the story above
+            found |= flush.rows.find(points)
+        missing = set(points) - found.keys()
         if missing:
             found.update(self._rows_on_disk(missing))
         return [found[point] for point in points]
 
-    def _rows_on_disk(
-        self, points: set[tuple[bytes, int]]
-    ) -> Iterable[tuple[tuple[bytes, int], RevisionRow]]:
+    def _rows_on_disk(self, points: set[Point]) -> Iterable[tuple[Point, RevisionRow]]:
         mains = sorted({main for _, main in points})
-        found: dict[tuple[bytes, int], RevisionRow] = {}
+        found: dict[Point, RevisionRow] = {}
         # Only `main` is looked up in SQL: with the key in the join it costs 3 to 60 times as much.
         for columns in self._current.query(schema.READ_POINTS, [mains]):
-            point = (columns[2], columns[0])
+            point = Point(columns[2], columns[0])
             if point in points:
                 found[point] = RevisionRow._make(columns)
         for _, main in sorted(points - found.keys()):
@@ -295,8 +293,8 @@ class Tables:
 
         None if the tables are closed: an installed snapshot has replaced them.
         """
-        staged = [s for s in self._staged if s.flush.changes]  # before the disk: as in `rows`
-        on_disk = min(last, staged[0].flush.changes[0].main - 1) if staged else last
+        staged = [flush for flush in self._staged if flush.rows]  # before the disk: as in `rows`
+        on_disk = min(last, staged[0].rows.main(0) - 1) if staged else last
         with self.reading() as engine:
             if engine is None:
                 return None
@@ -305,7 +303,7 @@ class Tables:
                 return take_piece(rows, last, revisions_max, bytes_max)
 
     def _events_of(
-        self, engine: Engine, staged: list[Staged], key: bytes, range_end: bytes,
+        self, engine: Engine, staged: list[Flush], key: bytes, range_end: bytes,
         first: int, on_disk: int, last: int,
     ) -> Generator[RevisionRow, None, None]:  # fmt: skip
         if first <= on_disk:
@@ -327,8 +325,8 @@ class Tables:
         from what is staged, never from both. `last` is staged or written. Rows below `complete_from`
         may be missing; None means, as with `events`, that the tables are closed."""
         assert after < last, f"nothing follows {after} up to {last}"
-        staged = [s for s in self._staged if s.flush.changes]  # before the disk: as in `rows`
-        on_disk = min(last, staged[0].flush.changes[0].main - 1) if staged else last
+        staged = [flush for flush in self._staged if flush.rows]  # before the disk: as in `rows`
+        on_disk = min(last, staged[0].rows.main(0) - 1) if staged else last
         if after >= on_disk:
             return feed_staged(staged, after + 1, last, bytes_max)
         with self.reading() as engine:

@@ -1,0 +1,240 @@
+# etcray: pure, compiled
+"""Rows on their way to the `revisions` table, kept as its columns from the moment in which they are made.
+
+Arrow's columns are plain memory: numbers side by side; for bytes, the offsets at which each ends, and all of
+them joined. A row is written as such while what it is made of is in the processor's cache. So a flush hands
+DuckDB some large buffers, and does not visit a hundred thousand objects all over the memory.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+from typing import Final, final
+
+from librt.strings import BytesWriter, read_i32_le, read_i64_le, write_i32_le, write_i64_le
+from mypy_extensions import i32, i64, u8
+
+from etcray_storage.giving_way import EVERY, give_way
+from etcray_storage.limits import MIB
+from etcray_storage.mvcc.rows import Point, RevisionRow
+
+CHUNK_ROWS: Final = 2_048
+CHUNK_BYTES: Final = 1 * MIB
+"""A chunk ends with so many rows, which is DuckDB's own unit, or when its keys and values are so large."""
+_FIXED_BYTES: Final = 57
+"""Of a row's numbers and offsets."""
+
+
+@final
+class _Texts:
+    """A column of bytes that is being written."""
+
+    def __init__(self) -> None:
+        self._ends = BytesWriter()
+        self._content = BytesWriter()
+        self.size: i64 = 0
+        write_i32_le(self._ends, 0)
+
+    def add(self, text: bytes) -> None:
+        self._content.write(text)
+        self.size += len(text)
+        write_i32_le(self._ends, i32(self.size))
+
+    def take(self) -> tuple[bytes, bytes]:
+        ends = self._ends.getvalue()
+        self._ends.truncate(4)
+        self.size = 0
+        return ends, _taken(self._content)
+
+
+def _taken(writer: BytesWriter) -> bytes:
+    """The writer keeps its memory for the next chunk."""
+    content = writer.getvalue()
+    writer.truncate(0)
+    return content
+
+
+@final
+class RowWriter:
+    """Rows in order of (main, sub), until they are taken."""
+
+    def __init__(self) -> None:
+        self.count: i64 = 0
+        self._chunks: list[Chunk] = []
+        self._open: i64 = 0
+        """So many rows are in the columns here, and in no chunk yet."""
+        self._mains, self._subs, self._times = BytesWriter(), BytesWriter(), BytesWriter()
+        self._creates, self._versions, self._leases = BytesWriter(), BytesWriter(), BytesWriter()
+        self._tombstones = BytesWriter()
+        self._keys, self._values, self._authors = _Texts(), _Texts(), _Texts()
+
+    def add(
+        self, main: i64, sub: i64, key: bytes, value: bytes, create_revision: i64, version: i64, lease: i64,
+        time_ms: i64, author: str,
+    ) -> None:  # fmt: skip
+        """As in a `RevisionRow`. One without a create revision is a tombstone."""
+        write_i64_le(self._mains, main)
+        write_i32_le(self._subs, i32(sub))
+        self._keys.add(key)
+        self._values.add(value)
+        write_i64_le(self._creates, create_revision)
+        write_i64_le(self._versions, version)
+        write_i64_le(self._leases, lease)
+        row = self._open
+        if row & 7 == 0:
+            self._tombstones.append(0)
+        if create_revision == 0:
+            self._tombstones[row >> 3] |= u8(1 << (row & 7))
+        write_i64_le(self._times, time_ms)
+        self._authors.add(author.encode() if author else b"")
+        self.count += 1
+        self._open += 1
+        if self._open >= CHUNK_ROWS or self._keys.size + self._values.size >= CHUNK_BYTES:
+            self._end_chunk()
+
+    def so_far(self) -> Rows:
+        """What `take` would give."""
+        if self._open:
+            self._end_chunk()
+        return Rows(self._chunks.copy())
+
+    def take(self) -> Rows:
+        """All rows since the last call."""
+        rows = self.so_far()
+        self._chunks, self.count = [], 0
+        return rows
+
+    def _end_chunk(self) -> None:
+        columns: list[tuple[bytes, ...]] = [
+            (_taken(self._mains),),
+            (_taken(self._subs),),
+            self._keys.take(),
+            self._values.take(),
+            (_taken(self._creates),),
+            (_taken(self._versions),),
+            (_taken(self._leases),),
+            (_taken(self._tombstones),),
+            (_taken(self._times),),
+            self._authors.take(),
+        ]
+        self._chunks.append(Chunk(self._open, columns))
+        self._open = 0
+
+
+@final
+class Chunk:
+    """At least one row. Never changed."""
+
+    def __init__(self, count: i64, columns: list[tuple[bytes, ...]]) -> None:
+        self.count = count
+        self.columns = columns
+        """In the order of a `RevisionRow`, each as Arrow's buffers: offsets, if it has some, and content."""
+
+    def main(self, row: i64) -> i64:
+        return read_i64_le(self.columns[0][0], row * 8)
+
+    def key(self, row: i64) -> bytes:
+        return _text(self.columns[2], row)
+
+    def row(self, row: i64) -> RevisionRow:
+        mains, subs, keys, values, creates, versions, leases, tombstones, times, authors = self.columns
+        at = row * 8
+        return RevisionRow(
+            read_i64_le(mains[0], at), read_i32_le(subs[0], row * 4), _text(keys, row), _text(values, row),
+            read_i64_le(creates[0], at), read_i64_le(versions[0], at), read_i64_le(leases[0], at),
+            tombstones[0][row >> 3] >> (row & 7) & 1 == 1, read_i64_le(times[0], at),
+            _text(authors, row).decode(),
+        )  # fmt: skip
+
+    def bytes_before(self, row: i64) -> i64:
+        """What the rows in front of this one take, about."""
+        keys, values = self.columns[2][0], self.columns[3][0]
+        return i64(read_i32_le(keys, row * 4)) + i64(read_i32_le(values, row * 4)) + row * _FIXED_BYTES
+
+
+def _text(column: tuple[bytes, ...], row: i64) -> bytes:
+    ends = column[0]
+    return column[1][read_i32_le(ends, row * 4) : read_i32_le(ends, row * 4 + 4)]
+
+
+@final
+class Rows:
+    """Rows in order of (main, sub). Never changed, so any thread may read them. A *place* counts them."""
+
+    def __init__(self, chunks: list[Chunk]) -> None:
+        self.chunks = chunks
+        self._places = [0]
+        self._bytes = [0]
+        """Rows and bytes in front of each chunk, and of the end."""
+        for chunk in chunks:
+            self._places.append(self._places[-1] + chunk.count)
+            self._bytes.append(self._bytes[-1] + chunk.bytes_before(chunk.count))
+        self.size: int = self._bytes[-1]
+        """What they take in memory, and in DuckDB's WAL, about."""
+
+    def __len__(self) -> int:
+        return self._places[-1]
+
+    def __iter__(self) -> Iterator[RevisionRow]:
+        return self.between(0, len(self))
+
+    def between(self, begin: int, end: int) -> Iterator[RevisionRow]:
+        """The rows from one place to another."""
+        for place in range(begin, end):
+            chunk, row = self._locate(place)
+            yield chunk.row(row)
+
+    def main(self, place: int) -> int:
+        """The main revision of the row there."""
+        chunk, row = self._locate(place)
+        return chunk.main(row)
+
+    def place(self, main: int) -> int:
+        """How many rows are of earlier revisions."""
+        return bisect_left(range(len(self)), main, key=self.main)
+
+    def bytes_before(self, place: int) -> int:
+        """What the rows in front of a place take, about."""
+        if place == len(self):
+            return self.size
+        number = bisect_right(self._places, place) - 1
+        return self._bytes[number] + self.chunks[number].bytes_before(place - self._places[number])
+
+    def end_of_piece(self, begin: int, last: int, bytes_max: int) -> int:
+        """Where whole revisions end that follow one another from `begin` on, up to revision `last` and until
+        `bytes_max` are reached."""
+        end = bisect_left(range(len(self)), self.bytes_before(begin) + bytes_max, key=self.bytes_before)
+        if end <= begin:
+            return begin
+        return max(begin, self.place(min(last, self.main(end - 1)) + 1))
+
+    def find(self, points: Iterable[Point]) -> dict[Point, RevisionRow]:
+        """The rows at those of the points that are here. Each revision is looked through once."""
+        found: dict[Point, RevisionRow] = {}
+        count = len(self)
+        if not count:
+            return found
+        first, last = self.main(0), self.main(count - 1)
+        wanted: dict[int, set[bytes]] = {}
+        for point in points:
+            if first <= point.main <= last:
+                wanted.setdefault(point.main, set()).add(point.key)
+        steps: i64 = 0
+        for main, keys in wanted.items():
+            for place in range(self.place(main), count):
+                chunk, row = self._locate(place)
+                if not keys or chunk.main(row) != main:
+                    break
+                key = chunk.key(row)
+                if key in keys:
+                    keys.remove(key)
+                    found[Point(key, main)] = chunk.row(row)
+                steps += 1
+                if steps % (EVERY // 8) == 0:
+                    give_way()
+        return found
+
+    def _locate(self, place: int) -> tuple[Chunk, i64]:
+        number = bisect_right(self._places, place) - 1
+        return self.chunks[number], place - self._places[number]

@@ -1,0 +1,27 @@
+"""What the state machine hands out now and then, for it never writes itself.
+
+The tables store a flush in one transaction, together with the applied index that it covers.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from etcray_storage.mvcc.columns import Rows
+from etcray_storage.mvcc.rows import StateItem
+from etcray_storage.types import Index, Membership, Term
+
+
+class Flush(NamedTuple):
+    """Everything that changed since the last flush, up to and including `applied_index`."""
+
+    applied_index: Index
+    applied_term: Term
+    revision: int
+    """The store's current main revision."""
+    compact_revision: int
+    """-1: never compacted."""
+    rows: Rows
+    items: list[StateItem]
+    membership: Membership
+    """As of `applied_index`."""
