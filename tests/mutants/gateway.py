@@ -146,7 +146,7 @@ MUTANTS = (
         (
             Edit(
                 "Proposals._send_batch",
-                "            alone = pending[0].kind in commands.RECONFIGURATIONS\n",
+                "            alone = command.kind in reconfigurations\n",
                 "            alone = False\n",
             ),
         ),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from statistics import harmonic_mean
 from typing import Final
 
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
@@ -15,6 +16,9 @@ from etcray_bench.systems.system import System
 SYSTEM: Final = Variable("system", ("etcd", "etcray"), in_turns=True)
 IDLE_STREAMS: Final = 10
 CREATIONS: Final = 20_000
+CREATION_ROUNDS: Final = 5
+CLOSING_SECONDS: Final = 0.3
+"""For the servers to be done with the watchers of the round before."""
 CREATIONS_QUICK: Final = 1_000
 SERVING_ROLES: Final = ("gateway", "leader", "followers")
 
@@ -78,15 +82,18 @@ class IdleWatchers(Experiment):
 
 
 def measure_creations(system: System, streams: int, settings: Settings) -> Sample:
-    """How many watchers a second are created, each with a key of its own."""
+    """How many watchers a second are created, each with a key of its own. A round takes about a tenth of a
+    second, which any stir of the machine would decide: so there are several, each with new connections."""
     watchers = CREATIONS_QUICK if settings.quick else CREATIONS
+    rounds = 1 if settings.quick else CREATION_ROUNDS
     started_at = now()
-    found = run_idle(system.endpoints, watchers, streams)
+    found = [run_idle(system.endpoints, watchers, streams, dict, CLOSING_SECONDS) for _ in range(rounds)]
+    rate = harmonic_mean([one.created_per_second for one in found])
     return Sample(
         system=system.name,
         started_at=started_at,
-        seconds=watchers / found.created_per_second,
-        requests=watchers,
-        requests_per_second=found.created_per_second,
-        figures={"created_per_second": found.created_per_second},
+        seconds=rounds * watchers / rate,
+        requests=rounds * watchers,
+        requests_per_second=rate,
+        figures={"created_per_second": rate},
     )

@@ -75,16 +75,18 @@ class OpenStream:
 
     def send(self, message: bytes) -> None:
         """With what else is sent in this turn of the loop."""
-        self.waiting.append(message)
-        self._connection.send_waiting(self)
+        if len(self.waiting) or not self._connection.send_now(self, message):
+            self.waiting.append(message)
+            self._connection.send_waiting(self)
 
     def received(self, payload: bytes, now: float) -> None:
         if self.rest:
             payload = self.rest + payload
-        at, end = 0, len(payload)
+        at: i64 = 0
+        end: i64 = len(payload)
         while end - at >= GRPC_PREFIX_BYTES:
             start = at + GRPC_PREFIX_BYTES
-            after = start + int.from_bytes(payload[at + 1 : start], "big")
+            after = start + (i64(read_i32_be(payload, at + 1)) & 0xFFFFFFFF)
             if after > end:
                 break
             self.reader.received(payload[start:after], now)
@@ -274,19 +276,25 @@ class Connection(asyncio.Protocol):
         stream = self._streams[number] = OpenStream(self, number, reader, self.stream_credit)
         return stream
 
+    def send_now(self, stream: OpenStream, message: bytes) -> bool:
+        """False if there is no credit for it."""
+        size = len(message) + GRPC_PREFIX_BYTES
+        assert size <= frames.FRAME_BYTES_MAX, f"a message of {size} bytes needs several frames"
+        if size > stream.credit or size > self._credit:
+            return False
+        stream.credit -= size
+        self._write_data_head(stream.number, len(message), 0)
+        self._out.write(message)
+        self._flush_soon()
+        return True
+
     def send_waiting(self, stream: OpenStream) -> None:
         waiting = stream.waiting
-        while waiting:
-            size = len(waiting[0]) + GRPC_PREFIX_BYTES
-            assert size <= frames.FRAME_BYTES_MAX, f"a message of {size} bytes needs several frames"
-            if size > min(stream.credit, self._credit):
-                self._short[stream] = None
-                break
-            stream.credit -= size
-            message = waiting.popleft()
-            self._write_data_head(stream.number, len(message), 0)
-            self._out.write(message)
-        self._flush_soon()
+        while waiting and self.send_now(stream, waiting[0]):
+            waiting.popleft()
+        if waiting:
+            self._short[stream] = None
+            self._flush_soon()
 
     # --- what comes -------------------------------------------------------------------------------
 

@@ -45,21 +45,20 @@ class IdleResult(NamedTuple):
 class IdleStream:
     """Creates a watcher for each key, a few at a time, then listens."""
 
-    def __init__(self, connection: Connection, keys: Sequence[bytes]) -> None:
+    def __init__(self, keys: list[bytes]) -> None:
         self.told: list[tuple[bytes, bytes]] = []
         """Each event's key, and the key that its watcher watches."""
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._keys = keys
+        self._requests = [watch(key) for key in keys]
+        """Made beforehand: it is the servers that are measured."""
         self._created = 0
-        self._unasked = iter(keys)
-        self._stream: OpenStream = connection.open(WATCH, self)
-        for _ in range(CREATIONS_UNDER_WAY):
-            self._create_next()
+        self._stream: OpenStream | None = None
 
-    def _create_next(self) -> None:
-        for key in self._unasked:
-            self._stream.send(watch(key))
-            return
+    def begin(self, connection: Connection) -> None:
+        self._stream = stream = connection.open(WATCH, self)
+        for request in self._requests[:CREATIONS_UNDER_WAY]:
+            stream.send(request)
 
     def received(self, message: bytes, now: float) -> None:
         watch_id, tail = split(message)
@@ -69,8 +68,10 @@ class IdleStream:
             return
         if watch_id != self._created:
             raise CheckFailedError(f"watcher {self._created} was created as {watch_id}")
+        following = self._created + CREATIONS_UNDER_WAY
+        if following < len(self._requests) and self._stream is not None:
+            self._stream.send(self._requests[following])
         self._created += 1
-        self._create_next()
         if self._created == len(self._keys):
             self.done.set_result(None)
 
@@ -90,12 +91,13 @@ def run_idle(
         connections = await connect_all(endpoints, max(len(endpoints), streams))
         try:
             warm_up = [b"bench/idle/warm-up/%08d" % number for number in range(WARM_UP_WATCHERS)]
-            await _create(connections, warm_up, min(streams, WARM_UP_WATCHERS))
+            await _create(connections, _dealt_out(warm_up, min(streams, WARM_UP_WATCHERS)))
             await asyncio.sleep(settle_seconds)
             before = memory()
             keys = [b"bench/idle/%08d" % number for number in range(watchers)]
+            created = _dealt_out(keys, streams)
             started = time.perf_counter()
-            created = await _create(connections, keys, streams)
+            await _create(connections, created)
             elapsed = time.perf_counter() - started
             await asyncio.sleep(settle_seconds)
             after = memory()
@@ -108,19 +110,22 @@ def run_idle(
     return uvloop.run(run())
 
 
-async def _create(connections: Sequence[Connection], keys: Sequence[bytes], count: int) -> list[IdleStream]:
-    """A watcher of each key, dealt out to so many streams. Raises as soon as a connection is lost."""
-    streams = [
-        IdleStream(connections[number % len(connections)], keys[number::count]) for number in range(count)
-    ]
+def _dealt_out(keys: list[bytes], count: int) -> list[IdleStream]:
+    """To so many streams."""
+    return [IdleStream(keys[number::count]) for number in range(count)]
+
+
+async def _create(connections: Sequence[Connection], streams: Sequence[IdleStream]) -> None:
+    """A watcher of each key. Raises as soon as a connection is lost."""
+    for number, stream in enumerate(streams):
+        stream.begin(connections[number % len(connections)])
     lost = asyncio.gather(*(connection.lost for connection in connections))
     created = asyncio.gather(*(stream.done for stream in streams))
     await asyncio.wait([lost, created], timeout=CREATE_SECONDS_MAX, return_when=asyncio.FIRST_COMPLETED)
     if lost.done():
         lost.result()
     if not created.done():
-        raise CheckFailedError(f"{len(keys)} watchers were not created in {CREATE_SECONDS_MAX} s")
-    return streams
+        raise CheckFailedError(f"the watchers were not created in {CREATE_SECONDS_MAX} s")
 
 
 async def _check(endpoints: Sequence[str], streams: Sequence[IdleStream], keys: Sequence[bytes]) -> int:

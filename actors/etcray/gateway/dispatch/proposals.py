@@ -19,8 +19,10 @@ applied: its commands get an error that says so, as a timeout does.
 from __future__ import annotations
 
 import random
-from collections import deque
+from itertools import takewhile
 from typing import Any, final
+
+from mypy_extensions import i64, mypyc_attr
 
 from etcray.gateway.dispatch.delivery import Delivery, Lane
 from etcray.gateway.dispatch.gathering import FURTHER_COMMANDS_MIN, Gathering
@@ -66,6 +68,7 @@ class Settled(Reply):
         self.error = error
 
 
+@mypyc_attr(acyclic=True)
 @final
 class _Command:
     __slots__ = ("deadline", "kind", "request", "ticket")
@@ -106,7 +109,7 @@ class Proposals:
             in_flight_max=tuning.gateway_batches_in_flight,
         )
         self._rng = rng
-        self._pending: deque[_Command] = deque()
+        self._pending: list[_Command] = []
         self._in_flight: dict[int, _InFlight] = {}
         """By parcel number."""
         self._unanswered = 0
@@ -164,18 +167,20 @@ class Proposals:
         return self.gathering.may_send(now, pending=len(self._pending), in_flight=len(self._in_flight))
 
     def _send_batch(self, now: float) -> None:
-        pending = self._pending
-        batch: list[_Command] = []
-        size = 0
+        pending, reconfigurations = self._pending, commands.RECONFIGURATIONS
+        count: i64 = 0
+        size: i64 = 0
         commands_max, bytes_max = self._tuning.gateway_batch_requests, self._tuning.gateway_batch_bytes
-        while pending and len(batch) < commands_max:
-            size += len(pending[0].request)
-            alone = pending[0].kind in commands.RECONFIGURATIONS
-            if batch and (alone or size > bytes_max):
+        for command in pending:
+            size += len(command.request)
+            alone = command.kind in reconfigurations
+            if count and (alone or size > bytes_max or count >= commands_max):
                 break
-            batch.append(pending.popleft())
+            count += 1
             if alone:
                 break
+        batch = pending[:count]
+        del pending[:count]
         encoded = commands.encode_batch(
             commands.Batch(
                 self._session,
@@ -262,13 +267,12 @@ class Proposals:
 
     def _requeue(self, flight: _InFlight) -> None:
         """Never applied: the commands go first into the next session's batches."""
-        self._pending.extendleft(reversed(flight.waiting))
+        self._pending = flight.waiting + self._pending
 
     def tick(self, now: float) -> list[Settled]:
         """The commands whose time is over."""
-        expired: list[_Command] = []
-        while self._pending and self._pending[0].deadline <= now:
-            expired.append(self._pending.popleft())
+        expired = list(takewhile(lambda command: command.deadline <= now, self._pending))
+        del self._pending[: len(expired)]
         for flight in self._in_flight.values():
             while flight.expired < len(flight.commands) and flight.commands[flight.expired].deadline <= now:
                 expired.append(flight.commands[flight.expired])

@@ -182,6 +182,11 @@ class Answering:
 
     # --- answers ----------------------------------------------------------------------------------
 
+    def _room(self, stream: Stream) -> i64:
+        """For the stream's next frame. Only a `min` of two is compiled."""
+        room = min(self.send_window, stream.send_window)
+        return room if room < frames.FRAME_BYTES_MAX else frames.FRAME_BYTES_MAX
+
     def respond(self, stream: Stream, message: bytes) -> None:
         """Success, in three frames."""
         out = self.out
@@ -191,7 +196,7 @@ class Answering:
         block = self.encoder.grpc_head()
         self._write_head(frames.HEADERS, frames.END_HEADERS, number, len(block))
         out.write(block)
-        if self.sending or size > min(self.send_window, stream.send_window, frames.FRAME_BYTES_MAX):
+        if self.sending or size > self._room(stream):
             stream.queue = [b"\0" + length.to_bytes(4, "big") + message]
             stream.trailers = GRPC_SUCCESS
             self.push(stream)
@@ -215,8 +220,7 @@ class Answering:
     def send_at_once(self, stream: Stream, data: bytes) -> bool:
         """In one frame, if nothing has to wait; else nothing is sent."""
         size: i64 = len(data)
-        room = min(self.send_window, stream.send_window, frames.FRAME_BYTES_MAX)
-        if self.sending or size > room or len(self.out) >= FRAMED_BYTES_MAX:
+        if self.sending or size > self._room(stream) or len(self.out) >= FRAMED_BYTES_MAX:
             return False
         self.send_window -= size
         stream.send_window -= size
@@ -245,8 +249,7 @@ class Answering:
             queue = stream.queue
             assert queue, f"stream {number} has nothing to send"
             data = queue[0]
-            room = min(self.send_window, stream.send_window, frames.FRAME_BYTES_MAX)
-            piece = data[stream.offset : stream.offset + room]
+            piece = data[stream.offset : stream.offset + self._room(stream)]
             self._write_head(frames.DATA, 0, number, len(piece))
             self.out.write(piece)
             self.send_window -= len(piece)
@@ -313,7 +316,8 @@ class Answering:
 
     def _forget(self, stream: Stream) -> None:
         stream.closed = True
-        self.live.pop(stream.number, None)
+        if stream.number in self.live:
+            del self.live[stream.number]
         if self.sending:
             self.sending.pop(stream.number, None)
         stream.settle()

@@ -21,6 +21,11 @@ from etcray_storage.proto import rpc_pb2 as rpc
 TXN_OPS_MAX: Final = 128
 """Longest of the compare, success and failure lists of a transaction."""
 
+# A member of an enum is looked up anew each time, even if compiled.
+_KEY: Final = ReadKind.KEY
+_PUT: Final = CommandKind.PUT
+_TXN: Final = CommandKind.TXN
+
 
 @final
 class KvService:
@@ -41,10 +46,10 @@ class KvService:
     def _range(self, request: bytes, answer: Responder) -> None:
         key_end = wire.plain_get(request)
         if key_end:
-            self._read(ReadKind.KEY, request, answer, serializable=key_end != len(request))
+            self._read(_KEY, request, answer, serializable=key_end != len(request))
             return
         if (operation := plain.read_range(request)) is not None:
-            self._read(ReadKind.KEY, request, answer, serializable=operation.is_serializable)
+            self._read(_KEY, request, answer, serializable=operation.is_serializable)
             return
         message = parse_message(rpc.RangeRequest, request)
         validate.check_range(message)
@@ -53,7 +58,7 @@ class KvService:
     def _put(self, request: bytes, answer: Responder) -> None:
         if not wire.plain_put(request):  # which has nothing that could be wrong
             validate.check_put(parse_message(rpc.PutRequest, request))
-        self._propose(CommandKind.PUT, request, answer)
+        self._propose(_PUT, request, answer)
 
     def _delete_range(self, request: bytes, answer: Responder) -> None:
         validate.check_delete_range(parse_message(rpc.DeleteRangeRequest, request))
@@ -73,7 +78,7 @@ class KvService:
         if is_read_only:
             self._read(ReadKind.TXN, request, answer, serializable=is_serializable)
         else:
-            self._propose(CommandKind.TXN, request, answer)
+            self._propose(_TXN, request, answer)
 
     def _compact(self, request: bytes, answer: Responder) -> None:
         parse_message(rpc.CompactionRequest, request)

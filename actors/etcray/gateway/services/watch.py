@@ -169,7 +169,7 @@ class _Watching(Conversation):
     # --- requests ---------------------------------------------------------------------------------
 
     def is_busy(self) -> bool:
-        if not self._feed.is_ready:
+        if self._hub.position is None:
             self._feed.when_ready(self._responses.go_on)
             return True
         return len(self._stream.queue) + len(self._waiting) >= limits.WATCH_STREAM_RESPONSES_MAX
@@ -180,19 +180,19 @@ class _Watching(Conversation):
             return  # the client is about to hear of it
         message: rpc.WatchRequest | None = None
         key, range_end = plain_watch(request)
-        if not key:
+        if not len(key):
             message = parse_message(rpc.WatchRequest, request)
             if message.HasField("create_request"):
                 create = message.create_request
                 key, range_end = create.key or b"\0", create.range_end
         waiting = _Request(key, range_end, message, self._service.changes)
-        if key:
+        if len(key):
             waiting.allowed = asked = self._service.may_watch(self._by, key, range_end)
             if asked is not self._asked:
                 self._asked = asked
                 asked.add_done_callback(self._answered)
         self._waiting.append(waiting)
-        if not key:
+        if not len(key):
             self._go_on()
 
     def _answered(self, _: asyncio.Future[Reply]) -> None:

@@ -69,13 +69,9 @@ class WatchFeed:
         self.when_auth_changed: Callable[[], None] = lambda: None
         """Called when users or roles have changed, or whether they count, while somebody watches."""
 
-    @property
-    def is_ready(self) -> bool:
-        """Whether the hub knows its position: watchers may be created. It stays so while a stream is open."""
-        return self.hub.position is not None
-
     def when_ready(self, call: Callable[[], None]) -> None:
-        """Call this when it is, once. There is an open stream."""
+        """Call this once, when the hub knows its position and watchers may be created. It stays so while a
+        stream is open, and there is one."""
         self._awaiting[call] = None
         self._schedule()
 

@@ -15,7 +15,9 @@ find the buckets of a key:
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import mypyc_attr
 
 if TYPE_CHECKING:
     from etcray.gateway.watch.stream import Watcher
@@ -29,6 +31,8 @@ UNSORTED_MAX: Final = 64
 larger array may have a quarter of its size."""
 
 
+@mypyc_attr(acyclic=True)
+@final
 class Bucket:
     """The watchers of one range."""
 

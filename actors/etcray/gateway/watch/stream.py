@@ -4,7 +4,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, final
+
+from mypy_extensions import mypyc_attr
 
 from etcray.gateway.watch.index import Bucket
 from etcray_storage.errors import EtcdError
@@ -14,8 +16,11 @@ NO_BUCKET: Final = Bucket(b"", b"")
 """Of a watcher that is not in the index, before and after its life."""
 
 
+@mypyc_attr(acyclic=True)
+@final
 class Watcher:
-    """One watch. Slotted and small: a gateway may have 100,000 that nothing happens to."""
+    """One watch. Slotted and small: a gateway may have 100,000 that nothing happens to. If compiled, unknown
+    to the garbage collector, as its bucket is: the hub takes it out of its stream and its bucket itself."""
 
     __slots__ = (
         "bucket",
