@@ -31,11 +31,11 @@ def entered(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def etcray(entered: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+def etcray(entered: Path, *arguments: str, columns: int = 120) -> subprocess.CompletedProcess[str]:
     path = os.pathsep.join([str(entered), *(part for part in sys.path if part)])
     return subprocess.run(
         [sys.executable, "-m", "etcray.cli", *arguments],
-        env={**os.environ, "PYTHONPATH": path, "NO_COLOR": "1", "COLUMNS": "120"},
+        env={**os.environ, "PYTHONPATH": path, "NO_COLOR": "1", "COLUMNS": str(columns)},
         capture_output=True,
         text=True,
         timeout=120,
@@ -142,3 +142,13 @@ def test_the_progress_line_says_rate_p99_and_failures() -> None:
         failures=3,
     )
     assert progress_text(progress) == "run 2.0/10 s  8,000 operations  4,000/s  p99 12.35 ms  3 failed"
+
+
+def test_no_number_is_cut_where_the_operations_do_not_fit_side_by_side(
+    entered: Path, etcd: EtcdCluster
+) -> None:
+    done = etcray(entered, "bench", "kubernetes", "--endpoints", etcd.endpoints[0], *SHORT, columns=40)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert "…" not in done.stdout
+    assert done.stdout.count("latency in ms") == done.stdout.count("p99.99") > 1
+    assert "renew-node" in done.stdout

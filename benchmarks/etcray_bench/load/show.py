@@ -12,7 +12,7 @@ from typing import Any, Final, Literal
 import msgspec
 from rich import box
 from rich.console import Console
-from rich.table import Table
+from rich.table import Column, Table
 
 from etcray.client import Client
 from etcray.client.errors import EtcrayError
@@ -20,12 +20,14 @@ from etcray.errors import OptionsError
 from etcray_bench.load import connection
 from etcray_bench.load.access import from_environment
 from etcray_bench.load.errors import LoadError
+from etcray_bench.load.latency import Latency
 from etcray_bench.load.options import WORKLOADS, Load
 from etcray_bench.load.result import LoadResult, OperationResult
 from etcray_bench.load.run import Progress, run_load
 from etcray_bench.results.environment import cpu_model, version_of
 
 PERCENTILES: Final = (10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 99.0, 99.9, 99.99, 100.0)
+COLUMN_GAP: Final = 3
 FAILURES_SHOWN: Final = 5
 STATUS_SECONDS_MAX: Final = 5.0
 
@@ -187,23 +189,42 @@ def print_table(result: LoadResult, surroundings: Mapping[str, str]) -> None:
         f"{load.workload}: {result.operations_per_second:,.0f} operations/s, {loop}, {result.seconds:.1f} s"
     )
     rows = _rows(result)
-    latencies = {name: row.latency for name, row in rows.items()}
+    columns = [
+        [name, f"{row.count:,}", f"{row.count / result.seconds:,.0f}", *_milliseconds(row.latency)]
+        for name, row in rows.items()
+    ]
     if load.rate is not None:
-        latencies["service time"] = result.service_time
-    summary = Table("latency in ms", box=box.SIMPLE, pad_edge=False)
-    for name in latencies:
-        summary.add_column(name, justify="right")
-    summary.add_row("count", *(f"{row.count:,}" for row in rows.values()))
-    rates = (f"{row.count / result.seconds:,.0f}" for row in rows.values())
-    summary.add_row("per second", *rates, end_section=True)
-    columns = [latency.percentiles_ms(PERCENTILES) for latency in latencies.values()]
-    for percentile, *values in zip(PERCENTILES, *columns, strict=True):
-        summary.add_row(_percentile_name(percentile), *(f"{value:.3f}" for value in values))
-    console.print(summary, end="")
+        columns.append(["service time", "", "", *_milliseconds(result.service_time)])
+    for table in _side_by_side(columns, console.width):
+        console.print(table, end="")
     for line in (*_notes(result), environment_line(surroundings)):
         console.print(line, soft_wrap=True)
     if connection.__file__.endswith(".py"):
         console.print(NOT_COMPILED, soft_wrap=True, markup=False)
+
+
+def _milliseconds(latency: Latency) -> list[str]:
+    return [f"{value:.3f}" for value in latency.percentiles_ms(PERCENTILES)]
+
+
+def _side_by_side(columns: list[list[str]], width: int) -> list[Table]:
+    """In as many tables as it takes for no number to be cut."""
+    names = ["latency in ms", "count", "per second", *map(_percentile_name, PERCENTILES)]
+    groups: list[list[list[str]]] = []
+    for column in columns:
+        if groups and sum(max(map(len, one)) + COLUMN_GAP for one in (*groups[-1], column)) <= width:
+            groups[-1].append(column)
+        else:
+            groups.append([names, column])
+    tables = []
+    for group in groups:
+        (title, *headings), *rows = zip(*group, strict=True)
+        numbers = (Column(heading, justify="right") for heading in headings)
+        table = Table(title, *numbers, box=box.SIMPLE, pad_edge=False)
+        for row in rows:
+            table.add_row(*row, end_section=row[0] == "per second")
+        tables.append(table)
+    return tables
 
 
 def _notes(result: LoadResult) -> list[str]:
