@@ -197,7 +197,8 @@ class Answering:
         self._write_head(frames.HEADERS, frames.END_HEADERS, number, len(block))
         out.write(block)
         if self.sending or size > self._room(stream):
-            stream.queue = [b"\0" + length.to_bytes(4, "big") + message]
+            prefix = b"\0" + length.to_bytes(4, "big")
+            stream.queue = [prefix, message] if size > frames.FRAME_BYTES_MAX else [prefix + message]
             stream.trailers = GRPC_SUCCESS
             self.push(stream)
             return
