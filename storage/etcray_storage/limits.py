@@ -120,7 +120,7 @@ BALLAST_BYTES: Final = 16 * MIB
 """A file of zeros beside a member's data. It is given up when the disk is full after all, so that the
 entry which raises the alarm can be written, and made again when there is room."""
 
-LOG_CACHE_BYTES: Final = 32 * MIB
+LOG_CACHE_BYTES: Final = 16 * MIB
 """Newest entries kept in memory, so that followers are served without reading the disk."""
 
 FLUSH_ROWS: Final = 122_880

@@ -61,6 +61,8 @@ _OWN_SETTINGS: Final = {
     "RAY_USAGE_STATS_ENABLED": "0",
     # Ray's own processes run with the jemalloc that it brings along, and pass it on to workers if asked to.
     "RAY_LD_PRELOAD_ON_WORKERS": "1",
+    # What one thread has freed serves the next, or goes back soon: Python's threads take turns anyway.
+    "MALLOC_CONF": "narenas:1,dirty_decay_ms:3000",
     "RAY_max_direct_call_object_size": str(INLINE_BYTES),
     # Ray kills workers when the machine's memory runs out, whoever uses it: supervisor first.
     "RAY_memory_monitor_refresh_ms": "0",

@@ -29,7 +29,7 @@ NEVER_COMPACTED: Final = -1
 TRIM_STEPS_MAX: Final = 1_000
 """At how many changes one log entry's apply looks after a compaction, to forget what they superseded."""
 
-RECENT_BYTES: Final = 32 * MIB
+RECENT_BYTES: Final = 16 * MIB
 """Of the newest changes, which are remembered. Whoever lists keys page by page, as of one revision, asks for
 what was replaced meanwhile: from the tables that costs milliseconds a page. A member keeps the same objects
 for its watchers."""
