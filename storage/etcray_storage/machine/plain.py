@@ -84,7 +84,8 @@ class PlainTxn:
 
     def width(self) -> int:
         """The length of its longest list."""
-        return max(len(self.compares), len(self.success), len(self.failure))
+        branch = max(len(self.success), len(self.failure))
+        return max(len(self.compares), branch)
 
     def has_put(self) -> bool:
         """As `validate.has_put`."""
