@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import final
 
 import pyarrow as pa
-from librt.strings import read_i32_le, read_i64_le
+from librt.strings import BytesWriter, read_i32_le, read_i64_le
 from mypy_extensions import i64
 
 from etcray_storage import wire
@@ -62,6 +62,8 @@ def loaded_rows(batch: pa.RecordBatch, newest: NewestValues) -> LoadedRows:
     creates, versions = _numbers(batch.column(3), 8), _numbers(batch.column(4), 8)
     leases = _numbers(batch.column(5), 8)
     loaded = LoadedRows([], [], [])
+    all_mains, keys, pairs = loaded
+    writer = BytesWriter()
     rows: i64 = batch.num_rows
     for row in range(rows):
         main, create = read_i64_le(mains, row * 8), read_i64_le(creates, row * 8)
@@ -69,10 +71,10 @@ def loaded_rows(batch: pa.RecordBatch, newest: NewestValues) -> LoadedRows:
         pair = SUPERSEDED if create else b""
         if newest.main == main and newest.sub == i64(read_i32_le(subs, row * 4)):
             version, lease = read_i64_le(versions, row * 8), read_i64_le(leases, row * 8)
-            pair = wire.key_value(key, create, main, version, newest.take(), lease)
-        loaded.mains.append(main)
-        loaded.keys.append(key)
-        loaded.pairs.append(pair)
+            pair = wire.write_key_value(writer, key, create, main, version, newest.take(), lease)
+        all_mains.append(main)
+        keys.append(key)
+        pairs.append(pair)
     return loaded
 
 
