@@ -44,16 +44,17 @@ def test_a_stored_pair_is_read_without_protobuf(key, create, main, version, valu
 
 
 def in_chunks(pieces: list[list[RevisionRow]]) -> Rows:
-    """By one writer, which is looked at in between."""
+    """A chunk for each piece, by one writer, which is looked at in between."""
     writer = RowWriter()
+    chunks = []
     for piece in pieces:
-        for row in piece:
+        for count, row in enumerate(piece, 1):
             writer.add(*row[:7], row.time_ms, row.author)
-        writer.so_far()
-    assert writer.count == sum(map(len, pieces))
-    rows = writer.take()
+            assert (writer.count, list(writer.so_far())) == (count, piece[:count])
+        chunks += writer.take().chunks
     assert (writer.count, list(writer.take())) == (0, [])
-    return rows
+    assert len(chunks) == sum(map(bool, pieces))
+    return Rows(chunks)
 
 
 @given(st.lists(st.lists(ROWS, max_size=12), max_size=4), st.data())

@@ -8,7 +8,7 @@ from etcray_storage import errors
 from etcray_storage.mvcc.change import LOOKS_MAX
 from etcray_storage.mvcc.rows import Point
 from etcray_storage.mvcc.store import RECENT_BYTES
-from etcray_storage.proto.rpc_pb2 import RangeRequest, RangeResponse
+from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
 
 from .machine_driver import MachineDriver
 
@@ -279,3 +279,16 @@ def test_what_a_large_deletion_ended_is_read_from_rows_whether_they_are_flushed_
     assert driver.read(RangeRequest(key=ALL, range_end=ALL, revision=count + 1)).kvs == before.kvs
     assert driver.tables.calls == [[Point(b"k%04d" % n, n + 2) for n in range(LOOKS_MAX, 2 * LOOKS_MAX)]]
     assert len(driver.flush().rows) == LOOKS_MAX + count
+
+
+def test_reads_of_pending_rows_leave_them_in_one_chunk() -> None:
+    """Each read costs by the number of chunks, and so does the flush."""
+    driver = MachineDriver()
+    driver.put(b"k", b"0")
+    for number in range(50):
+        put = RequestOp(request_put=PutRequest(key=b"k", value=b"%d" % (number + 1)))
+        look_back = RequestOp(request_range=RangeRequest(key=b"k", revision=driver.revision))
+        (pair,) = driver.txn(TxnRequest(success=[put, look_back])).responses[1].response_range.kvs
+        assert pair.value == b"%d" % number
+    assert driver.tables.calls == []
+    assert [chunk.count for chunk in driver.flush().rows.chunks] == [51]

@@ -41,18 +41,13 @@ class _Texts:
         self.size += len(text)
         write_i32_le(self._ends, i32(self.size))
 
-    def take(self) -> tuple[bytes, bytes]:
-        ends = self._ends.getvalue()
+    def buffers(self) -> tuple[bytes, bytes]:
+        return self._ends.getvalue(), self._content.getvalue()
+
+    def clear(self) -> None:
         self._ends.truncate(4)
+        self._content.truncate(0)
         self.size = 0
-        return ends, _taken(self._content)
-
-
-def _taken(writer: BytesWriter) -> bytes:
-    """The writer keeps its memory for the next chunk."""
-    content = writer.getvalue()
-    writer.truncate(0)
-    return content
 
 
 @final
@@ -94,32 +89,42 @@ class RowWriter:
             self._end_chunk()
 
     def so_far(self) -> Rows:
-        """What `take` would give."""
-        if self._open:
-            self._end_chunk()
-        return Rows(self._chunks.copy())
+        """What `take` would give. The open chunk is copied, and goes on: reads must not make many small
+        ones."""
+        return Rows([*self._chunks, self._open_chunk()] if self._open else self._chunks.copy())
 
     def take(self) -> Rows:
         """All rows since the last call."""
-        rows = self.so_far()
+        if self._open:
+            self._end_chunk()
+        rows = Rows(self._chunks)
         self._chunks, self.count = [], 0
         return rows
 
-    def _end_chunk(self) -> None:
+    def _open_chunk(self) -> Chunk:
         columns: list[tuple[bytes, ...]] = [
-            (_taken(self._mains),),
-            (_taken(self._subs),),
-            self._keys.take(),
-            self._values.take(),
-            (_taken(self._creates),),
-            (_taken(self._versions),),
-            (_taken(self._leases),),
-            (_taken(self._tombstones),),
-            (_taken(self._times),),
-            self._authors.take(),
+            (self._mains.getvalue(),),
+            (self._subs.getvalue(),),
+            self._keys.buffers(),
+            self._values.buffers(),
+            (self._creates.getvalue(),),
+            (self._versions.getvalue(),),
+            (self._leases.getvalue(),),
+            (self._tombstones.getvalue(),),
+            (self._times.getvalue(),),
+            self._authors.buffers(),
         ]
-        self._chunks.append(Chunk(self._open, columns))
+        return Chunk(self._open, columns)
+
+    def _end_chunk(self) -> None:
+        """The writers keep their memory for the next one."""
+        self._chunks.append(self._open_chunk())
         self._open = 0
+        for numbers in (self._mains, self._subs, self._times, self._creates, self._versions, self._leases):
+            numbers.truncate(0)
+        self._tombstones.truncate(0)
+        for texts in (self._keys, self._values, self._authors):
+            texts.clear()
 
 
 @final
