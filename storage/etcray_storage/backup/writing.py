@@ -17,7 +17,7 @@ from etcray_storage.disk_space import check_room
 from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, StorageCorruptError
 from etcray_storage.history.manifest import PARTS, Part, publish, write_checked
-from etcray_storage.history.merge import sorted_by_key
+from etcray_storage.history.merge import in_groups_by_key
 from etcray_storage.history.parts import why_damaged, write_part
 from etcray_storage.history.store import Snapshot
 from etcray_storage.limits import MIB
@@ -132,13 +132,12 @@ def _copy(
             written += part.bytes
         parts.append(copy)
     first = parts[-1].last_revision + 1 if parts else 1
-    tail = sorted_by_key(snapshot.tail) if snapshot.tail else None
-    if tail is not None and tail.num_rows:
+    if any(table.num_rows for table in snapshot.tail):
         before = next((one for one in known.values() if _covers(one, first, snapshot.position)), None)
         if before is None:
-            check_room(directory, tail.nbytes)
+            check_room(directory, sum(table.nbytes for table in snapshot.tail))
             name = _name(number, first, snapshot.position)
-            before = write_part([tail], directory, name, first, snapshot.position)
+            before = write_part(in_groups_by_key(snapshot.tail), directory, name, first, snapshot.position)
             assert before is not None, "a tail with rows is a part"
             written += before.bytes
         parts.append(before)
