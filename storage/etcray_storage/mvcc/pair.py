@@ -43,13 +43,13 @@ def version(pair: bytes) -> i64:
 
 def value(pair: bytes) -> bytes:
     """The value."""
-    start, end = value_place(pair)
+    start, end = _value_place(pair)
     return pair[start:end]
 
 
 def lease(pair: bytes) -> i64:
     """The lease that it is attached to, or 0."""
-    _, end = value_place(pair)
+    _, end = _value_place(pair)
     if end == len(pair):
         return 0
     assert pair[end] == _LEASE_TAG, f"{pair!r} is no pair of the store"
@@ -59,7 +59,7 @@ def lease(pair: bytes) -> i64:
     return attached
 
 
-def value_place(pair: bytes) -> tuple[i64, i64]:
+def _value_place(pair: bytes) -> tuple[i64, i64]:
     """Where the value begins and ends; nowhere, in front of the lease, if it is empty."""
     at = _end_of_number(pair, _version_begins(pair))
     if at == len(pair) or pair[at] != _VALUE_TAG:

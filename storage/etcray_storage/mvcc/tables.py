@@ -8,7 +8,7 @@ Who calls what, and from which thread:
 - Locks are taken in this order: maintenance, write, the current file's. `stage` takes none but the tiny one
   of the staged list, so the state lock never waits for the disk.
 
-Between apply and `stage`, new rows are only in the state machine's own list, and it looks there first.
+Between apply and `stage`, new rows are only in the store's own columns, and it looks there itself.
 `take_flush` and `stage` are called together under the state lock, so that no read falls in between.
 
 A row that is staged must be found at any moment. The story of the race, told once:
