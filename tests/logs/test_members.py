@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from etcray.log_files import Event, EventLogReader, in_order
 from etcray.member.api import SLOW_CALL_SECONDS
+from etcray.member.event_notes import EventNotes
 from etcray.spec import Timing
 from etcray_storage.limits import DISK_FREE_LOW_BYTES
 from tests.member.local_cluster import LocalCluster, wait_for
@@ -84,3 +86,16 @@ def test_an_alarm_begins_and_ends_and_is_no_news_after_a_restart(tmp_path: Path)
         del cluster.room[short.id]
         wait_for_event(tmp_path, "alarm_over", by="m1", alarm="NOSPACE", member=short.name)
     assert [event.event for event in events_of(tmp_path, "m1")].count("alarm") == 1
+
+
+def test_a_member_that_is_added_and_starts_between_two_looks_is_said_to_have_started(tmp_path: Path) -> None:
+    def listed(number: int, name: str) -> SimpleNamespace:
+        return SimpleNamespace(id=number, name=name, is_learner=True)
+
+    (tmp_path / "m1").mkdir()
+    notes = EventNotes(tmp_path / "m1", "m1")
+    for members in ((), (listed(4, "m4"), listed(5, ""))):
+        notes.look(SimpleNamespace(alarms=(), members=members), str, is_current=True)
+    notes.close()
+    told = [(one.event, one.fields["id"]) for one in events_of(tmp_path) if "id" in one.fields]
+    assert sorted(told) == [("learner_added", "4"), ("learner_added", "5"), ("member_started", "4")]

@@ -76,10 +76,9 @@ class EventNotes:
             known = old.pop(member.id, None)
             if known is None:
                 self._note_member("learner_added" if member.is_learner else "member_added", member)
-                continue
-            if member.name != known.name:
+            if member.name != ("" if known is None else known.name):
                 self._note_member("member_started", member)
-            if known.is_learner and not member.is_learner:
+            if known is not None and known.is_learner and not member.is_learner:
                 self._note_member("member_promoted", member)
         for gone in old.values():
             self._note_member("member_removed", gone)
