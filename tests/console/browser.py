@@ -38,6 +38,11 @@ _KEYS: Final = {
     "ArrowRight": 39,
     "Tab": 9,
 }
+_REPLACED: Final = (
+    "Inspected target navigated or closed",
+    "Execution context was destroyed.",
+    "Cannot find default execution context",
+)
 
 
 def find_browser() -> str | None:
@@ -47,6 +52,10 @@ def find_browser() -> str | None:
 
 class PageError(AssertionError):
     """A script of the page failed, or what a test waits for did not come."""
+
+
+class PageReplacedError(PageError):
+    """The tab loaded another document before it answered."""
 
 
 class Browser:
@@ -112,7 +121,9 @@ class Browser:
             answer = self._receive()
             if answer.get("id") == number:
                 if "error" in answer:
-                    raise PageError(f"{method}: {answer['error']['message']}")
+                    reason = answer["error"]["message"]
+                    kind = PageReplacedError if reason in _REPLACED else PageError
+                    raise kind(f"{method}: {reason}")
                 return answer["result"]
             if (page := self.pages.get(answer.get("sessionId", ""))) is not None:
                 page.hear(answer["method"], answer["params"])
@@ -188,14 +199,20 @@ class Page:
         return answer["result"].get("value")
 
     def wait(self, condition: str, seconds: float = SECONDS_MAX) -> Any:
-        """The value of an expression as soon as it is true."""
+        """The value of an expression as soon as it is true, in this document or in one that follows it."""
         until = time.monotonic() + seconds
-        while not (value := self.run(condition)):
+        while not (value := self._look(condition)):
             if time.monotonic() > until:
-                shown = self.run("document.body.innerText.slice(0, 2000)")
+                shown = self._look("document.body?.innerText.slice(0, 2000)")
                 raise PageError(f"waited for {condition}; the page says {self.errors}: {shown}")
             time.sleep(0.02)
         return value
+
+    def _look(self, script: str) -> Any:
+        try:
+            return self.run(script)
+        except PageReplacedError:
+            return None
 
     def wait_for_text(self, text: str, selector: str = "body", seconds: float = SECONDS_MAX) -> None:
         place = f"document.querySelector({json.dumps(selector)})"
