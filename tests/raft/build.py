@@ -94,6 +94,10 @@ def vote(term: int, granted: bool, *, sender: int = 2) -> VoteResponse:
     return VoteResponse(MemberId(sender), MemberId(1), Term(term), granted)
 
 
+def pre_vote(term: int, granted: bool, *, sender: int = 2) -> PreVoteResponse:
+    return PreVoteResponse(MemberId(sender), MemberId(1), Term(term), granted, Index(0), Term(0))
+
+
 def voted(recipient: int, term: int, granted: bool) -> VoteResponse:
     """What member 1 answers."""
     return VoteResponse(MemberId(1), MemberId(recipient), Term(term), granted)

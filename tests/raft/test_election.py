@@ -15,6 +15,7 @@ from .build import (
     append,
     cluster_with_logs,
     entries,
+    pre_vote,
     pre_vote_request,
     pre_voted,
     vote,
@@ -399,18 +400,18 @@ def test_finding_peers_does_not_disturb_an_election() -> None:
     assert cluster[1].raft.next_deadline() == deadline
 
 
-def leaderless_seconds(seed: int) -> float:
+def leaderless_seconds(size: int, seed: int) -> float:
     """The leader dies while it replicates. Each survivor hears of that, before or after what the leader sent
     it last, and in any case once more behind it: that was a sign of life."""
     rng = random.Random(seed)
-    cluster = Cluster()
+    cluster = Cluster(range(1, size + 1))
     cluster.elect(1)
     for data in (b"a", b"b"):
         cluster.propose(1, data)
     last_words = cluster.take(sender=1)
     cluster.crash(1)
     news = {}
-    for member in (2, 3):
+    for member in range(2, size + 1):
         sent = [message for message in last_words if message.recipient == member][: rng.randrange(3)]
         sent.insert(rng.randrange(len(sent) + 1), None)
         news[member] = [*sent, None]
@@ -428,8 +429,28 @@ def leaderless_seconds(seed: int) -> float:
     return cluster.now - died_at
 
 
-def test_a_dead_leaders_last_words_make_nobody_wait_for_a_timeout() -> None:
-    """Who still believes in the leader says nothing to a candidate, and its log may grow meanwhile. Of three
-    members: more survivors may split their votes, which takes a timeout."""
-    slow = [seed for seed in range(300) if leaderless_seconds(seed) >= ELECTION_S]
+@pytest.mark.parametrize("size", [3, 4, 5, 7])
+def test_a_dead_leaders_last_words_make_nobody_wait_for_a_timeout(size: int) -> None:
+    """Who still believes in the leader says nothing to a candidate, and its log may grow meanwhile. More than
+    two survivors may split their votes."""
+    slow = [seed for seed in range(300) if leaderless_seconds(size, seed) >= ELECTION_S]
     assert not slow
+
+
+def test_a_refused_candidate_tries_again_soon_and_later_each_time() -> None:
+    """A rival whose disk or network is slow gets as much time as an election timeout in the end."""
+    cluster = Cluster()
+    for term, least in enumerate([HEARTBEAT_S, 2 * HEARTBEAT_S, 4 * HEARTBEAT_S, 8 * HEARTBEAT_S], start=1):
+        cluster.tick(1)
+        cluster.arrive(pre_vote(term - 1, True, sender=2))
+        cluster.arrive(vote(term, False, sender=2))
+        assert least <= cluster[1].raft.next_deadline() - cluster.now <= 2 * least
+
+
+def test_a_refused_candidate_leaves_the_rival_that_has_won_in_peace() -> None:
+    cluster = Cluster()
+    cluster.tick(1)
+    cluster.arrive(pre_vote(0, True, sender=2))
+    cluster.arrive(vote(1, False, sender=2))
+    cluster.arrive(append(1, (0, 0), sender=2))
+    assert cluster[1].raft.next_deadline() >= cluster.now + ELECTION_S

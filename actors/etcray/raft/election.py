@@ -11,12 +11,17 @@ answers has a durable vote of its own, and a candidate that crashes cannot vote 
 
 from __future__ import annotations
 
+from typing import Final
+
 from etcray.raft import leader, quorum
 from etcray.raft.messages import PreVoteRequest, PreVoteResponse, TimeoutNow, VoteRequest, VoteResponse
 from etcray.raft.quorum import VoteResult
 from etcray.raft.ready import Cause, Role
 from etcray.raft.state import State
 from etcray_storage.types import NOBODY, Index, MemberId, Term
+
+_DOUBLINGS_MAX: Final = 16
+"""Of the wait after a refused vote. By then the election timeout is the shorter one."""
 
 
 def tick(state: State) -> None:
@@ -183,6 +188,16 @@ def handle_vote_response(state: State, message: VoteResponse) -> None:
     if state.role is Role.CANDIDATE:
         state.votes.setdefault(message.sender, message.granted)
         _count_votes(state)
+        if not message.granted:
+            _try_again_soon(state)
+
+
+def _try_again_soon(state: State) -> None:
+    """The votes may be split, and the dead never answer to settle it. If a rival wins, its first append puts
+    the timeout back. So that a slow one gets the time, the wait doubles with each term that has no entry."""
+    doublings = min(state.term - state.log.last_term - 1, _DOUBLINGS_MAX)
+    wait = state.config.heartbeat_s * (1.0 + state.rng.random()) * 2.0**doublings
+    state.election_deadline = min(state.election_deadline, state.now + wait)
 
 
 def _count_pre_votes(state: State) -> None:
