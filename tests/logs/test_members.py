@@ -15,6 +15,7 @@ from etcray.member.api import SLOW_CALL_SECONDS
 from etcray.member.event_notes import EventNotes
 from etcray.spec import Timing
 from etcray_storage.limits import DISK_FREE_LOW_BYTES
+from etcray_storage.proto.rpc_pb2 import NOSPACE
 from tests.member.local_cluster import LocalCluster, wait_for
 
 SLOW_SECONDS = 2 * SLOW_CALL_SECONDS
@@ -88,14 +89,29 @@ def test_an_alarm_begins_and_ends_and_is_no_news_after_a_restart(tmp_path: Path)
     assert [event.event for event in events_of(tmp_path, "m1")].count("alarm") == 1
 
 
-def test_a_member_that_is_added_and_starts_between_two_looks_is_said_to_have_started(tmp_path: Path) -> None:
-    def listed(number: int, name: str) -> SimpleNamespace:
-        return SimpleNamespace(id=number, name=name, is_learner=True)
+def test_what_comes_and_goes_between_two_writes_is_told_and_what_is_applied_anew_is_not(
+    tmp_path: Path,
+) -> None:
+    def state(index: int, alarms: tuple, name: str | None, *, is_learner: bool = True) -> SimpleNamespace:
+        members = () if name is None else (SimpleNamespace(id=4, name=name, is_learner=is_learner),)
+        return SimpleNamespace(applied_index=index, alarms=alarms, members=members)
 
+    full = ((1, NOSPACE),)
     (tmp_path / "m1").mkdir()
-    notes = EventNotes(tmp_path / "m1", "m1")
-    for members in ((), (listed(4, "m4"), listed(5, ""))):
-        notes.look(SimpleNamespace(alarms=(), members=members), str, is_current=True)
+    notes = EventNotes(tmp_path / "m1", "m1", state(5, full, None), 6, str)
+    notes.compare(state(6, (), None))
+    notes.compare(state(7, full, None))
+    notes.compare(state(8, (), None))
+    notes.compare(state(20, (), "m4"))  # a snapshot
+    notes.compare(state(21, (), "m4", is_learner=False))
+    notes.compare(state(22, (), None))
     notes.close()
-    told = [(one.event, one.fields["id"]) for one in events_of(tmp_path) if "id" in one.fields]
-    assert sorted(told) == [("learner_added", "4"), ("learner_added", "5"), ("member_started", "4")]
+    assert [one.event for one in events_of(tmp_path)] == [
+        "alarm",
+        "alarm_over",
+        "learner_added",
+        "member_started",
+        "member_promoted",
+        "member_removed",
+        "closed",
+    ]

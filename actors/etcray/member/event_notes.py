@@ -14,7 +14,7 @@ from etcray.event_log import FILE_NAME, EventLog, own_output
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.types import NOBODY, Index, MemberId
 
 SLOW_WRITE_SECONDS: Final = 0.1
 """For one write of the log with its sync, for which puts wait. A good disk takes 1 to 10 ms."""
@@ -25,13 +25,16 @@ _ALARMS: Final[dict[int, str]] = {NOSPACE: "NOSPACE", CORRUPT: "CORRUPT"}
 
 
 class EventNotes:
-    """`slow_write` and `slow_apply` never wait, from whichever thread; `look`, `failed` and `close` write."""
+    """Only `write`, `failed` and `close` wait for the disk."""
 
-    def __init__(self, directory: Path, member: str) -> None:
+    def __init__(
+        self, directory: Path, member: str, machine: StateMachine, commit_at_start: Index, name: Name
+    ) -> None:
         self._log = EventLog(directory / FILE_NAME, member)
-        self._alarms: tuple[tuple[MemberId, int], ...] | None = None
-        """At the last look; None before the first one."""
-        self._members: tuple[ListedMember, ...] = ()
+        self._commit_at_start = commit_at_start
+        self._name = name
+        self._alarms = machine.alarms
+        self._members = machine.members
 
     def opened(self, seconds: float) -> None:
         self._log.note("opened", process=os.getpid(), seconds=seconds, output=own_output())
@@ -48,29 +51,26 @@ class EventNotes:
     def disk_is_full(self) -> None:
         self._log.note("disk_full")
 
-    def look(self, machine: StateMachine, name: Name, *, is_current: bool) -> None:
-        """To be called often. What is applied anew at a start is not news: `is_current` is False then."""
-        if is_current:
-            alarms, members = machine.alarms, machine.members
-            if self._alarms is not None:
-                self._compare_alarms(self._alarms, alarms, name)
-                self._compare_members(self._members, members)
-            self._alarms, self._members = alarms, members
+    def compare(self, machine: StateMachine) -> None:
+        """To be called with each state that the machine gets. What is applied anew at a start is not news."""
+        alarms, members = machine.alarms, machine.members
+        if alarms is self._alarms and members is self._members:
+            return
+        if machine.applied_index > self._commit_at_start:
+            self._compare_alarms(set(self._alarms), set(alarms))
+            self._compare_members(self._members, members)
+        self._alarms, self._members = alarms, members
+
+    def write(self) -> None:
         self._log.write()
 
-    def _compare_alarms(
-        self, before: tuple[tuple[MemberId, int], ...], now: tuple[tuple[MemberId, int], ...], name: Name
-    ) -> None:
-        if before == now:
-            return
-        for event, alarms in (("alarm", set(now) - set(before)), ("alarm_over", set(before) - set(now))):
+    def _compare_alarms(self, before: set[tuple[MemberId, int]], now: set[tuple[MemberId, int]]) -> None:
+        for event, alarms in (("alarm", now - before), ("alarm_over", before - now)):
             for member, kind in sorted(alarms):
-                of = "unknown" if member == NOBODY else name(member)
+                of = "unknown" if member == NOBODY else self._name(member)
                 self._log.note(event, alarm=_ALARMS.get(kind, str(kind)), member=of)
 
     def _compare_members(self, before: tuple[ListedMember, ...], now: tuple[ListedMember, ...]) -> None:
-        if before is now:
-            return
         old = {member.id: member for member in before}
         for member in now:
             known = old.pop(member.id, None)

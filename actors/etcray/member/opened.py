@@ -113,7 +113,9 @@ class OpenMember:
         self.clock = TickClock(time.monotonic, cluster.timing.heartbeat_seconds)
         """For whoever is patient with others. The raft timer sees to it that it is read often enough."""
         self._leader_log = LeaderLog(self.directory.path, spec.name)
-        self._notes = EventNotes(self.directory.path, spec.name)
+        self._notes = EventNotes(
+            self.directory.path, spec.name, recovered.machine, recovered.commit_index, self._name_of
+        )
         self._last_time_ms = 0
         self._time_lock = threading.Lock()
         self._ballast = Ballast(self.directory.path)
@@ -195,6 +197,7 @@ class OpenMember:
             on_failure=self.fail,
             on_leader=self._leader_log.note,
             on_slow_apply=self._notes.slow_apply,
+            on_state=self._notes.compare,
             upkeep=self.cluster.upkeep,
             live_bytes=lambda: self.tables.size_in_use_bytes,
             streams=self.streams,
@@ -280,9 +283,7 @@ class OpenMember:
         except StorageFullError:
             self.disk_is_full()
         self._leader_log.write(self._name_of)
-        machine = self.applier.machine
-        is_current = machine.applied_index >= self.commit_at_start
-        self._notes.look(machine, self._name_of, is_current=is_current)
+        self._notes.write()
         self.backups.look()
         now = time.monotonic()
         if now >= self._look_at:

@@ -79,6 +79,8 @@ class Surroundings:
     """To the peers."""
     on_slow_apply: Callable[[float, int], None] = lambda seconds, size: None
     """See `Applier`."""
+    on_state: Callable[[StateMachine], None] = lambda machine: None
+    """After each entry and each installed snapshot, under `Applier.state`. It must not wait."""
     upkeep: Upkeep = NO_UPKEEP
     live_bytes: Callable[[], int] = lambda: 0
     """What keys take on the member's disk."""
@@ -100,6 +102,7 @@ class Replica:
     ) -> None:
         """`membership` and the machine are of the same index: what the tables hold."""
         self.member = config.member
+        self._on_state = surroundings.on_state
         self.free_bytes = 0
         """What may still be written to the member's disk. Measured by whoever has one, before `begin`."""
         self._writer = surroundings.writer
@@ -228,6 +231,7 @@ class Replica:
     def adopt(self, machine: StateMachine) -> None:
         """Go on with the state of an installed snapshot. The caller holds `applier.state`."""
         self.applier.replace(machine)
+        self._on_state(machine)
         self.hashes.applied(machine.applied_index, machine.state_hash)
         for member in machine.removed_ids:
             self.peers.remove(member)
@@ -244,6 +248,7 @@ class Replica:
     def _applied(self, entry: Entry, machine: StateMachine) -> None:
         self.hashes.applied(entry.index, machine.state_hash)
         self.leases.applied(entry, machine)
+        self._on_state(machine)
 
     def _membership_applied(self, index: Index, membership: Membership) -> None:
         """First the core, which may have a last word for a member that goes; then its peer."""
