@@ -10,7 +10,7 @@ What the rest of storage relies on, and what it would have to know otherwise:
 - Checkpoints happen when `checkpoint` is called, never inside a commit: DuckDB's own threshold would
   stall a commit for 85 ms, and large transactions would skip the WAL and block all others.
 - A checkpoint leaves row groups as they are, and begins a new one for what follows. DuckDB would join small
-  ones, up to 122,880 rows; but it reads and writes 2,048 values at once, so that their size matters as well.
+  ones, up to a whole one; but it reads and writes 2,048 values at once, so that their size matters as well.
 - A failed statement aborts its transaction, and a COMMIT of an aborted transaction *succeeds* while
   rolling back. So `transaction` rolls back explicitly on any exception, and durability is only ever
   inferred from a commit whose every statement returned.
@@ -80,6 +80,9 @@ MEMORY_LIMIT_MIB_MAX: Final = 8_192
 BATCH_ROWS: Final = 64
 """So many rows become Python objects at once, unless somebody knows that they are small."""
 
+ROW_GROUP_ROWS: Final = 122_880
+"""DuckDB's own choice."""
+
 STORAGE_VERSION: Final = "v2.0.0"
 """Of DuckDB, for which files are written."""
 
@@ -125,6 +128,7 @@ class Engine:
         scratch: bool = False,
         checkpoint_on_close: bool = True,
         wal_mib: int = 0,
+        row_group_rows: int = ROW_GROUP_ROWS,
     ) -> Engine:
         """Open or create the database at `path`; None gives one in memory, to attach others to.
 
@@ -132,7 +136,8 @@ class Engine:
         synced (its builder calls `sync_file` after `close`), and large transactions skip the WAL.
         Without `checkpoint_on_close`, neither closing nor detaching ever rewrites a file: what is
         suspicious stays as it was found. `wal_mib` is the size of a WAL that may be large: more memory is
-        needed to open it.
+        needed to open it. `row_group_rows`, a multiple of 2,048, counts for what is written from now on:
+        a file may hold row groups of any size.
         Raises StorageCorruptError for a damaged file, StorageBusyError for one that somebody else has open,
         and what else `file_errors.refusal` knows.
         """
@@ -144,7 +149,7 @@ class Engine:
         }
         with translated(f"open {path}"):
             try:
-                connection = duckdb.connect(":memory:" if path is None else str(path), config=config)
+                connection = duckdb.connect(config=config)
             except duckdb.Error as e:
                 if path is None:
                     raise
@@ -155,6 +160,14 @@ class Engine:
                 connection.execute("SET checkpoint_on_detach = 'DISABLED'")
                 connection.execute("PRAGMA disable_checkpoint_on_shutdown")
         engine = cls(connection, memory_limit_mib)
+        if path is not None:
+            try:
+                engine.attach(path, "file", row_group_rows)  # only ATTACH can be told of row groups
+            except BaseException:
+                engine.close()
+                raise
+            engine.execute("USE file")
+            engine.detach("memory")  # so that cursors find the file's tables, too
         engine.settle_memory()
         return engine
 
@@ -162,10 +175,10 @@ class Engine:
         """Another connection to the same instance."""
         return Engine(self._connection.cursor(), self._memory_mib)
 
-    def attach(self, path: Path, name: str) -> None:
+    def attach(self, path: Path, name: str, row_group_rows: int = ROW_GROUP_ROWS) -> None:
         """Open or create another database file in this instance, as `name`. Raises as `open` does."""
         try:
-            self._connection.execute(f"ATTACH {_quoted(path)} AS {name}")
+            self._connection.execute(f"ATTACH {_quoted(path)} AS {name} (ROW_GROUP_SIZE {row_group_rows:d})")
         except duckdb.Error as e:
             raise refusal(path, e) from e
 
@@ -291,11 +304,11 @@ class Engine:
                 self.settle_memory()
 
     def is_usable(self) -> bool:
-        """False if DuckDB has given up the whole instance, as it does when a checkpoint finds no room. The
-        file is as it was, and has to be opened again."""
+        """False if DuckDB has given up the file of `open`, as it does when a checkpoint finds no room. It
+        is as it was, and has to be opened again."""
         try:
-            self._connection.execute("SELECT 1").fetchall()
-        except duckdb.FatalException:
+            self._connection.execute("USE file")
+        except (duckdb.FatalException, duckdb.IOException):
             return False
         return True
 

@@ -30,6 +30,7 @@ _DAMAGE: Final = re.compile(
     r"|WAL checkpoint iteration does not match"  # or of different times
 )
 _LOCK: Final = re.compile(r"Could not set lock on file")
+_ATTACHED: Final = re.compile(r"is already attached by database")
 _HOLDER: Final = re.compile(r"held in (.+? \(PID \d+\))")
 _NEWER: Final = re.compile(r"newer version of DuckDB|greater than the latest version supported")
 _DENIED: Final = re.compile(r"Permission denied|Operation not permitted|Read-only file system")
@@ -51,7 +52,7 @@ def is_damage(error: BaseException) -> bool:
 
 def is_refusal(text: str) -> bool:
     """Whether these words are those of a file that could not be had just then, and not of damage."""
-    known = (_LOCK, _NEWER, _DENIED, _TOO_MANY_FILES)
+    known = (_LOCK, _ATTACHED, _NEWER, _DENIED, _TOO_MANY_FILES)
     return any(words.search(text) for words in known) and _DAMAGE.search(text) is None
 
 
@@ -75,6 +76,8 @@ def refusal(path: Path, error: BaseException) -> OperatingError:
         found = _HOLDER.search(text)
         holder = found[1] if found else "another process"
         return StorageBusyError(f"{path} is open in {holder}: close it there, and this member goes on")
+    if _ATTACHED.search(text):
+        return StorageBusyError(f"{path} is still being read in this process; it is tried again")
     if _TOO_MANY_FILES.search(text):
         return StorageBusyError(
             f"{path} cannot be opened, because there are too many open files: close some, or raise the limit "

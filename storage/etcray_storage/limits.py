@@ -123,10 +123,11 @@ entry which raises the alarm can be written, and made again when there is room."
 LOG_CACHE_BYTES: Final = 16 * MIB
 """Newest entries kept in memory, so that followers are served without reading the disk."""
 
-FLUSH_ROWS: Final = 122_880
-"""The tables are written once so many rows wait for it: a row group of DuckDB, which goes straight into the
-file, compressed, in place of first into a WAL. That takes less CPU, and half as much reaches the disk.
-After a crash as much is applied again."""
+FLUSH_ROWS: Final = 61_440
+"""The tables are written once so many rows wait for it: a row group, which goes straight into the file,
+compressed, in place of first into a WAL. That takes less CPU, and half as much reaches the disk. It is half
+of what DuckDB would choose, because it is in memory three times until then; smaller ones leave more of the
+file unused. After a crash as much is applied again."""
 
 FLUSH_INTERVAL_SECONDS: Final = 10.0
 """Or after so long. A flush costs 4 to 8 ms of CPU, however few its rows are."""

@@ -146,6 +146,14 @@ def test_a_file_of_a_newer_duckdb_is_left_for_that_one(database: Path) -> None:
     assert (database.read_bytes(), wal(database).read_bytes()) == (written, before)
 
 
+def test_a_file_that_this_process_has_open_is_waited_for(database: Path) -> None:
+    first = Engine.open(database, checkpoint_on_close=False)
+    with pytest.raises(StorageBusyError, match="in this process"):
+        read(database)
+    first.close()
+    read(database)
+
+
 def test_too_many_open_files_are_waited_for(database: Path) -> None:
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     lowest_free = os.open("/dev/null", os.O_RDONLY)

@@ -70,7 +70,7 @@ def test_a_snapshot_without_room_leaves_nothing_behind(tables: Tables, disk: Pat
 def test_a_disk_that_fills_up_in_the_middle_ends_nothing(
     tables: Tables, disk: Path, monkeypatch: pytest.MonkeyPatch, work: str
 ) -> None:
-    """There seemed to be room. DuckDB gives up the whole instance when a checkpoint meets the end of it."""
+    """There seemed to be room. DuckDB gives up the file when a checkpoint meets the end of it."""
     monkeypatch.setattr(tables_module, "TABLES_WAL_BYTES", 1)
     for module in (generations, table_file, tables_module):
         monkeypatch.setattr(module, "check_room", lambda path, needed_bytes: None)

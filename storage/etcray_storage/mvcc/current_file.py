@@ -3,8 +3,8 @@
 A rewrite makes a new file. Whoever reads the old one ends in peace, and the last one closes it: DuckDB closes
 every connection of an instance with the first one.
 
-A checkpoint that finds no room is another story. The file and its WAL are as they were, but DuckDB gives up
-the whole instance, and will not open the file a second time beside it. So reads of it end, nobody begins one,
+A checkpoint that finds no room is another story. The file and its WAL are as they were, but DuckDB gives
+them up, and will not open the file a second time meanwhile. So reads of it end, nobody begins one,
 and then it is closed and opened again.
 """
 

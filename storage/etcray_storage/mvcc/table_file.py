@@ -9,7 +9,7 @@ from pathlib import Path
 from etcray_storage.disk_space import check_room
 from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import OperatingError
-from etcray_storage.limits import MIB
+from etcray_storage.limits import FLUSH_ROWS, MIB
 from etcray_storage.mvcc.generations import generation_path, wal_path
 from etcray_storage.syncing import sync_directory
 
@@ -22,7 +22,9 @@ class TableFile:
         self.number = number
         self.path = generation_path(directory, number)
         self.memory_limit_mib = memory_limit_mib
-        self._root = Engine.open(self.path, memory_limit_mib, wal_mib=self.wal_bytes() // MIB)
+        self._root = Engine.open(
+            self.path, memory_limit_mib, wal_mib=self.wal_bytes() // MIB, row_group_rows=FLUSH_ROWS
+        )
         self.writer = self._root.cursor()
         self.reader = self._root.cursor()
         self.readers = 0
