@@ -12,7 +12,7 @@ from etcray_storage import errors
 from etcray_storage.engine import Engine
 from etcray_storage.errors import DataDirectoryError, EtcdError, StorageCorruptError, StorageFullError
 from etcray_storage.mvcc import schema
-from etcray_storage.mvcc.feed import read_feed
+from etcray_storage.mvcc.feed import STAGED_PIECE_BYTES, read_feed
 from etcray_storage.mvcc.rows import Point, StateItem
 from etcray_storage.mvcc.staged import SMALL_INSERT_ROWS
 from etcray_storage.mvcc.tables import Tables
@@ -275,3 +275,16 @@ def test_nothing_is_dropped_under_a_feed_that_reads(tmp_path: Path, monkeypatch:
         fed = tables.feed(1, 4, 1_000)
         assert fed is not None
         assert (fed.through, dropped, tables.drop_cache()) == (4, [False], True)
+
+
+def test_staged_rows_are_fed_in_small_pieces_that_leave_nothing_out(tmp_path: Path) -> None:
+    with closing(Tables.open(tmp_path)) as tables:
+        tables.stage(puts(1, 2, 900, size=8_000))
+        mains = [1]
+        while mains[-1] < 901:
+            fed = tables.feed(mains[-1], 901, 8 * STAGED_PIECE_BYTES)
+            assert fed is not None
+            assert 0 < fed.rows.nbytes < STAGED_PIECE_BYTES + 8_000
+            mains += fed.rows["main"].to_pylist()
+            assert fed.through == mains[-1]
+        assert mains == list(range(1, 902))

@@ -8,15 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import closing
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
 from etcray_storage.engine import Engine
+from etcray_storage.limits import MIB
 from etcray_storage.mvcc.columns import CHUNK_ROWS, Rows
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.schema import REVISIONS, REVISIONS_ARROW
 from etcray_storage.mvcc.staged import as_arrow
+
+STAGED_PIECE_BYTES: Final = 1 * MIB
+"""A piece is copied four times on its way out. The copies of a small one fit into memory that was just freed;
+for a large one a busy leader takes new pages from the system. From the disk each piece costs a query."""
 
 
 class FeedRows(NamedTuple):
@@ -65,7 +70,7 @@ def feed_staged(staged: Sequence[Flush], first: int, last: int, bytes_max: int) 
     """What is in memory from revision `first` to `last`, as `read_feed` does it with what is on the disk."""
     rows = Rows([chunk for flush in staged if flush.revision >= first for chunk in flush.rows.chunks])
     begin = rows.place(first)
-    end = rows.end_of_piece(begin, last, bytes_max)
+    end = rows.end_of_piece(begin, last, min(bytes_max, STAGED_PIECE_BYTES))
     if end < len(rows):
         last = min(last, rows.main(end) - 1)
     return FeedRows(as_arrow(rows, begin, end), last)
