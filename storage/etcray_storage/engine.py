@@ -10,7 +10,7 @@ What the rest of storage relies on, and what it would have to know otherwise:
 - Checkpoints happen when `checkpoint` is called, never inside a commit: DuckDB's own threshold would
   stall a commit for 85 ms, and large transactions would skip the WAL and block all others.
 - A checkpoint leaves row groups as they are, and begins a new one for what follows. DuckDB would join small
-  ones, up to a whole one; but it reads and writes 2,048 values at once, so that their size matters as well.
+  ones until they are full; but it reads and writes 2,048 values at once, so that their size matters as well.
 - A failed statement aborts its transaction, and a COMMIT of an aborted transaction *succeeds* while
   rolling back. So `transaction` rolls back explicitly on any exception, and durability is only ever
   inferred from a commit whose every statement returned.

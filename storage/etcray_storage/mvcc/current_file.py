@@ -3,9 +3,9 @@
 A rewrite makes a new file. Whoever reads the old one ends in peace, and the last one closes it: DuckDB closes
 every connection of an instance with the first one.
 
-A checkpoint that finds no room is another story. The file and its WAL are as they were, but DuckDB gives
-them up, and will not open the file a second time meanwhile. So reads of it end, nobody begins one,
-and then it is closed and opened again.
+A checkpoint that finds no room is another story. The file and its WAL are as they were, but DuckDB gives the
+file up, and will not open it a second time while it has it open. So reads of it end, nobody begins one, and
+then it is closed and opened again.
 """
 
 from __future__ import annotations
