@@ -239,7 +239,7 @@ class Play:
         await self.audience.more(1500)
         await self.kill_leader()
         await self.compact()
-        self.audience.mixed.cancel(self.audience.cancelled)
+        await self.cancel()
         if is_long:
             await self.kill_follower()
         self.audience.straggler.reading.clear()
@@ -248,6 +248,12 @@ class Play:
         if is_long:
             await self.kill_leader()
         self.audience.straggler.reading.set()
+
+    async def cancel(self) -> None:
+        """Return with the answer: a cancellation that is under way would die with the gateway."""
+        audience = self.audience
+        audience.mixed.cancel(audience.cancelled)
+        await audience.until(lambda: audience.cancelled.ended, "the answer to a cancellation")
 
     async def kill_leader(self) -> None:
         await self.kill(await asyncio.to_thread(leader_of, self.cluster))
