@@ -12,6 +12,7 @@ import pytest
 from etcray.history.api import QueryReply, QueryRequest
 from etcray.history.service import HistoryService
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
+from etcray_storage.history.pool import QueryPool
 from tests.history.endless import ENDLESS
 from tests.history.local_history import Workload, ask_sql, rows_from, serving_history
 from tests.member.local_cluster import LocalCluster, wait_for
@@ -98,6 +99,20 @@ def test_a_query_that_runs_is_cancelled_and_others_go_on(service: HistoryService
     assert rows_from(service, "SELECT 2") == [(2,)]
 
 
+def test_a_cancellation_counts_while_its_query_is_handed_to_the_workers(
+    service: HistoryService, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    admit = QueryPool._admit
+
+    def cancel_and_admit(pool, job):
+        assert service.cancel("between")
+        return admit(pool, job)
+
+    monkeypatch.setattr(QueryPool, "_admit", cancel_and_admit)
+    reply = service.query(QueryRequest(query_id="between", sql=ENDLESS, timeout_ms=3000))
+    assert reply.error_code == "cancelled"
+
+
 def test_a_cancellation_that_comes_before_its_query_counts(service: HistoryService) -> None:
     assert not service.cancel("early")
     assert service.query(QueryRequest(query_id="early", sql=ENDLESS)).error_code == "cancelled"
@@ -182,7 +197,9 @@ def test_a_damaged_store_is_filled_again_from_the_members(tmp_path: Path, damage
             assert rows_from(service, query) == before
 
 
-def test_a_part_that_a_query_finds_damaged_is_filled_again_from_the_members(tmp_path: Path) -> None:
+def test_a_part_that_a_query_finds_damaged_is_filled_again_from_the_members(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     query = "SELECT key, value, mod_revision FROM history ORDER BY mod_revision, sub_revision"
     with LocalCluster(tmp_path / "members", nodes=1) as cluster:
         workload = Workload(cluster, 24)
@@ -192,11 +209,21 @@ def test_a_part_that_a_query_finds_damaged_is_filled_again_from_the_members(tmp_
             opened = service._opened
             assert opened is not None
             opened.store.seal()
+            verify, meanwhile = opened.store.verify, []
+
+            def verify_and_ask() -> None:
+                """The rows are gone, and the follower does not know it yet."""
+                verify()
+                meanwhile.append(ask_sql(service, query))
+
+            monkeypatch.setattr(opened.store, "verify", verify_and_ask)
             part = min((tmp_path / "history" / "parts").iterdir())
             part.chmod(0o600)
             part.write_bytes(part.read_bytes()[: part.stat().st_size // 2])
             assert ask_sql(service, query).error_code
-            wait_for(lambda: service.status().damage or None, "the damage to be found")
+            wait_for(lambda: meanwhile or None, "the damage to be found")
+            assert meanwhile[0].error_code == "unavailable"
+            assert service.status().damage
             wait_for(lambda: not ask_sql(service, query).error_code or None, "an answer")
             assert rows_from(service, query) == before
 

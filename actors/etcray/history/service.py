@@ -186,8 +186,11 @@ class HistoryService:
             if cancelled.is_set():
                 return _CANCELLED
             return QueryAnswer(UNAVAILABLE, f"{error}. A stale query is answered without it", 0)
-        if not opened.following.wait_for(present.revision, ready_by, cancelled.is_set):
-            return _CANCELLED if cancelled.is_set() else _behind(opened.following, present)
+        following = opened.following
+        if not following.wait_for(present.revision, ready_by, cancelled.is_set):
+            return (
+                _CANCELLED if cancelled.is_set() else _behind(following.position, following.problem, present)
+            )
         remaining_ms = int((deadline - time.monotonic()) * 1000)
         if remaining_ms <= 0:
             return QueryAnswer(TIMEOUT, f"{timeout_ms} ms were over before the query could run", 0)
@@ -206,9 +209,9 @@ class HistoryService:
             sides = sides._replace(requests=opened.requests_now())
         snapshot = opened.store.snapshot()
         try:
-            if cancelled.is_set():
-                return _CANCELLED
-            answer = opened.pool.run(query, snapshot, sides)
+            if snapshot.position < present.revision:  # damaged rows were dropped since the wait
+                return _behind(snapshot.position, "", present)
+            answer = opened.pool.run(query, snapshot, sides, cancelled)
         finally:
             snapshot.release()
         if answer.error_code == INVALID and may_be_damage(answer.error_message):
@@ -366,9 +369,8 @@ def _error(code: str, message: str) -> QueryReply:
     return QueryReply(error_code=code, error_message=message)
 
 
-def _behind(following: Following, present: Present) -> QueryAnswer:
-    position = following.position
-    reason = following.problem or f"it is {present.revision - position} revisions behind and catches up"
+def _behind(position: int, problem: str, present: Present) -> QueryAnswer:
+    reason = problem or f"it is {present.revision - position} revisions behind and catches up"
     return QueryAnswer(
         UNAVAILABLE,
         f"history holds revision {position}, the query has to see {present.revision}: {reason}. Ask again "

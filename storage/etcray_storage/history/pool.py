@@ -253,16 +253,20 @@ class QueryPool:
         for thread in self._slots:
             thread.start()
 
-    def run(self, query: Query, snapshot: Snapshot, sides: SideTables) -> QueryAnswer:
+    def run(
+        self, query: Query, snapshot: Snapshot, sides: SideTables, cancelled: threading.Event | None = None
+    ) -> QueryAnswer:
         """Run a query and wait for its answer, at most twice its time. The snapshot stays the caller's.
 
         A query that no worker took in its time is answered `busy`, or `unavailable` while none of them has
-        started."""
+        started. `cancelled` is set before `cancel` is called, which may come too early to find the query."""
         job = _Job(query, snapshot, sides)
         problem = self._admit(job)
         if problem is not None:
             return problem
         try:
+            if cancelled is not None and cancelled.is_set():
+                return job.failed(CANCELLED, "the query was cancelled")
             self._asked.set()
             self._queue.put(job)
             return self._watch(job)
