@@ -37,6 +37,25 @@ def test_the_tree_is_shown_as_it_was(page: Page, revisions: list[int]) -> None:
     page.wait_for_text("done", ".tree")
 
 
+@pytest.mark.parametrize(("kind", "begun"), [("number", "3"), ("datetime-local", "2020-01-02T03:04:05")])
+def test_what_is_being_typed_stays_while_the_store_is_written(
+    page: Page, cluster: ServedCluster, revisions: list[int], kind: str, begun: str
+) -> None:
+    field = f"document.querySelector('.moment input[type={kind}]')"
+    page.go(f"{page.address}#/time")
+    page.wait_for_text("log/", ".tree")
+    page.wait("document.querySelector('.moment input[type=datetime-local]').value")
+    page.run(f"{field}.focus(); {field}.value = '{begun}'")
+    with Client(cluster.address) as client:
+        for key in (f"/{kind}/first", f"/{kind}/second"):
+            revision = client.put(key, "x").revision
+            page.wait_for_text(key, ".detail")
+    assert page.run(f"{field}.value") == begun
+    page.run(f"{field}.dispatchEvent(new Event('blur')); {field}.blur()")
+    page.wait(f"{field}.value !== '{begun}'")
+    assert page.run("document.querySelector('.moment input[type=number]').value") == str(revision)
+
+
 def test_two_versions_are_side_by_side_and_one_comes_back(
     page: Page, cluster: ServedCluster, revisions: list[int]
 ) -> None:

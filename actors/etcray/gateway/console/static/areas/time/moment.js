@@ -31,8 +31,13 @@ export class Moment {
     this.#slider.addEventListener("change", () => choose(Number(this.#slider.value)));
     this.#number.addEventListener("change", () => {
       const wanted = Math.round(Number(this.#number.value));
-      choose(Math.min(Math.max(wanted, Number(this.#slider.min)), Number(this.#slider.max)));
+      const revision = Math.min(Math.max(wanted, Number(this.#slider.min)), Number(this.#slider.max));
+      this.#number.value = String(revision);
+      choose(revision);
     });
+    // A field that has the focus is the reader's, and catches up when he leaves it.
+    this.#number.addEventListener("blur", () => (this.#number.value = String(this.#told)));
+    this.#clock.addEventListener("blur", () => this.#tellTime(this.#told));
     this.#clock.addEventListener("change", async () => {
       if (this.#clock.value) {
         const revision = await revisionAt(new Date(this.#clock.value), signal).catch((error) => tell(error.message, "bad"));
@@ -55,7 +60,10 @@ export class Moment {
     this.#slider.min = this.#number.min = String(extent.first);
     this.#slider.max = this.#number.max = String(extent.last);
     if (document.activeElement !== this.#slider || revision !== this.#told) {
-      this.#slider.value = this.#number.value = String(revision);
+      this.#slider.value = String(revision);
+      if (document.activeElement !== this.#number) {
+        this.#number.value = String(revision);
+      }
     }
     if (revision !== this.#told) {
       this.#told = revision;
@@ -66,7 +74,7 @@ export class Moment {
   /** @param {number} revision */
   async #tellTime(revision) {
     const made = await timeOf(revision, this.#signal).catch(() => null);
-    if (made !== null && revision === this.#told) {
+    if (made !== null && revision === this.#told && document.activeElement !== this.#clock) {
       const date = new Date(made);
       const local = new Date(date.getTime() - date.getTimezoneOffset() * MINUTE_MS);
       this.#clock.value = local.toISOString().slice(0, 19);
