@@ -118,6 +118,7 @@ class Supervisor:
                 self._membership.turn()
                 self._gateways.turn()
                 self._report = self._make_report()
+                self._membership.answer()
                 self._keeper.wait()
         except BaseException as error:
             # Ray restarts the supervisor, which finds everything as it is. Going on with state

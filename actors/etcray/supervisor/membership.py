@@ -96,6 +96,8 @@ class MembershipKeeper:
         """The change that the leader refused last, for a reason that does not pass."""
         self._wishes: list[Wish] = []
         self._wishes_lock = threading.Lock()
+        self._ended: list[Wish] = []
+        """In this turn."""
         self.doing = ""
         """For people; see `Plan.doing`."""
         self.problem = ""
@@ -131,7 +133,13 @@ class MembershipKeeper:
     def _end(self, wish: Wish, refusal: str = "") -> None:
         self.give_up(wish)
         wish.refusal = refusal
-        wish.ended.set()
+        self._ended.append(wish)
+
+    def answer(self) -> None:
+        """Wake whoever waits for a wish that this turn ended. Not before the status shows the turn: he may
+        ask for it at once."""
+        while self._ended:
+            self._ended.pop().ended.set()
 
     # --- a turn -------------------------------------------------------------------------------
 
