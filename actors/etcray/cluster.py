@@ -37,6 +37,9 @@ if TYPE_CHECKING:
     from etcray.client.sql import Parameters, SqlResult
     from etcray.history.api import BackupReply
 
+HISTORY_START_SECONDS: Final = 30.0
+"""A query waits so long for the history, which may still be starting when a launch returns."""
+
 LOOK_SECONDS: Final = 0.5
 """How long whoever waits for a cluster to be ready sees and hears nothing else."""
 
@@ -258,7 +261,7 @@ class Cluster:
         time_zone: str | None = None,
     ) -> SqlResult:
         """Ask the history, through a gateway, as nobody in particular; see `Client.sql`."""
-        with self.client() as client:
+        with self.client(HISTORY_START_SECONDS) as client:
             return client.sql(
                 query, parameters, stale=stale, timeout=timeout, rows_max=rows_max, time_zone=time_zone
             )
