@@ -145,7 +145,7 @@ class EtcdCluster:
         if which == signal.SIGKILL:
             process.wait()
         elif which == signal.SIGSTOP:
-            while not _stands_still(process.pid):
+            while not stands_still(process.pid):
                 time.sleep(0.001)
 
     def restart(self, number: int) -> None:
@@ -169,7 +169,10 @@ class EtcdCluster:
         self.stop()
 
 
-def _stands_still(process_id: int) -> bool:
-    """Stopped, or gone."""
-    fields = stat_fields(process_id)
-    return not fields or fields[0] in "TZX"
+def stands_still(process_id: int) -> bool:
+    """Stopped in all its threads, or gone."""
+    try:
+        threads = os.listdir(f"/proc/{process_id}/task")
+    except OSError:
+        return True
+    return all(state in "TZX" for thread in threads for state in stat_fields(int(thread))[:1])

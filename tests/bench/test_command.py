@@ -17,7 +17,7 @@ from etcray_bench.etcd import EtcdCluster
 from etcray_bench.load import LoadResult, Progress, connection
 from etcray_bench.load.show import NOT_COMPILED, progress_text
 
-SHORT = ("--seconds", "0.3", "--warmup", "0.1", "--keys", "100", "--clients", "8")
+SHORT = ("--seconds", "1", "--warmup", "0.1", "--keys", "100", "--clients", "8")
 
 
 @pytest.fixture(scope="module")

@@ -69,10 +69,14 @@ def invent(client: Client) -> None:
 def test_what_happens_behind_the_loads_back_fails_the_check(
     server: str, workload: str, tamper: Callable[[Client], object], found: str
 ) -> None:
-    load = short_load(server, workload, keys=20)
-    prepared = prepare(load)
-    part = run_part(load, prepared)
-    assert conclude(load, prepared, [part]).checked.keys == 20
+    for seconds in (0.15, 1.0, 10.0):  # until every key was written
+        load = short_load(server, workload, keys=20, seconds=seconds)
+        prepared = prepare(load)
+        part = run_part(load, prepared)
+        keys = conclude(load, prepared, [part]).checked.keys
+        if keys == 20:
+            break
+    assert keys == 20
     with Client(server) as client:
         tamper(client)
     with pytest.raises(CheckFailedError, match=found):

@@ -7,13 +7,14 @@ from collections.abc import Callable
 
 import pytest
 
-from etcray_bench.load import CheckFailedError, Load, run_load
+from etcray_bench.load import CheckFailedError, Load
 from etcray_bench.load.driver import Driver
 from etcray_bench.load.keys import Values
 from etcray_bench.load.ledger import Ledger
 from etcray_bench.load.watch_idle import run_idle
 from etcray_bench.load.watching import Watchers, WatchStream, has_events, split
 from etcray_storage.proto import kv_pb2, rpc_pb2
+from tests.bench.test_workloads import run_answered
 
 
 def response(watch_id: int, *events: tuple[int, bytes, bytes]) -> bytes:
@@ -41,7 +42,7 @@ def test_every_watcher_gets_every_event(server: str, watchers_per_stream: int) -
         keys=10,
         prefix="watch-load/",
     )
-    result = run_load(load)
+    result, _, _ = run_answered(load)
     assert result.operations > 0
     assert result.checked.events >= result.operations
     assert result.checked.events == 20 * result.checked.puts

@@ -35,7 +35,7 @@ def run_answered(load: Load, least: int = 1) -> tuple[LoadResult, int, list[Prog
     edges: list[str] = []
     reports: list[Progress] = []
     result = run_load(load, lambda: edges.append("edge"), reports.append)
-    if result.operations >= least or load.seconds >= 10.0:
+    if min(result.operations, result.latency.count) >= least or load.seconds >= 10.0:
         return result, len(edges), reports
     return run_answered(msgspec.structs.replace(load, seconds=10.0))
 
@@ -60,7 +60,7 @@ def in_turns(*workloads: str) -> pytest.MarkDecorator:
 def test_an_open_loop_begins_operations_at_its_rate(server: str, workload: str) -> None:
     result = run_load(short_load(server, workload, rate=400.0, seconds=0.25))
     # By the schedule, whatever the machine is busy with: each of them is in the distribution.
-    assert 60 <= result.latency.count <= 150
+    assert 240 * result.seconds <= result.latency.count <= 600 * result.seconds
     assert result.service_time.count + result.unstarted == result.latency.count
     assert result.failures == {}
 
@@ -73,7 +73,7 @@ def test_an_open_loop_of_fixed_distances_has_as_many_operations_as_the_rate_says
 def test_operations_that_were_due_when_the_generator_was_late_count_too(server: str) -> None:
     def be_late(progress: Progress) -> None:
         if progress.phase == "run":
-            time.sleep(0.1)
+            time.sleep(max(0.1, 0.6 - progress.seconds))
 
     load = short_load(server, "range", rate=200.0, arrivals="fixed", seconds=0.5)
     result = run_load(load, on_progress=be_late)
@@ -127,7 +127,7 @@ def test_keys_come_as_wanted(etcd: EtcdCluster, distribution: str) -> None:
 
 @pytest.mark.parametrize("workload", YCSB_SHARES)
 def test_ycsb_has_the_shares_of_its_definition(etcd: EtcdCluster, workload: str) -> None:
-    result = run_load(short_load(etcd.endpoints[0], workload))
+    result, _, _ = run_answered(short_load(etcd.endpoints[0], workload))
     counts = {name: each.count for name, each in result.by_operation.items()}
     assert counts.keys() <= YCSB_SHARES[workload].keys()
     total = sum(counts.values())

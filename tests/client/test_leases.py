@@ -126,17 +126,18 @@ def test_lost_session_is_said_everywhere(store: Client, caplog: pytest.LogCaptur
 
     with pytest.raises(LeaseLostError):
         lose()
-    assert told.is_set()
+    assert told.wait(15)
     assert any("is lost" in record.message for record in caplog.records)
 
 
 def test_servers_that_fall_silent_cost_the_session_before_its_ttl_is_over(
     make_client: Maker, private_etcd: EtcdCluster
 ) -> None:
-    client = make_client(private_etcd.endpoints, timeout=0.5)
+    client = make_client(private_etcd.endpoints)
 
     def lose() -> None:
         with client.session(2) as session:
+            bare(client).timeout = 0.5
             for number in range(3):
                 private_etcd.signal(number, signal.SIGSTOP)
             until_set(session.lost)

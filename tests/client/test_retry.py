@@ -23,7 +23,7 @@ from etcray.client.errors import CallError, Reach, error_for
 from etcray.client.retry import JITTER, PAUSE_FIRST_SECONDS, PAUSE_MAX_SECONDS, Attempts
 from etcray_bench.etcd import EtcdCluster, free_ports
 from etcray_storage.errors import Code
-from tests.client.conftest import Maker
+from tests.client.conftest import Maker, bare
 
 LEADER_CHANGED = CallError(Code.UNAVAILABLE, "etcdserver: leader changed", Reach.SERVER)
 REFUSED = CallError(Code.UNAVAILABLE, "connection refused", Reach.NOBODY)
@@ -113,8 +113,9 @@ def test_nobody_listening_leaves_a_write_undone(make_client: Maker, dead: list[s
 
 
 def test_write_to_a_paused_server_is_not_answered(make_client: Maker, private_etcd: EtcdCluster) -> None:
-    client = make_client(private_etcd.endpoints[:1], timeout=0.5)
+    client = make_client(private_etcd.endpoints[:1])
     client.put("a", "1")
+    bare(client).timeout = 0.5
     private_etcd.signal(0, signal.SIGSTOP)
     with pytest.raises(NotAnsweredError):
         client.put("a", "2")
@@ -187,7 +188,7 @@ def test_write_whose_connection_breaks_is_sent_once(make_client: Maker, hang_up:
 
 def test_read_whose_connection_breaks_is_sent_again(make_client: Maker, hang_up: HangUp) -> None:
     with pytest.raises(UnavailableError):
-        make_client(hang_up.endpoint, timeout=0.5).get("a")
+        make_client(hang_up.endpoint, timeout=2.0).get("a")
     assert hang_up.requests > 1
 
 

@@ -164,6 +164,7 @@ class Terminal:
     def __init__(self, endpoint: str, state: Path) -> None:
         program = "import sys; sys.argv = ['etcray', 'sql']; from etcray.cli.main import main; main()"
         environment = {"ETCRAY_ENDPOINTS": endpoint, "XDG_STATE_HOME": str(state), "TERM": "xterm"}
+        environment["PROMPT_TOOLKIT_NO_CPR"] = "1"  # or it waits to be told where the cursor is
         self.process, self._descriptor = pty.fork()
         if self.process == 0:
             os.execve(sys.executable, [sys.executable, "-c", program], {**os.environ, **environment})
@@ -219,7 +220,7 @@ def test_the_prompt_answers_stops_and_remembers(
     terminal.types("SELECT count(*) FROM range(100000000000) a, range(1000) b;\r")
     time.sleep(1)
     terminal.types("\x03")
-    terminal.shows("stopped")
+    terminal.shows("stopped\r\n")  # and not "stopped after" its time was over
     terminal.types("SELECT nonsense;\r")
     terminal.shows("Error: Binder Error")
     terminal.shows("etcray>")  # typed before the prompt reads keys, ^D would mean the end of a line

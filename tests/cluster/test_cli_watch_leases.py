@@ -6,6 +6,7 @@ import json
 import signal
 import time
 from collections.abc import Iterator
+from select import select
 
 import pytest
 from typer.testing import CliRunner
@@ -81,6 +82,8 @@ def test_lease_commands_speak_json(store: Client) -> None:
 def test_keep_alive_goes_on_until_it_is_interrupted(store: Client) -> None:
     lease = store.lease(2)
     process = start(store.endpoints[0], "lease", "keep-alive", f"{lease.id:x}")
+    while not select([process.stdout], [], [], 0.1)[0]:  # its start may take longer than the lease lives
+        lease.keep_alive_once()
     assert lines(process, 3) == [f"lease {lease.id:016x} keepalived with TTL(2)"] * 3
     assert interrupt(process)[0] == 0
     lease.revoke()

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -17,6 +16,7 @@ import pytest
 from etcray import Cluster
 from etcray.client import AsyncClient, AsyncWatch, NotAnsweredError, UnavailableError
 from etcray.status import ActorReport
+from etcray_bench.etcd import stands_still
 from etcray_storage.proto.kv_pb2 import Event
 from etcray_storage.proto.rpc_pb2 import WatchCreateRequest
 from tests.cluster.recorders import RecordedStream, Watcher
@@ -279,6 +279,11 @@ class Play:
         """The older half of what is there, under the eyes of watchers that are far behind."""
         audience = self.audience
         at = (self.compacted + audience.truth.position) // 2
+        excused = (*audience.straggler.watchers, *audience.slow.watchers)
+        await audience.until(
+            lambda: all(w.ended or w.position >= at or w in excused for w in audience.watchers),
+            "watchers that must not be behind",
+        )
         await self.workload.client.compact(at)
         self.compacted = at
         late = [bulk(1), bulk(at - 1, prev_kv=True), narrow(OWN_KEYS[0][0], start=at // 2)]
@@ -384,8 +389,9 @@ async def write_alone(cluster: Cluster) -> None:
         leader = await asyncio.to_thread(leader_of, cluster)
         followers = [m for m in (await asyncio.to_thread(cluster.status)).members if m.id != leader.id]
         for follower in followers:
-            os.kill(follower.process_id, signal.SIGSTOP)
+            kill(follower, signal.SIGSTOP)
         try:
+            await wait_for(lambda: all(stands_still(f.process_id) for f in followers), "followers to stop")
             puts = [asyncio.create_task(client.put(f"alone/{i}", "leader")) for i in range(1, 20)]
             for _ in range(30):
                 stream.request_progress()
@@ -396,7 +402,7 @@ async def write_alone(cluster: Cluster) -> None:
             kill(leader)
         finally:
             for follower in followers:
-                os.kill(follower.process_id, signal.SIGCONT)
+                kill(follower, signal.SIGCONT)
         results = await asyncio.gather(*puts, return_exceptions=True)
         errors = [result for result in results if isinstance(result, BaseException)]
         assert all(isinstance(error, UnavailableError | NotAnsweredError) for error in errors), errors

@@ -111,12 +111,14 @@ def leader_of(cluster: Cluster) -> MemberReport:
     return found
 
 
-def kill(actor: ActorReport) -> None:
-    os.kill(actor.process_id, signal.SIGKILL)
+def kill(actor: ActorReport, how: signal.Signals = signal.SIGKILL) -> None:
+    assert actor.process_id > 0, f"{actor.name} has no process: 0 would mean all of ours"
+    os.kill(actor.process_id, how)
 
 
 def kill_all(cluster: Cluster) -> None:
     """Every process but Ray's own, at once."""
+    wait_for(lambda: all(member.process_id for member in cluster.status().members), "all members")
     status = cluster.status()
     for actor in (*status.members, *status.gateways):
         kill(actor)
@@ -127,7 +129,7 @@ def is_gone(process_id: int) -> bool:
     """True once the process has ended, whether or not its parent has noticed."""
     try:
         state = Path(f"/proc/{process_id}/stat").read_text().rsplit(")", 1)[1].split()[0]
-    except FileNotFoundError:
+    except (FileNotFoundError, ProcessLookupError):
         return True
     return state in ("Z", "X")
 

@@ -139,6 +139,7 @@ class Faults:
             self.restarts.setdefault(member["id"], []).append((before, time.perf_counter()))
 
     async def _stand_still(self, processes: list[int], seconds: float) -> None:
+        assert all(processes), "a process that nobody knows"
         for process in processes:
             with suppress(ProcessLookupError):
                 os.kill(process, signal.SIGSTOP)

@@ -86,9 +86,9 @@ def test_a_token_is_good_at_every_gateway_and_ends_when_it_is_not_used(
 
     another = first.run(open_another())
     try:
-        for _ in range(3):  # longer than it would last without use
+        for _ in range(12):  # longer than it would last without use
             call(first, KV + "Range", GET_A, **as_user(root))
-            time.sleep(0.5)
+            time.sleep(0.1)
         time.sleep(1.1)
         status = refusal(first, KV + "Range", GET_A, **as_user(root))
         assert status == (grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")

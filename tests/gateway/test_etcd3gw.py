@@ -16,7 +16,7 @@ import etcd3gw
 import pytest
 from etcd3gw.exceptions import ConnectionFailedError, Etcd3Exception
 
-from tests.gateway.serving import ServingGateway
+from tests.gateway.serving import ServingGateway, until
 
 PARTS = 4
 PART_OF_ITS_TESTS = f"""
@@ -105,8 +105,13 @@ def test_watch_brings_events(client: Any, key: str) -> None:
     assert got[-1]["type"] == "DELETE"
 
 
-def test_watch_once_waits_for_one_event(client: Any, key: str) -> None:
-    writer = threading.Timer(0.3, lambda: client.put(key, "now"))
+def test_watch_once_waits_for_one_event(shared_gateway: ServingGateway, client: Any, key: str) -> None:
+    def write() -> None:
+        index = shared_gateway.server.watches.hub.index
+        until(lambda: any(one.key == key.encode() for one in shared_gateway.call(index.buckets)))
+        client.put(key, "now")
+
+    writer = threading.Thread(target=write)
     writer.start()
     assert client.watch_once(key, timeout=10)["kv"]["value"] == b"now"
     writer.join()

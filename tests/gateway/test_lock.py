@@ -219,9 +219,10 @@ def test_client_that_leaves_before_its_key_is_there_leaves_no_key(gateway: Servi
         arrived = len(gateway.member.proposals)
         until(lambda: len(gateway.member.proposals) > arrived)
         waiter.call.cancel()
+    before = current_revision(gateway)
     gateway.call(lambda: setattr(gateway.member, "busy", False))
-    revision = post(gateway.address, "kv/put", {"key": b64(b"noise")}).fields["header"]["revision"]
-    until(lambda: len(line(gateway, b"door")) == 1 and current_revision(gateway) >= int(revision) + 1)
+    until(lambda: current_revision(gateway) == before + 2)  # its key came, and went
+    assert [pair.lease for pair in line(gateway, b"door")] == [1]
 
 
 def current_revision(gateway: ServingGateway) -> int:

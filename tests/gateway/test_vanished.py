@@ -34,7 +34,7 @@ def test_connections_and_watches_of_a_vanished_machine_come_back() -> None:
 def test_accepted_connections_are_probed(gateway: ServingGateway) -> None:
     with socket.create_connection(("127.0.0.1", gateway.port)):
         connections = gateway.server._http.connections
-        until(lambda: bool(connections))
+        until(lambda: gateway.call(lambda: bool(connections)))
         (connection,) = connections
         assert connection._transport is not None
         accepted = connection._transport.get_extra_info("socket")

@@ -47,6 +47,7 @@ def until(condition: Any, what: str) -> None:
 
 
 def kill(process_id: int) -> None:
+    assert process_id > 0, "0 would mean all of our processes"
     os.kill(process_id, signal.SIGKILL)
 
 
@@ -86,7 +87,11 @@ def test_the_same_answers_after_every_kind_of_death(directory: Path) -> None:
         member = next(m for m in cluster.status().members if m.id == cluster.status().leader)
         kill(member.process_id)
         assert answers(client, revision) == before
-        until(lambda: all(m.phase == "serving" for m in cluster.status().members), "the member")
+        gone = (0, member.process_id)  # the status may still be the one from before
+        until(
+            lambda: all(m.phase == "serving" and m.process_id not in gone for m in cluster.status().members),
+            "the member",
+        )
 
         client.put("/more", "1")
         assert client.sql("SELECT value_text FROM history WHERE key_text = '/more'").fetchall() == [("1",)]

@@ -22,11 +22,17 @@ def logs(*arguments: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
+def told() -> list[tuple[str, str]]:
+    """Who has written what so far: each does so some time after it happened."""
+    return [(event["actor"], event["event"]) for event in logs("--name", "told")]
+
+
 def test_why_the_leader_changed(tmp_path: Path) -> None:
     with Cluster.launch(name="told", nodes=3, data_dir=str(tmp_path), listen="127.0.0.1:0") as cluster:
         with Client(cluster.endpoints[0]) as client:
             client.put("a", "1")
             before, leader = cluster.status(), leader_of(cluster)
+            wait_for(lambda: {(leader.name, "opened"), (leader.name, "leads")} <= set(told()), "its word")
             kill(leader)
             client.put("a", "2")
         wait_until_healed(cluster, before)
@@ -35,6 +41,7 @@ def test_why_the_leader_changed(tmp_path: Path) -> None:
             return any(event["event"] == "died" for event in logs("supervisor", "--name", "told"))
 
         wait_for(has_died, "the supervisor's word")
+        wait_for(lambda: [event for _, event in told()].count("opened") >= 7, "everybody's word")
         events = logs("--name", "told")
         (died,) = [event for event in events if event["event"] == "died"]
         assert died["actor"] == "supervisor"

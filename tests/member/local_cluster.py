@@ -127,7 +127,8 @@ class LocalCluster:
         for member in self.spec.members:
             self.start(member.id)
         for member in self.spec.members[:1]:  # nobody has to wait for a time-out
-            self.campaign(member.id)
+            if self._leader() is None:
+                self.campaign(member.id)
 
     def __enter__(self) -> LocalCluster:
         return self

@@ -178,11 +178,16 @@ def test_a_learner_gets_everything_and_does_not_count(tmp_path: Path) -> None:
 
 
 def test_changes_that_would_endanger_the_quorum_are_refused(tmp_path: Path) -> None:
-    with LocalCluster(tmp_path) as cluster:
+    with LocalCluster(tmp_path, timing=CALM) as cluster:
         leader = cluster.leader().spec.id
         down, other = (member.id for member in cluster.spec.members if member.id != leader)
         cluster.stop(down)
-        time.sleep(0.5)  # more than two election timeouts: the leader has given up on it
+
+        def is_given_up() -> bool | None:
+            silent = {peer.member: peer.heard_seconds_ago for peer in cluster.leader().status().peers}
+            return silent.get(down, 0.0) > 2 * CALM.election_seconds or None
+
+        wait_for(is_given_up, "two election timeouts of silence")
         assert cluster.add_error("m4", learner=False) == UNHEALTHY.number
         assert cluster.remove(other) == UNHEALTHY.number
         assert cluster.remove(down) == 0  # it was not there anyway

@@ -65,7 +65,7 @@ def test_who_follows_sees_what_happens_in_a_second_and_in_the_logs(
         log.note("slow_write", seconds=0.4)
         log.write()
         events, latency = [], {}
-        while not events or ("call", "put") not in latency:
+        while not events or latency.get(("call", "put"), {}).get("times", 0) < 20:
             seen = json.loads(response.readline())
             events += seen["events"]
             latency = {(one["stage"], one["what"]): one for one in seen["latency"]}

@@ -4,8 +4,10 @@ needed."""
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -85,7 +87,10 @@ def test_a_file_has_everything_that_was_answered_and_whole_revisions(
 def open_files(member: Member) -> int:
     """Deleted ones of this process in the member's directory."""
     links = [f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")]
-    targets = [os.readlink(link) for link in links if os.path.lexists(link)]
+    targets = []
+    for link in links:
+        with suppress(FileNotFoundError):  # closed meanwhile
+            targets.append(os.readlink(link))
     return sum(target.startswith(member.spec.data_directory) and "(deleted)" in target for target in targets)
 
 
@@ -126,8 +131,14 @@ def test_a_backup_leaves_the_room_that_writes_need(
     assert ask(cluster.leader()).problem.startswith("no space left on device")
 
 
-def test_a_member_that_closes_ends_what_it_began(cluster: LocalCluster, tmp_path: Path) -> None:
+def test_a_member_that_closes_ends_what_it_began(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     """The process would go on for minutes, and nobody could wait for it."""
+    slow = tmp_path / "slow"
+    slow.write_text("#!/bin/sh\nexec sleep 120\n")
+    slow.chmod(0o700)
+    monkeypatch.setattr(sys, "executable", str(slow))
     member = cluster.leader()
     opened = member._require_open()
     pieces: list[BackupPiece] = []

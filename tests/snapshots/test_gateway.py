@@ -106,10 +106,20 @@ def test_a_client_that_leaves_before_there_is_a_file_holds_none(gateway: Serving
 
 def test_a_file_that_is_gone_ends_the_stream_with_an_error(gateway: ServingGateway) -> None:
     gateway.member.backup_file = bytes(4 * PIECE_BYTES)
+    answer, gone = gateway.member.backup, threading.Event()
+
+    async def backup(request: bytes) -> bytes:
+        """The first piece only, until then: the client's window has room for all of them."""
+        while gateway.member.backups_made and not gone.is_set():
+            await asyncio.sleep(0.01)
+        return await answer(request)
+
+    gateway.member.backup = backup
     with grpc.insecure_channel(gateway.address) as channel:
         responses = iter(server_stream(channel, SNAPSHOT)(b"", timeout=20))
         next(responses)
         gateway.member.lack_of_room = "nobody asked for its next piece in time"
+        gone.set()
         with pytest.raises(grpc.RpcError) as refused:
             list(responses)
     assert refused.value.code() is grpc.StatusCode.UNAVAILABLE

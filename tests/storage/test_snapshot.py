@@ -7,6 +7,7 @@ import io
 import shutil
 import tarfile
 import threading
+import time
 from pathlib import Path
 
 import msgspec
@@ -106,7 +107,10 @@ def test_export_is_consistent_while_writes_go_on(tmp_path: Path) -> None:
 
     writer = threading.Thread(target=write)
     writer.start()
-    files = [tables.export_snapshot(tmp_path / "snapshots") for _ in range(3)]
+    files = [tables.export_snapshot(tmp_path / "snapshots") for _ in range(2)]
+    while tables.applied_index <= files[0].meta.index and writer.is_alive():
+        time.sleep(0.001)
+    files.append(tables.export_snapshot(tmp_path / "snapshots"))
     stop.set()
     writer.join()
     tables.close()

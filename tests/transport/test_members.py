@@ -7,7 +7,7 @@ import os
 import socket
 import stat
 import threading
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import msgspec
@@ -201,7 +201,8 @@ def test_whoever_says_nothing_or_nonsense_is_cut_off(tmp_path: Path, monkeypatch
             with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as stranger:
                 stranger.settimeout(30.0)
                 stranger.connect(path)
-                stranger.sendall(said)
+                with suppress(BrokenPipeError):  # its time is over already
+                    stranger.sendall(said)
                 heard = b""
                 while data := _receive(stranger):
                     heard += data

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import queue
 import random
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -18,7 +19,8 @@ from etcray_bench.etcd import EtcdCluster
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.etcd_tools import etcd_program
 from tests.gateway.grpc_calls import KV, unary
-from tests.gateway.serving import ServingGateway
+from tests.gateway.json_calls import request
+from tests.gateway.serving import ServingGateway, until
 from tests.gateway.watch_calls import WatchConversation
 
 PROGRAM = etcd_program("3.5")
@@ -28,6 +30,7 @@ KEYS = [b"a", b"a1", b"a2", b"b", b"c"]
 RANGES = [(b"a", b""), (b"a", b"b"), (b"b", b"\0"), (b"\0", b"\0"), (b"a1", b"c"), (b"", b""), (b"b", b"a")]
 FILTERS = [[], [], [rpc.WatchCreateRequest.NOPUT], [rpc.WatchCreateRequest.NODELETE]]
 SENTINEL = b"zzz"
+BEHIND = re.compile(r"^etcd_debugging_mvcc_slow_watcher_total [1-9]", re.MULTILINE)
 
 
 @pytest.fixture(scope="module")
@@ -46,6 +49,7 @@ class Side:
     """One system under the script; keys are deleted first, and revisions counted from there."""
 
     def __init__(self, address: str) -> None:
+        self.address = address
         self.channel = grpc.insecure_channel(address)
         self.base = 0
         response = self.kv("DeleteRange", rpc.DeleteRangeRequest(key=b"\0", range_end=b"\0"))
@@ -115,7 +119,8 @@ class Side:
         return sum(entry[0] is True for told in self.told.values() for entry in told)
 
     def settle(self) -> None:
-        """Until nothing has come for a while: etcd looks after watchers that are behind every 100 ms."""
+        """Until nobody is behind, whom etcd looks after every 100 ms, and nothing has come for a while."""
+        until(lambda: not BEHIND.search(request(self.address, "GET", "/metrics").body))
         while self.take(0.4):
             pass
 
