@@ -8,11 +8,12 @@ from collections.abc import Iterator
 import pytest
 
 from etcray.member import applier as applier_module
-from etcray.member.applier import Applier
+from etcray.member.applier import EVENTS_FIRST_MAX, Applier
 from etcray.member.waiters import Waiter
 from etcray_storage.commands import Batch, Payload, encode_batch, encode_payload
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.types import Entry, EntryKind, Index, Term
+from tests.member.local_cluster import put_batch, wait_for
 from tests.storage.machine_driver import MEMBERS, MemoryTables
 
 SESSION = 9
@@ -45,6 +46,24 @@ def test_an_entry_that_somebody_waits_for_is_applied_at_once(applier: Applier) -
     answer = waiter.wait(10)
     assert answer is not None
     assert answer.sequence == 0
+
+
+@pytest.mark.parametrize(
+    ("puts", "order"),
+    [(EVENTS_FIRST_MAX, ["events", "answer"]), (EVENTS_FIRST_MAX + 1, ["answer", "events"])],
+)
+def test_watchers_hear_of_few_changes_before_the_writer_and_of_many_after(
+    applier: Applier, puts: int, order: list[str]
+) -> None:
+    told = []
+    applier.expect((SESSION, 1)).then(lambda: told.append("answer"))
+    next(applier.events.wait_beyond(1, 10.0)).waiter.then(lambda: told.append("events"))
+    batch = put_batch(SESSION, 1, {b"%d" % number: b"" for number in range(puts)})
+    data = encode_payload(Payload(2, [encode_batch(batch)]))
+    applier.enqueue([entry(1), Entry(Index(2), Term(1), EntryKind.COMMANDS, data)])
+    applier.wake()
+    wait_for(lambda: len(told) == 2 or None, "both")
+    assert told == order
 
 
 def test_entries_gather_until_somebody_waits_for_one(applier: Applier) -> None:

@@ -38,6 +38,10 @@ UNAWAITED_PAUSE_SECONDS: Final = 0.01
 UNAWAITED_BYTES: Final = 8 * 1024
 """For how long entries gather for which nobody waits, and up to which size."""
 
+EVENTS_FIRST_MAX: Final = 4
+"""Of an entry with so few changes, watchers hear before its writers, as in etcd. Many writers are answered
+first: their next entry is on its way while the events are handed out."""
+
 HERE_BYTES_MAX: Final = 32 * 1024
 """More than this is left to the applier's thread: whoever learned of the commit has the next messages of a
 peer to look after."""
@@ -309,6 +313,7 @@ class Applier:
             machine = self.machine
             answers = machine.apply(entry)
             self.events.append(machine.changes, machine.revision, machine.compact_revision)
+            changes = len(machine.changes)
             self._on_applied(entry, machine)
             membership = machine.membership
         seconds = time.monotonic() - begun
@@ -328,8 +333,11 @@ class Applier:
             # leadership in here, and whoever asked for that shall get the answer all the same.
             self._on_membership(entry.index, membership)
         self.settled_index = max(self.settled_index, entry.index)
+        if changes <= EVENTS_FIRST_MAX:
+            self.events.tell()
         for waiter, answer in resolved:
             waiter.resolve(answer)
         for read in applied:
             read.resolve(True)
-        self.events.tell()  # last: whoever wrote waits for one answer, whoever watches for all that come
+        if changes > EVENTS_FIRST_MAX:
+            self.events.tell()

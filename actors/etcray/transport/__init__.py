@@ -16,7 +16,7 @@ applies what comes of them (`server`): no other one has to wake up on the way of
 
 A gateway's calls are numbered, and many are on their way on one connection. A batch of commands, renewals
 and a watch hold no thread of the member while they wait: whoever resolves their waiter sends the answer. So
-events leave on the thread that applied them, behind the answers to the commands that made them. Other calls
+events leave on the thread that applied them, as the answers to the commands that made them do. Other calls
 run on workers. A call that cannot be made, or was on its way when the connection broke, fails; nothing here
 retries.
 
