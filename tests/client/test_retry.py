@@ -143,33 +143,34 @@ class HangUp:
         self.requests = 0
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.endpoint = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self._connection: socket.socket | None = None
         self._thread = threading.Thread(target=self._serve)
         self._thread.start()
 
     def _serve(self) -> None:
-        while True:
-            connection, _ = self._listener.accept()
-            with connection:
-                connection.sendall(self.EMPTY_SETTINGS)
-                if self._await_request(connection) == b"":
-                    return
-                self.requests += 1
+        with contextlib.suppress(OSError):  # it is closed
+            while True:
+                self._connection, _ = self._listener.accept()
+                with self._connection as connection, contextlib.suppress(ConnectionError):
+                    connection.sendall(self.EMPTY_SETTINGS)
+                    self._await_request(connection)
 
-    def _await_request(self, connection: socket.socket) -> bytes:
-        """Empty if the other side only said what `close` says."""
-        stream = connection.makefile("rb")
-        if not stream.read(24).startswith(b"PRI"):
-            return b""
-        while header := stream.read(9):
-            stream.read(int.from_bytes(header[:3], "big"))
-            if header[3] == self.HEADERS:
-                break
-        return b"request"
+    def _await_request(self, connection: socket.socket) -> None:
+        with connection.makefile("rb") as stream:
+            stream.read(24)
+            while header := stream.read(9):
+                stream.read(int.from_bytes(header[:3], "big"))
+                if header[3] == self.HEADERS:
+                    self.requests += 1
+                    return
 
     def close(self) -> None:
-        with socket.create_connection(("127.0.0.1", int(self.endpoint.split(":")[1]))) as connection:
-            connection.sendall(bytes(24))
-            self._thread.join()
+        """A client whose time ran out while it connected keeps its connection, and says nothing on it."""
+        while self._thread.is_alive():
+            for one in filter(None, (self._listener, self._connection)):
+                with contextlib.suppress(OSError):
+                    one.shutdown(socket.SHUT_RDWR)
+            self._thread.join(0.05)
         self._listener.close()
 
 
