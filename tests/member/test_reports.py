@@ -128,6 +128,9 @@ DIVERGING = st.builds(
 
 
 @example([Diverging(1, 1, []), *[Diverging(0, 1, [60])] * 3, Diverging(0, 1, [61])])
+@example(
+    [Diverging(1, 1, []), Diverging(0, 1, [81]), Diverging(1, 70, [60, 61, 81]), *[Diverging(0, 1, [60])] * 2]
+)
 @given(st.lists(DIVERGING, min_size=1, max_size=7))
 def test_only_who_is_not_with_the_majority_is_named_and_all_of_them_once_everybody_is_heard(
     members: list[Diverging],

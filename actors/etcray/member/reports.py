@@ -114,14 +114,19 @@ class PeerReports:
             return frozenset(differs)
         is_clear = len(with_leader) + len(differs) == len(members)
         for one in differs:
-            alike, unlike = {one}, set(with_leader)
+            alike: list[Index] = []
+            unlike: dict[MemberId, Index] = {}
             for other in differs.keys() - {one}:
-                verdict = self._alike(one, other, differs)
+                verdict, index = self._alike(one, other, differs)
                 is_clear &= verdict is not None
-                if verdict is not None:
-                    (alike if verdict else unlike).add(other)
-            if len(alike) >= majority:
-                return frozenset(unlike)
+                if verdict:
+                    alike.append(index)
+                elif verdict is not None:
+                    unlike[other] = index
+            if 1 + len(alike) >= majority:
+                # Here, too, an agreement from before a difference says nothing about it.
+                outvoted = (m for m, at in unlike.items() if 1 + sum(i >= at for i in alike) >= majority)
+                return frozenset({*with_leader, *outvoted})
         return frozenset({NOBODY}) if is_clear else frozenset()
 
     def _compare(
@@ -137,13 +142,16 @@ class PeerReports:
         if member in differs:
             agreed.pop(member, None)
 
-    def _alike(self, one: MemberId, other: MemberId, differs: Mapping[MemberId, Index]) -> bool | None:
-        """Whether two that differ from this member are like each other; None if that is not known."""
+    def _alike(
+        self, one: MemberId, other: MemberId, differs: Mapping[MemberId, Index]
+    ) -> tuple[bool | None, Index]:
+        """Whether two that differ from this member are like each other, and at which index; None if that is
+        not known."""
         first, second = dict(self._copy(one)), dict(self._copy(other))
         newest = max(first.keys() & second.keys(), default=Index(0))
         if newest < max(differs[one], differs[other]):
-            return None
-        return first[newest] == second[newest]
+            return None, newest
+        return first[newest] == second[newest], newest
 
     def _copy(self, member: MemberId) -> tuple[Report, ...]:
         """Another thread may append meanwhile; copying a deque is one step of the interpreter."""
