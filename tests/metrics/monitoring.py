@@ -65,7 +65,7 @@ def secure(scraping: str, folder: Path) -> str:
 
 def documented_scraping() -> str:
     """What the page for operators says, to the letter."""
-    page = (ROOT / "actors" / "etcray" / "cli" / "README.md").read_text()
+    page = (ROOT / "actors" / "docs" / "monitoring.md").read_text()
     found = re.search(r"<!-- prometheus-config -->\n```yaml\n(.*?)```", page, re.DOTALL)
     assert found is not None
     return found[1]

@@ -1,4 +1,4 @@
-"""The `etcray` command: `etcray --help` lists its parts, README.md beside this file is for operators.
+"""The `etcray` command: `etcray --help` lists its parts; the manual is in `actors/docs/`.
 
 What it promises
 ----------------
