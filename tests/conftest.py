@@ -7,7 +7,8 @@ import os
 import signal
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -15,7 +16,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from hypothesis import settings
 
-from etcray_bench.etcd import EtcdCluster
+from etcray_bench.etcd import EtcdCluster, EtcdNotFoundError
+from tests.etcd_tools import etcd_program
 
 if TYPE_CHECKING:
     from etcray import Cluster
@@ -62,6 +64,28 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("shared-cluster")
     with Cluster.launch(nodes=3, name="shared", data_dir=str(directory), listen="127.0.0.1:0") as launched:
         yield launched
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup() -> Generator[None]:
+    with _skipped_without_etcd():
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call() -> Generator[None]:
+    with _skipped_without_etcd():
+        return (yield)
+
+
+@contextmanager
+def _skipped_without_etcd() -> Iterator[None]:
+    try:
+        yield
+    except EtcdNotFoundError as error:
+        if etcd_program() is not None:
+            raise
+        pytest.skip(str(error))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

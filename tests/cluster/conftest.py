@@ -11,7 +11,7 @@ import pytest
 from etcray import Cluster
 from etcray_bench.etcd import EtcdCluster
 from tests.conftest import takes_everything
-from tests.etcd_tools import Etcdctl, Facts, distributions, etcd_program
+from tests.etcd_tools import Etcdctl, Facts, distributions, require_etcd
 
 HERE = Path(__file__).parent
 
@@ -19,10 +19,7 @@ HERE = Path(__file__).parent
 @pytest.fixture(scope="session")
 def etcd_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
     """Three members of the real one."""
-    program = etcd_program("3.5")
-    if program is None:
-        pytest.skip("etcd 3.5 is not installed")
-    with EtcdCluster(tmp_path_factory.mktemp("etcd-cluster"), members=3, binary=program) as launched:
+    with EtcdCluster(tmp_path_factory.mktemp("etcd-cluster"), members=3, binary=require_etcd()) as launched:
         yield launched
 
 

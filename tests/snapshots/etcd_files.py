@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
-import shutil
 import subprocess
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -61,25 +59,10 @@ class Tool:
 @cache
 def tools() -> tuple[Tool, ...]:
     """Those that are installed, the newest first."""
-    found = [
-        Tool(each.etcdctl, each.version, each.etcd)
-        for each in distributions()
-        if each.etcdctl is not None and each.etcd is not None and each.version < "3.6"
-    ]
-    etcdutl, etcd = shutil.which("etcdutl"), _beside("etcdutl", "etcd")
-    if etcdutl is not None and etcd is not None:
-        answer = subprocess.run([etcdutl, "version"], capture_output=True, text=True, check=True)
-        version = re.search(r"etcdutl version: (\S+)", answer.stdout)
-        assert version is not None, answer.stdout
-        found.append(Tool(Path(etcdutl), version[1], etcd))
-    return tuple(sorted(found, key=lambda tool: tool.version, reverse=True))
-
-
-def _beside(program: str, other: str) -> Path | None:
-    """Another program of the same folder: `PATH` may have several releases."""
-    found = shutil.which(program)
-    path = Path(found).with_name(other) if found is not None else None
-    return path if path is not None and path.exists() else None
+    programs = [(each.etcdctl if each.version < "3.6" else each.etcdutl, each) for each in distributions()]
+    return tuple(
+        Tool(program, each.version, each.etcd) for program, each in programs if program and each.etcd
+    )
 
 
 def each_tool() -> pytest.MarkDecorator:

@@ -37,7 +37,9 @@ class Wishes(Options):
         None, min=0.1, help="Measured time of each load.", show_default=False
     )
     warmup_seconds: float | None = typer.Option(None, min=0.0, help="Before it.", show_default=False)
-    etcd: str = typer.Option("3.5", help="The etcd to compare with: 3.5, system, or the path of a program.")
+    etcd: str = typer.Option(
+        "system", help="The etcd to compare with: system (first on PATH), a version on PATH, or a path."
+    )
     data_dir: Path | None = typer.Option(
         None,
         metavar="DIR",
