@@ -1,9 +1,8 @@
-"""What Ray takes from a process and changes in it, for as long as it has to be, and then as it was.
+"""Settings that apply during one `ray.init`, and the restoring of what Ray changes in the process.
 
-A program may use Ray for itself as well, before, beside and after its clusters, and start other processes.
-Ray's settings are environment variables: the processes that it starts inherit them, and its part of this
-process reads them when it is told to. So they are there while Ray starts or is joined, and no longer; and
-the program's own are read again once the connection has ended.
+A program may use Ray itself before, during and after its clusters, and start other processes. Ray's settings
+are environment variables, which Ray's processes inherit and the driver reads on demand. So they are set only
+while Ray starts or is joined, and the program's own are reloaded when the connection ends.
 """
 
 from __future__ import annotations
@@ -22,8 +21,11 @@ from etcray.launching import idle_agent
 
 CHANGED_BY_RAY: Final = ("PYTHONBREAKPOINT", "RAY_AUTH_MODE", "RAY_USAGE_STATS_ENABLED")
 
+PRESTARTED_WORKERS_MAX: Final = 3
+"""The smallest cluster uses them all: supervisor, member, gateway. Ray's default is one for each core."""
+
 Changes = dict[str, str | None]
-"""Environment variables. None: it must not be there."""
+"""Environment variables. None unsets one."""
 
 
 @contextmanager
@@ -33,7 +35,14 @@ def settings(changes: Changes, *, on_loopback: bool, alone: bool = False) -> Ite
     _set(changes)
     read_again()
     try:
-        with _same_logger(), _same_reaction_to_sigterm(), _loopback(on_loopback), _without_helpers(alone):
+        with (
+            _same_logger(),
+            _same_reaction_to_sigterm(),
+            _loopback(on_loopback),
+            _without_uv_upload(),
+            _few_prestarted_workers(),
+            _without_helpers(alone),
+        ):
             yield
     finally:
         _set(before)
@@ -47,7 +56,7 @@ def put_back() -> None:
 
 
 def read_again() -> None:
-    """Have Ray's part of this process go by the environment as it is now. Not while it is connected."""
+    """Make the driver reload its settings from the environment. Only while it is disconnected."""
     import ray
 
     core: Any = ray._raylet
@@ -56,8 +65,8 @@ def read_again() -> None:
 
 
 def hear_no_news() -> None:
-    """Ray prints news on the program's standard output, whatever it is told of logs: "A worker died or was
-    killed…", of a process that the cluster replaces, and has in its own log. While connected."""
+    """Stop Ray from printing "A worker died or was killed…" on the program's standard output, which it does
+    even with `log_to_driver=False`. The cluster replaces that process, and logs it. Only while connected."""
     import ray._private.worker as worker
 
     connection: Any = worker.global_worker
@@ -66,7 +75,7 @@ def hear_no_news() -> None:
 
 
 def ask_for_token() -> bool:
-    """Whether Ray does, by those that are in force. While connected."""
+    """Whether Ray uses token authentication. Only while connected."""
     from ray._private.authentication.authentication_utils import is_token_auth_enabled
 
     return bool(is_token_auth_enabled())
@@ -95,8 +104,8 @@ def _same_logger() -> Iterator[None]:
 
 @contextmanager
 def _same_reaction_to_sigterm() -> Iterator[None]:
-    """Ray takes the signal for itself. A program that has something to do then does it as before. One that
-    has not ends by it, but not before its clusters have stopped."""
+    """Ray installs its own SIGTERM handler. Restore the program's; if it had none, exit normally on the
+    signal, so that its clusters are stopped first."""
     before = signal.getsignal(signal.SIGTERM)
     try:
         yield
@@ -110,14 +119,13 @@ def _exit(number: int, _frame: FrameType | None) -> None:
 
 
 def _is_main_thread() -> bool:
-    """No other may change what happens at a signal, so Ray does not, either."""
+    """Only the main thread can install signal handlers."""
     return threading.current_thread() is threading.main_thread()
 
 
 @contextmanager
 def _loopback(is_wanted: bool) -> Iterator[None]:
-    """While this lasts, Ray takes a loopback address at its word. Otherwise it does so only on systems
-    whose firewalls ask back, and elsewhere puts the machine's outer address in its place."""
+    """Make Ray keep a loopback address. On Linux it would substitute the machine's external address."""
     from ray._private import ray_constants
 
     before = ray_constants.ENABLE_RAY_CLUSTER
@@ -130,10 +138,48 @@ def _loopback(is_wanted: bool) -> Iterator[None]:
 
 
 @contextmanager
+def _without_uv_upload() -> Iterator[None]:
+    """Under `uv run`, Ray would upload the working directory, which may hold the cluster's data and keys, and
+    start each worker through uv. That happens only if the user sets Ray's variable for it."""
+    from ray._private import ray_constants
+
+    before = ray_constants.RAY_ENABLE_UV_RUN_RUNTIME_ENV
+    if "RAY_ENABLE_UV_RUN_RUNTIME_ENV" not in os.environ:
+        ray_constants.RAY_ENABLE_UV_RUN_RUNTIME_ENV = False
+    try:
+        yield
+    finally:
+        ray_constants.RAY_ENABLE_UV_RUN_RUNTIME_ENV = before
+
+
+@contextmanager
+def _few_prestarted_workers() -> Iterator[None]:
+    """Ray derives this flag from `num_cpus`, which stays the machine's for the program's own tasks."""
+    from ray._private import services
+
+    module: Any = services
+    start_process = module.start_ray_process
+
+    def limited(word: str) -> str:
+        flag, _, count = word.partition("=")
+        if flag != "--num_prestart_python_workers":
+            return word
+        return f"{flag}={min(int(count), PRESTARTED_WORKERS_MAX)}"
+
+    def start(command: list[str], *arguments: Any, **options: Any) -> Any:
+        return start_process([limited(word) for word in command], *arguments, **options)
+
+    module.start_ray_process = start
+    try:
+        yield
+    finally:
+        module.start_ray_process = start_process
+
+
+@contextmanager
 def _without_helpers(is_wanted: bool) -> Iterator[None]:
-    """While this lasts, a Ray that is started has no autoscaler, nobody who sends its workers' output to
-    programs, and no server of the dashboard, which would have nothing to show. `ray start` can be told so for
-    the first two, `ray.init` cannot. Each is a Python process, and `ray.init` waits for the last."""
+    """Start Ray without the autoscaler, the log monitor and the dashboard server. `ray start` has flags for
+    the first two, `ray.init` has none. Each is a Python process, and `ray.init` waits for the last."""
     from ray._private.node import Node
 
     def start_nothing(self: Any, **_options: Any) -> None:
@@ -154,9 +200,9 @@ def _without_helpers(is_wanted: bool) -> Iterator[None]:
 
 @contextmanager
 def _with_idle_agents(is_wanted: bool) -> Iterator[None]:
-    """While this lasts, a node that is started has an `idle_agent` in place of each of its two. A node waits
-    for them to write down where they listen. For the dashboard's this does: nowhere, as that agent says where
-    the packages of Ray's dashboard are not installed. A Ray that has no such files keeps its agents."""
+    """Start a node with an `idle_agent` in place of its two agents. A node waits for their port files;
+    the dashboard agent's are written here with -1, as that agent does when the dashboard's packages are not
+    installed. A Ray version without port files keeps its agents."""
     import ray
     from ray._private import services
     from ray._private.node import Node
