@@ -18,7 +18,7 @@ The layers, from the disk up
   `histogram` counts how long things took.
 
 `recover` makes a cluster without a majority go on from one directory. `compiled` says whether this
-installation has its fastest modules compiled.
+installation has its fastest modules compiled. `child_environment` is what helper processes inherit.
 
 The order of truth
 ------------------

@@ -19,6 +19,14 @@ def sync_file(path: Path) -> None:
     _sync(path, os.O_RDONLY)
 
 
+def write_at(descriptor: int, parts: list[bytes], offset: int) -> int:
+    """One system call, which may write less than all. It is durable if the file was opened with O_DSYNC.
+    Raises OSError."""
+    if hasattr(os, "pwritev"):
+        return os.pwritev(descriptor, parts, offset)
+    return os.pwrite(descriptor, b"".join(parts), offset)
+
+
 def _sync(path: Path, flags: int) -> None:
     try:
         fd = os.open(path, flags)

@@ -87,7 +87,7 @@ WRITE(pwrite64, off64_t)
                                                                                                        \
         if (real == NULL)                                                                              \
             real = (ssize_t (*)(int, const struct iovec *, int, offset_type, int))dlsym(RTLD_NEXT, #name); \
-        if (flags & RWF_DSYNC)                                                                         \
+        if ((flags & RWF_DSYNC) || (fcntl(file, F_GETFL) & O_DSYNC))                                   \
             wait_as_told();                                                                            \
         return is_broken() ? -1 : real(file, parts, count, offset, flags);                             \
     }

@@ -200,7 +200,7 @@ static void wrote_parts(int fd, const struct iovec *parts, int count, int64_t of
         offset += size;
         done -= size;
     }
-    if (flags & RWF_DSYNC) put(SYNC, fd, 0, 0, 0, 0, 0, 0, 0);
+    if ((flags & RWF_DSYNC) || (fcntl(fd, F_GETFL) & O_DSYNC)) put(SYNC, fd, 0, 0, 0, 0, 0, 0, 0);
 }
 
 #define PWRITEV2(name, offset_type) \

@@ -170,6 +170,41 @@ def test_a_query_that_no_worker_takes_is_told_that_they_are_busy(served: Served)
         assert [future.result().error_code for future in running] == ["cancelled"] * 2
 
 
+@pytest.mark.parametrize(
+    ("interpreter", "told"),
+    [
+        # As the dynamic loader does for a Python that finds libpython by LD_LIBRARY_PATH.
+        (
+            '#!/bin/sh\necho "no libpython in $LD_LIBRARY_PATH$SECRET." >&2\nexit 127',
+            "no libpython in /libs.",
+        ),
+        ("#!/bin/sh\nexit 3", "ended with status 3"),
+        (None, "No such file or directory"),
+    ],
+)
+def test_why_a_worker_does_not_start_is_in_the_answer_and_once_in_the_log(
+    tmp_path, monkeypatch, capsys, interpreter, told
+):
+    if interpreter is not None:
+        (tmp_path / "python").write_text(interpreter)
+        (tmp_path / "python").chmod(0o700)
+    monkeypatch.setattr("sys.executable", str(tmp_path / "python"))
+    monkeypatch.setenv("LD_LIBRARY_PATH", "/libs")
+    monkeypatch.setenv("SECRET", "is not inherited")
+    store = open_store(tmp_path / "store")
+    pool = QueryPool(store.directory, workers=1)
+    snapshot = store.snapshot()
+    for _ in range(300):
+        answer = pool.run(Query("query", "SELECT 1", timeout_ms=100), snapshot, empty_sides())
+        if "ask again" not in answer.error_message:
+            break
+    snapshot.release()
+    pool.close()
+    store.close()
+    assert (answer.error_code, told in answer.error_message) == ("unavailable", True), answer
+    assert capsys.readouterr().err.count(told) == 1
+
+
 def test_while_no_worker_starts_queries_are_told_so(tmp_path: Path) -> None:
     store = open_store(tmp_path / "store")
     pool = QueryPool(tmp_path / "nowhere", workers=1)

@@ -105,7 +105,7 @@ MUTANTS = (
     Mutant(
         "a journal's rows are not synced",
         "S1",
-        (Edit("Journal.__init__", "os.RWF_DSYNC if is_synced else 0", "0"),),
+        (Edit("_open_flags", "os.O_DSYNC if is_synced else 0", "0"),),
         (_TEST_LOG + "::test_a_record_is_synced_before_its_append_returns",),
     ),
     Mutant(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import signal
 import struct
@@ -356,18 +357,29 @@ def test_a_failed_write_ends_the_log(tmp_path: Path) -> None:
 def test_a_record_is_synced_before_its_append_returns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write = os.pwritev
+    """In a new journal and in a reopened one; the second time in a Python without `os.pwritev`."""
+    path = tmp_path / "log" / "log-000000000001.journal"
     written: list[tuple[int, int]] = []
 
-    def noted_write(descriptor: int, parts: list[bytes], offset: int, flags: int) -> int:
-        written.append((offset, flags))
-        return write(descriptor, parts, offset, flags)
+    def noted(write):
+        def noted_write(descriptor, content, offset):
+            if os.path.samestat(os.fstat(descriptor), path.stat()):
+                written.append((offset, fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_DSYNC))
+            return write(descriptor, content, offset)
 
+        return noted_write
+
+    for name in ("pwritev", "pwrite"):
+        log = small(tmp_path / "log")
+        end = path.stat().st_size
+        written.clear()
+        monkeypatch.setattr(os, name, noted(getattr(os, name)))
+        fill(log, 1)
+        assert written == [(end, os.O_DSYNC)]
+        log.close()
+        monkeypatch.delattr(os, "pwritev", raising=False)
     log = small(tmp_path / "log")
-    end = (tmp_path / "log" / "log-000000000001.journal").stat().st_size
-    monkeypatch.setattr(os, "pwritev", noted_write)
-    fill(log, 1)
-    assert written == [(end, os.RWF_DSYNC)]
+    assert all_entries(log) == [entry(1), entry(2)]
     log.close()
 
 
@@ -378,10 +390,10 @@ def test_write_that_finds_no_room_leaves_the_file_as_it_was(
     write = os.pwritev
     room = [50, 0]
 
-    def write_a_part(descriptor: int, parts: list[bytes], offset: int, flags: int) -> int:
+    def write_a_part(descriptor: int, parts: list[bytes], offset: int) -> int:
         if not (left := room.pop(0)):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        return write(descriptor, [b"".join(parts)[:left]], offset, flags)
+        return write(descriptor, [b"".join(parts)[:left]], offset)
 
     log = small(tmp_path / "log")
     fill(log, 1)

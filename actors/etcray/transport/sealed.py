@@ -12,6 +12,8 @@ import socket
 import ssl
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from typing import Final
 
@@ -115,11 +117,19 @@ def context_of(authority: Authority, *, listens: bool) -> ssl.SSLContext:
     context.load_verify_locations(cadata=authority.cert)
     if listens:
         context.num_tickets = 0  # nothing is ever sent unasked
-    # Python takes keys from files only: this one is in memory, and nobody else's.
-    descriptor = os.memfd_create("etcray", os.MFD_CLOEXEC)
-    try:
-        os.write(descriptor, f"{authority.key}\n{authority.cert}".encode())
-        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
-    finally:
-        os.close(descriptor)
+    with _readable_once(authority.cert) as cert, _readable_once(authority.key) as key:
+        context.load_cert_chain(cert, key)
     return context
+
+
+@contextmanager
+def _readable_once(text: str) -> Iterator[str]:
+    """The path of a pipe that holds it: Python loads keys from paths only, and a pipe keeps them off the
+    disk. A key or certificate is far smaller than a pipe's buffer."""
+    reader, writer = os.pipe()
+    try:
+        with open(writer, "w") as pipe:
+            pipe.write(text)
+        yield f"/proc/self/fd/{reader}"
+    finally:
+        os.close(reader)

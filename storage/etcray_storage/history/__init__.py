@@ -28,7 +28,8 @@ size. DuckDB answers the queries.
 
 A query
 -------
-`pool` has a few worker processes. A worker makes an instance of DuckDB in memory, defines the tables over
+`pool` has a few worker processes, each a `worker_process`.
+A worker makes an instance of DuckDB in memory, defines the tables over
 parts and tail (`schema`), runs the statement, and sends the result as an Arrow stream. SQL is code, and
 DuckDB has no borders inside, so there are four layers, each enough for the attacks that were thought of:
 

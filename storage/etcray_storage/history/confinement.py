@@ -58,6 +58,7 @@ class _Ruleset(ctypes.Structure):
 
 class _PathBeneath(ctypes.Structure):
     _pack_ = 1
+    _layout_ = "ms"  # what `_pack_` implies; from Python 3.14 on it has to be stated
     _fields_ = (("allowed", c_uint64), ("parent", c_int))
 
 

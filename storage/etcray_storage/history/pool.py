@@ -8,20 +8,16 @@ that its queries have worn out, is replaced by its slot; the other slots do not 
 
 from __future__ import annotations
 
-import os
 import queue
 import signal
-import subprocess
 import sys
 import threading
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO, Final, cast
+from typing import Final
 
 import msgspec
-import pyarrow as pa
 
-from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.messages import (
     BUSY,
     CANCELLED,
@@ -31,39 +27,25 @@ from etcray_storage.history.messages import (
     TIMEOUT,
     UNAVAILABLE,
     FrameError,
-    Kind,
     Query,
     QueryAnswer,
-    Run,
-    read_frame,
-    write_frame,
 )
-from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, SideTables
+from etcray_storage.history.rows import SideTables
 from etcray_storage.history.store import Snapshot
-from etcray_storage.history.tail import above
+from etcray_storage.history.worker_process import NotBegunError, WorkerProcess
 from etcray_storage.limits import (
     HISTORY_QUERIES_WAITING_MAX,
     HISTORY_QUERY_MILLISECONDS_MAX,
     HISTORY_QUERY_WORKERS,
     HISTORY_RESULT_BYTES_MAX,
     HISTORY_RESULT_ROWS_MAX,
-    MIB,
-    NO_THREADS,
 )
 
 HISTORY_QUERY_MEMORY_MIB: Final = 512
 """DuckDB's memory for one query."""
 
-HISTORY_QUERY_LEFTOVER_MIB: Final = 512
-"""A worker that keeps more address space than this after a query is replaced. Allocators keep what they
-have mapped, so a query that fills its memory takes it from those that come after it."""
-
 HISTORY_CANCEL_SECONDS: Final = 1.0
 """A cancelled query that has not ended by then loses its process."""
-
-HISTORY_WORKER_START_SECONDS: Final = 30.0
-"""A worker that is not ready by then is replaced."""
-
 
 _RESTART_SECONDS: Final = 1.0
 """Between two attempts to start a worker that does not start."""
@@ -71,121 +53,6 @@ _RESTART_SECONDS: Final = 1.0
 
 _LOOK_SECONDS: Final = 5.0
 """How often a slot looks whether its idle worker is still there."""
-
-
-class _NotBegunError(Exception):
-    """The worker ended before it saw the query, which is for another one then."""
-
-
-class _Process:
-    """One worker process, and what it has been sent."""
-
-    def __init__(self, directory: Path, memory_mib: int) -> None:
-        self._process = subprocess.Popen(
-            [
-                sys.executable,
-                "-P",
-                "-m",
-                "etcray_storage.query_worker",
-                str(directory / PARTS),
-                str(memory_mib),
-            ],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            cwd="/",
-            env={"PYTHONPATH": os.pathsep.join(sys.path), **NO_THREADS},
-            start_new_session=True,
-        )
-        self._source = cast(BinaryIO, self._process.stdout)
-        self._sink = cast(BinaryIO, self._process.stdin)
-        self._write_lock = threading.Lock()
-        """A cancellation comes from another thread than the query."""
-        self._tail_epoch = -1
-        self._tail_through = 0
-        """The newest revision of the tail that the worker has."""
-        self._mapped_bytes = 0
-        """Its address space when it was ready."""
-
-    @property
-    def process_id(self) -> int:
-        return self._process.pid
-
-    def await_ready(self) -> None:
-        """Raises EOFError if it does not start, or not in time."""
-        killer = threading.Timer(HISTORY_WORKER_START_SECONDS, self.kill)
-        killer.start()
-        try:
-            kind, _, _ = read_frame(self._source)
-        finally:
-            killer.cancel()
-        if kind is not Kind.READY:
-            raise FrameError(f"a {kind.name} frame at the start")
-        self._mapped_bytes = mapped_bytes(self.process_id)
-
-    def ask(self, query: Query, snapshot: Snapshot, sides: SideTables, memory_mib: int) -> QueryAnswer:
-        """Send a query and wait for its answer. Raises _NotBegunError, EOFError, FrameError or OSError
-        if there is none."""
-        known = self._tail_through if snapshot.epoch == self._tail_epoch else 0
-        compactions = [pa.array(values, pa.int64()) for values in zip(*snapshot.compactions, strict=True)]
-        tables = (
-            rows_above(snapshot.tail, known),
-            sides.leases,
-            sides.members,
-            pa.Table.from_arrays(compactions, schema=COMPACTIONS_SCHEMA)
-            if compactions
-            else COMPACTIONS_SCHEMA.empty_table(),
-            sides.requests.rows,
-        )
-        bodies = [_encoded(table) for table in tables]
-        sizes = [len(body) for body in bodies]
-        run = Run(
-            query, snapshot.position, snapshot.parts, snapshot.gaps, snapshot.epoch, sizes, memory_mib,
-            snapshot.forgets, sides.requests.files, sides.requests.are_kept, sides.are_known,
-        )  # fmt: skip
-        try:
-            with self._write_lock:
-                write_frame(self._sink, Kind.RUN, msgspec.msgpack.encode(run), b"".join(bodies))
-            kind, _, _ = read_frame(self._source)
-        except (EOFError, OSError) as e:
-            raise _NotBegunError(str(e)) from e
-        if kind is not Kind.BEGUN:
-            raise FrameError(f"a {kind.name} frame before a query began")
-        kind, head, body = read_frame(self._source)
-        if kind is not Kind.ANSWER:
-            raise FrameError(f"a {kind.name} frame instead of an answer")
-        answer = msgspec.msgpack.decode(head, type=QueryAnswer)
-        self._tail_epoch, self._tail_through = snapshot.epoch, snapshot.position
-        return msgspec.structs.replace(answer, arrow=body)
-
-    def interrupt(self, query_id: str) -> None:
-        """Ask it to stop. Does not wait for a worker that does not read: its killing follows anyway."""
-        if self._write_lock.acquire(blocking=False):
-            try:
-                with suppress(OSError, ValueError):
-                    write_frame(self._sink, Kind.CANCEL, query_id.encode())
-            finally:
-                self._write_lock.release()
-
-    def kill(self) -> None:
-        self._process.kill()
-
-    def has_ended(self) -> bool:
-        return self._process.poll() is not None
-
-    def is_worn(self) -> bool:
-        """Whether its queries left so little address space that the next ones would miss it."""
-        leftover = mapped_bytes(self.process_id) - self._mapped_bytes
-        return leftover > HISTORY_QUERY_LEFTOVER_MIB * MIB
-
-    def end(self) -> int:
-        """Make sure that it is gone, and say how it went: an exit status, or a signal's number negated."""
-        self._process.kill()
-        status = self._process.wait()
-        for pipe in (self._source, self._sink):
-            with suppress(OSError):
-                pipe.close()
-        return status
 
 
 class _Job:
@@ -197,7 +64,7 @@ class _Job:
         self.sides = sides
         self.changed = threading.Condition()
         """Held to read or change the fields below; notified at every change."""
-        self.process: _Process | None = None
+        self.process: WorkerProcess | None = None
         """Set while it runs, so whoever holds `changed` cannot kill the worker of another query."""
         self.answer: QueryAnswer | None = None
         self.cancelled = False
@@ -235,11 +102,13 @@ class QueryPool:
         """Guards the next four."""
         self._jobs: dict[str, _Job] = {}
         """By query id: waiting and running."""
-        self._processes: dict[int, _Process] = {}
+        self._processes: dict[int, WorkerProcess] = {}
         """By slot. A slot without one is about to start it."""
         self._ready: set[int] = set()
         """Slots whose worker has started and takes queries, or runs one."""
         self._closed = False
+        self._start_problem = ""
+        """Why the last worker did not start; empty if it did."""
         self._stopped = threading.Event()
         self._asked = threading.Event()
         """Somebody has a query, or the pool ends."""
@@ -364,7 +233,7 @@ class QueryPool:
                 text = f"other queries kept all workers ({ready}) busy: ask again in a moment"
                 job.answer = job.failed(BUSY, text)
             else:
-                text = "no worker has started yet: ask again in a moment"
+                text = f"no worker has started yet: {self._start_problem or 'ask again in a moment'}"
                 job.answer = job.failed(UNAVAILABLE, text)
 
     def _stop(self, job: _Job, seconds: float) -> None:
@@ -383,25 +252,40 @@ class QueryPool:
         if slot:
             self._asked.wait()
         while not self._stopped.is_set():
-            process = _Process(self._directory, self._memory_mib)
-            with self._mutex:
-                self._processes[slot] = process
-                closed = self._closed
             try:
-                if closed:
-                    return
-                process.await_ready()
-                with self._mutex:
-                    self._ready.add(slot)
-                self._feed(process)
-            except (EOFError, FrameError, OSError):
+                problem = self._run_worker(slot, WorkerProcess(self._directory, self._memory_mib))
+            except OSError as error:
+                problem = str(error)
+            if problem and not self._stopped.is_set():
+                last_line = problem.rpartition("\n")[2]
+                if last_line != self._start_problem:
+                    sys.stderr.write(f"a SQL worker failed to start: {problem}\n")
+                self._start_problem = last_line
                 self._stopped.wait(_RESTART_SECONDS)
-            finally:
-                process.end()
-                with self._mutex:
-                    self._processes.pop(slot, None)
-                    self._ready.discard(slot)
         self._drain()
+
+    def _run_worker(self, slot: int, process: WorkerProcess) -> str:
+        """Until it ends. Returns why it did not start, or nothing if it did."""
+        has_started = False
+        with self._mutex:
+            self._processes[slot] = process
+            closed = self._closed
+        try:
+            with suppress(EOFError, FrameError, OSError):
+                if not closed:
+                    process.await_ready()
+                    has_started, self._start_problem = True, ""
+                    with self._mutex:
+                        self._ready.add(slot)
+                    self._feed(process)
+        finally:
+            status = process.end()
+            with self._mutex:
+                self._processes.pop(slot, None)
+                self._ready.discard(slot)
+        if has_started and process.errors:
+            sys.stderr.write(f"a SQL worker ended with status {status}: {process.errors}\n")
+        return "" if has_started else process.errors or f"its process ended with status {status}"
 
     def _drain(self) -> None:
         """Answer what nobody will work on any more."""
@@ -411,7 +295,7 @@ class QueryPool:
                 if job is not None:
                     job.finish(job.failed(UNAVAILABLE, "the history is shutting down: ask again in a moment"))
 
-    def _feed(self, process: _Process) -> None:
+    def _feed(self, process: WorkerProcess) -> None:
         """Give a ready worker one query after the other, until it ends, is worn, or the pool ends."""
         while not process.has_ended() and not process.is_worn():
             try:
@@ -428,7 +312,7 @@ class QueryPool:
                 job.process = process
             try:
                 answer = process.ask(job.query, job.snapshot, job.sides, self._memory_mib)
-            except _NotBegunError:
+            except NotBegunError:
                 with job.changed:
                     job.process = None
                     stopped = job.late or job.cancelled or self._stopped.is_set()
@@ -467,25 +351,3 @@ class QueryPool:
         return job.failed(
             REFUSED, f"the query ended its process (status {status}): it is not run again, ask in another way"
         )
-
-
-def mapped_bytes(process_id: int) -> int:
-    """A process's address space; that of one that has ended is empty. Raises OSError without a process."""
-    return int(Path(f"/proc/{process_id}/statm").read_text().split()[0]) * os.sysconf("SC_PAGE_SIZE")
-
-
-def rows_above(tables: tuple[pa.Table, ...], revision: int) -> pa.Table:
-    """The rows of the tables, which are in order, that are newer than a revision."""
-    newer: list[pa.Table] = []
-    for table in reversed(tables):
-        if table["main"][-1].as_py() <= revision:
-            break
-        newer.append(table if table["main"][0].as_py() > revision else above(table, revision))
-    return pa.concat_tables(reversed(newer)) if newer else ROWS_SCHEMA.empty_table()
-
-
-def _encoded(table: pa.Table) -> bytes:
-    sink = pa.BufferOutputStream()
-    with pa.ipc.new_stream(sink, table.schema) as writer:
-        writer.write_table(table)
-    return bytes(sink.getvalue().to_pybytes())

@@ -128,6 +128,7 @@ def main() -> None:
     pa.set_cpu_count(1)
     pa.set_io_thread_count(1)
     source, sink = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
+    os.set_blocking(2, False)  # a pipe that is read only after this process has ended
     os.dup2(2, 1)  # whatever prints must not break the framing
     warm_up(memory_mib)
     confine(directory, HISTORY_QUERY_ADDRESS_SPACE_MIB, directory.with_name(REQUESTS))

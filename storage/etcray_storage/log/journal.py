@@ -34,6 +34,7 @@ from etcray_storage.log.record import (
     row_checksum,
 )
 from etcray_storage.log.room import Room
+from etcray_storage.syncing import write_at
 
 _FILE_NAME: Final = re.compile(r"log-(\d{12})\.journal")
 _LENGTH: Final = struct.Struct(">I")
@@ -43,13 +44,12 @@ class Journal:
     """One file's rows, by their position in it. One thread at a time appends, and any may read. That nobody
     closes the file meanwhile is up to the caller."""
 
-    def __init__(self, directory: Path, number: int, descriptor: int, *, is_synced: bool = True) -> None:
+    def __init__(self, directory: Path, number: int, descriptor: int) -> None:
         self.number = number
         self.path = journal_path(directory, number)
         self.bytes = 0
         """Sum of the payloads."""
         self._descriptor = descriptor
-        self._flags = os.RWF_DSYNC if is_synced else 0
         self._starts = array("q", [0])
         """Where each row begins, and where the next one will."""
         self._room_end = 0
@@ -62,20 +62,14 @@ class Journal:
         room_end = room.take(path)
         flags = 0 if room_end else os.O_CREAT | os.O_EXCL
         with translated(f"create {path}"):
-            journal = cls(
-                directory,
-                number,
-                os.open(path, os.O_RDWR | os.O_CLOEXEC | flags, 0o600),
-                is_synced=is_synced,
-            )
+            journal = cls(directory, number, os.open(path, _open_flags(is_synced) | flags, 0o600))
         journal._room_end = room_end
         return journal
 
     @classmethod
     def open(cls, directory: Path, number: int, *, is_synced: bool) -> Journal:
         """One that is there. Its rows count once `scan` has seen them. Raises OSError."""
-        descriptor = os.open(journal_path(directory, number), os.O_RDWR | os.O_CLOEXEC)
-        return cls(directory, number, descriptor, is_synced=is_synced)
+        return cls(directory, number, os.open(journal_path(directory, number), _open_flags(is_synced)))
 
     @property
     def rows(self) -> int:
@@ -101,12 +95,11 @@ class Journal:
         self.bytes += len(row.payload)
 
     def _write(self, parts: list[bytes], start: int) -> None:
-        """Write and sync in one system call: between two, another thread may take Python's lock."""
-        written = os.pwritev(self._descriptor, parts, start, self._flags)
+        written = write_at(self._descriptor, parts, start)
         size = sum(map(len, parts))
         while written < size:  # there was room for a part of it: the next attempt says why
             rest = b"".join(parts)[written:]
-            written += os.pwritev(self._descriptor, [rest], start + written, self._flags)
+            written += write_at(self._descriptor, [rest], start + written)
 
     def scan(self) -> Iterator[Row]:
         """All whole rows of a file that was there before, in order."""
@@ -161,6 +154,11 @@ class Journal:
         """Close it, and make room of it or remove it. The caller syncs the directory."""
         self.close()
         room.recycle(self.path)
+
+
+def _open_flags(is_synced: bool) -> int:
+    """With O_DSYNC a write and its sync are one system call: between two, another thread may take the GIL."""
+    return os.O_RDWR | os.O_CLOEXEC | (os.O_DSYNC if is_synced else 0)
 
 
 def journal_path(directory: Path, number: int) -> Path:

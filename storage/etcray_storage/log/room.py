@@ -22,6 +22,7 @@ from typing import Final
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageFullError
+from etcray_storage.syncing import write_at
 
 _NAME: Final = "room"
 
@@ -90,9 +91,9 @@ class Room:
 
     @staticmethod
     def _zero(path: Path, start: int, size: int) -> None:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_DSYNC, 0o600)
         try:
-            os.pwritev(descriptor, [bytes(size)], start, os.RWF_DSYNC)
+            write_at(descriptor, [bytes(size)], start)
         finally:
             os.close(descriptor)
 
