@@ -1,16 +1,15 @@
-"""What released versions have stored, opened by this one.
+"""What released versions offered, sent and stored, checked against this one. Each release has three files.
 
-`stored_by_COMMIT.tar.xz` is the data directory of a cluster of three members that was served by that commit
-and ended by SIGKILL, as `up --data-dir DATA_DIR --name stored` left it: members with journals, segments and
-a write-ahead log, tables that were rewritten once, a compaction, a lease, a history in two parts and a
-tail. `expected.json` in it is what clients were told before the end: every revision, the keys, the leases.
+`offered_by_COMMIT.txt` is what programs could use (`surface`): names, parameters, commands, options, HTTP
+routes, metrics with their types and labels, SQL tables and columns.
 
-`offered_by_COMMIT.txt` is what programs could use of that commit: names, parameters, commands, options,
-routes, tables and columns, as `surface` prints it.
+`spoken_by_COMMIT.txt` has every field of every message between its processes (`messages`), nested ones
+included. Members of two versions serve together during an upgrade, so messages may only grow.
 
-`spoken_by_COMMIT.txt` is what the parts of a cluster of that commit say to each other: every field of every
-message, as `messages` prints it. Members of two versions serve together during an upgrade, so messages may
-only grow.
+`stored_by_COMMIT.tar.xz` is the data directory of three members as SIGKILL leaves it (`stored`): journals,
+segments, a write-ahead log, defragmented tables, a compaction, leases, and a history with parts and a
+tail. Since 7824fbb it also has users, a TLS certificate, a prefix quota, an audit trail and backups.
+`expected.json` in it is what clients were told.
 
-A version that stores anything in another way brings an archive of its own; the old ones stay.
+Recorded files never change; a new release adds its own.
 """

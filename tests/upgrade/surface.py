@@ -1,4 +1,4 @@
-"""What programs, scripts and queries may rely on, a line for each: `python -m tests.upgrade.surface`."""
+"""What programs, scripts and queries may rely on, a line for each."""
 
 from __future__ import annotations
 
@@ -9,21 +9,36 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
+from unittest import mock
 
+import msgspec
 import typer.main
 
 import etcray
 import etcray.client
 from etcray.cli.main import app
+from etcray.client import Client
 from etcray.gateway.json.routes import ROUTES
+from etcray.gateway.metrics.of_member import add_member
+from etcray.gateway.metrics.text import Page
+from etcray.gateway.routes import HttpRoutes
+from etcray.history.api import BackupStatus, HistoryStatus
 from etcray_bench.bench_command import app as bench_app
 from etcray_bench.experiments.commands import experiment_app
 from etcray_bench.experiments.registry import ANSWERED, experiments
 from etcray_storage.history.schema import TABLE_FUNCTIONS, TABLES
 from tests.history.model import Model, ask, open_store, rows_of
+from tests.metrics.reading import read_page
+from tests.metrics.served_cluster import ServedCluster
 
 OPEN: Final = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 REQUIRED: Final = "required: "
+PAGES: Final = (
+    "/",
+    "/metrics",
+    *(f"/metrics/{page}" for page in ("members/ID", "gateway", "history", "targets")),
+)
+"""GET routes that are not registered one by one, or that have metrics."""
 
 
 def _public() -> Iterator[tuple[str, Any]]:
@@ -80,10 +95,47 @@ def _options(name: str, command: Any) -> Iterator[str]:
         yield from _options(f"{name} {child}", of_child)
 
 
+class _History:
+    """Answers a gateway with a status in which every optional part is present."""
+
+    async def status(self) -> bytes:
+        empty = {int: 0, bool: False, str: ""}
+        fields = [field for field in msgspec.structs.fields(HistoryStatus) if field.required]
+        required = {field.name: empty.get(field.type, []) for field in fields}
+        return msgspec.msgpack.encode(HistoryStatus(**required, backup=BackupStatus()))
+
+
 def of_http() -> Iterator[str]:
+    """Routes and metrics, as a gateway in front of three members serves them."""
     yield from (f"POST {path}" for path in ROUTES)
-    yield from (f"GET {path}" for path in ("/health", "/livez", "/readyz", "/version"))
-    yield "POST /sql"
+    with (
+        mock.patch.object(HttpRoutes, "add", autospec=True, side_effect=HttpRoutes.add) as add,
+        tempfile.TemporaryDirectory() as directory,
+        ServedCluster(Path(directory)) as cluster,
+    ):
+        for call in add.call_args_list:
+            _, methods, path = call.args[:3]
+            yield from (f"{method} {path}" for method in methods.split(", "))
+        with Client(cluster.address, timeout=30) as client:
+            client.put("key", "value")
+        cluster.server.sql.is_kept, cluster.server.sql.channel = True, _History()
+        leader = cluster.leader()
+        for route in PAGES:
+            status, text = cluster.get(route.replace("ID", f"{leader.spec.id:x}"))
+            if status == 200:
+                yield f"GET {route}"
+                yield from _metrics(route, text) if text.startswith("# HELP") else ()
+        page = Page()
+        rare = {"prefix_quotas": ((b"/", 1, 2),), "alarms": ((leader.spec.id, 1),)}
+        with_rare_parts = msgspec.structs.replace(leader.status(), **rare)
+        add_member(page, with_rare_parts, with_rare_parts.counts)
+        yield from _metrics("/metrics/members/ID", page.encode().decode())
+
+
+def _metrics(route: str, text: str) -> Iterator[str]:
+    for name, family in read_page(text).items():
+        yield f"GET {route} {name} {family.kind}"
+        yield from (f"GET {route} {name}{{{label}}}" for label in family.label_names)
 
 
 def of_sql() -> Iterator[str]:
@@ -102,7 +154,3 @@ def of_sql() -> Iterator[str]:
 
 def surface() -> list[str]:
     return sorted({*of_python(), *of_commands(), *of_http(), *of_sql()})
-
-
-if __name__ == "__main__":
-    print("\n".join(surface()))

@@ -1,27 +1,44 @@
-"""Members of a version and the next serve together while `etcray restart` goes on: so no message loses a
-field, none changes its place or its type, and new ones can be left out."""
+"""Members of two versions serve together during `etcray restart`. So no message loses a field, no field
+changes its place or type, and new fields have defaults."""
 
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
+import msgspec
 import pytest
 
-from tests.upgrade.messages import spoken
+from tests.upgrade.messages import describe, incompatible, spoken
 
 RECORDED = sorted(Path(__file__).parent.glob("spoken_by_*.txt"))
 
 
-def named(lines: list[str]) -> dict[tuple[str, str], str]:
-    """What is said of each field, by message and field."""
-    return {(line.split()[0], line.split()[2]): line.removesuffix(" =") for line in lines}
-
-
 @pytest.mark.parametrize("file", RECORDED, ids=lambda path: path.stem)
 def test_messages_only_grow(file: Path) -> None:
-    then, now = file.read_text().splitlines(), spoken()
-    before, after = named(then), named(now)
-    assert {key: line for key, line in before.items() if after.get(key) != line} == {}
-    messages = {name for name, _ in before}
-    needed = [line for line in now if not line.endswith(" =") and line.split()[0] in messages]
-    assert [line for line in needed if (line.split()[0], line.split()[2]) not in before] == []
+    assert incompatible(file.read_text().splitlines(), spoken()) == []
+
+
+def test_nested_messages_of_other_modules_are_listed() -> None:
+    assert {"MemberCounts", "PeerCounts", "Durations", "ProcessUsage"} <= {
+        line.split()[0] for line in spoken()
+    }
+
+
+def nesting(*fields: Any) -> list[str]:
+    inner = msgspec.defstruct("Inner", fields, array_like=True)
+    return describe([msgspec.defstruct("Outer", [("inner", dict[str, tuple[inner, ...]] | None)])])
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_compatible"),
+    [
+        pytest.param([("a", int), ("b", int), ("c", int, 0)], True, id="new with a default"),
+        pytest.param([("a", int), ("b", int), ("c", int)], False, id="new without a default"),
+        pytest.param([("a", int)], False, id="removed"),
+        pytest.param([("b", int), ("a", int)], False, id="moved"),
+        pytest.param([("a", int), ("b", str)], False, id="another type"),
+    ],
+)
+def test_a_change_to_a_nested_message_is_judged(fields: list[Any], is_compatible: bool) -> None:
+    assert (incompatible(nesting(("a", int), ("b", int)), nesting(*fields)) == []) == is_compatible

@@ -1,41 +1,71 @@
+"""Data directories and backups of released versions open with everything in them."""
+
 from __future__ import annotations
 
-import json
-import tarfile
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from etcray import Cluster
+from etcray.client import AccessDeniedError
+from etcray.launching.restoring import BackupMoment
+from tests.upgrade import stored
+from tests.upgrade.stored import PASSWORDS
 
 pytestmark = pytest.mark.cluster
 
 ARCHIVES = sorted(Path(__file__).parent.glob("stored_by_*.tar.xz"))
-
-HISTORY = """
-SELECT hex(key), hex(value), create_revision, mod_revision, version, lease, op, epoch_us(committed_at)
-FROM history ORDER BY mod_revision, key
-"""
+WITH_BACKUPS = [archive for archive in ARCHIVES if "8399d82" not in archive.name]
 
 
-@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.partition(".")[0])
+def name_of(archive: Path) -> str:
+    return archive.name.partition(".")[0]
+
+
+def assert_users_hold(cluster: Cluster, expected: dict[str, Any]) -> None:
+    with cluster.client(30, "root", PASSWORDS["root"]) as root:
+        assert stored.auth_of(root) == expected["auth"]
+    with cluster.client(30, "reader", PASSWORDS["reader"]) as reader:
+        assert reader.get_prefix("/config/").kvs
+        with pytest.raises(AccessDeniedError):
+            reader.put("/config/new", "refused")
+    with cluster.client(30) as anonymous, pytest.raises(AccessDeniedError):
+        anonymous.get("/config/1")
+
+
+@pytest.mark.parametrize("archive", ARCHIVES, ids=name_of)
 def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_path: Path) -> None:
-    with tarfile.open(archive) as tar:
-        tar.extractall(tmp_path, filter="data")
-    for stored in tmp_path.rglob("cluster.json"):
-        stored.write_text(stored.read_text().replace("DATA_DIR", str(tmp_path)))
-    expected = json.loads((tmp_path / "expected.json").read_text())
-
-    with Cluster.launch(name="stored", data_dir=str(tmp_path), listen="127.0.0.1:0") as cluster:
-        with cluster.client(timeout=30) as kv:
-            keys = [
-                [pair.key.hex(), pair.value.hex(), pair.create_revision, pair.mod_revision, pair.version]
-                for pair in kv.range(b"\0", range_end=b"\0").kvs
-            ]
-            assert keys == [pair[:5] for pair in expected["now"]]
-            assert list(kv.leases()) == expected["leases"]
-            assert [list(row) for row in kv.sql(HISTORY).fetchall()] == expected["rows"]
-            compacted = kv.sql("FROM compactions").fetchall()
-            assert [[revision, str(at)] for revision, at in compacted] == expected["compactions"]
+    expected = stored.unpack(archive, tmp_path)
+    login = ("root", PASSWORDS["root"]) if "auth" in expected else ()
+    with Cluster.launch(name=stored.NAME, data_dir=str(tmp_path), listen="127.0.0.1:0") as cluster:
+        with cluster.client(30, *login) as kv:
+            assert stored.keys_of(kv) == expected["now"]
+            assert sorted(kv.leases()) == sorted(expected["leases"])
+            assert stored.rows_of(kv) == expected["rows"]
+            assert stored.compactions_of(kv) == expected["compactions"]
+            if login:
+                requests = {row for (row,) in kv.sql(stored.REQUESTS, time_zone="UTC").fetchall()}
+                assert requests >= set(expected["requests"]) != set()
             assert kv.put("after", "the upgrade").revision == expected["rows"][-1][3] + 1
         assert {member.phase for member in cluster.status().members} == {"serving"}
+        if login:
+            assert cluster.endpoints[0].startswith("https://")
+            assert_users_hold(cluster, expected)
+            assert cluster.backup(tmp_path / "backups").revision == expected["rows"][-1][3] + 1
+
+
+@pytest.mark.parametrize("archive", WITH_BACKUPS, ids=name_of)
+def test_a_backup_of_a_released_version_is_restored(archive: Path, tmp_path: Path) -> None:
+    old = stored.unpack(archive, tmp_path / "old")
+    expected, compacted = old["backup"], old["compactions"][-1][0]
+    backup = BackupMoment(str(tmp_path / "old" / "backups"))
+    with Cluster.launch(
+        nodes=1, name="restored", data_dir=str(tmp_path / "new"), listen="127.0.0.1:0", from_backup=backup
+    ) as cluster:
+        with cluster.client(30, "root", PASSWORDS["root"]) as kv:
+            assert stored.keys_of(kv) == expected["now"]
+            assert sorted(kv.leases()) == sorted(expected["leases"])
+            rows = [row for row in stored.rows_of(kv) if row[3] > compacted]
+            assert rows == [row for row in expected["rows"] if row[3] > compacted]
+        assert_users_hold(cluster, expected)
