@@ -73,7 +73,7 @@ def issue(authority: Authority, names: str, cert: Path, key: Path) -> None:
 def _openssl(*arguments: str) -> None:
     program = shutil.which("openssl")
     if program is None:
-        raise TlsFileError("the program openssl is not here: install it")
+        raise TlsFileError("openssl was not found: install it")
     done = subprocess.run(
         [program, *arguments],
         capture_output=True,
@@ -83,4 +83,4 @@ def _openssl(*arguments: str) -> None:
         umask=0o077,
     )
     if done.returncode:
-        raise TlsFileError(f"openssl made no certificate: {done.stderr.strip().splitlines()[-1]}")
+        raise TlsFileError(f"openssl failed to create a certificate: {done.stderr.strip().splitlines()[-1]}")

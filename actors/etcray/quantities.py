@@ -49,7 +49,7 @@ def parse_bytes(text: str) -> int:
 def parse_count(text: str) -> int:
     """A plain number. Raises OptionsError."""
     if not text.strip().isdecimal():
-        raise OptionsError(f"{text!r} is no number: write 1000000")
+        raise OptionsError(f"{text!r} is not a whole number, such as 1000000")
     return int(text)
 
 

@@ -54,7 +54,7 @@ they are, and are of this format from then on."""
 _IDENTITY: Final = "identity.json"
 _LOCK: Final = "LOCK"
 _QUARANTINE: Final = "QUARANTINE"
-_HOW_TO_REPLACE: Final = "replace this member by one with a new id and an empty directory"
+_HOW_TO_REPLACE: Final = "replace this member with one that has a new id and an empty directory"
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -108,8 +108,8 @@ class DataDirectory:
         try:
             if must_exist and not (path / _IDENTITY).exists():
                 raise QuarantinedError(
-                    f"{path} has lost the data of member {member_name}, and with it votes and acks that "
-                    f"others rely on: {_HOW_TO_REPLACE}"
+                    f"{path} has lost the data of member {member_name}, including votes and "
+                    f"acknowledgements that other members rely on: {_HOW_TO_REPLACE}"
                 )
             _refuse_quarantined(path)
             lock = _prepare(path)
@@ -165,13 +165,13 @@ class DataDirectory:
             there = os.stat(self._lock_path)
         except OSError as e:
             raise StorageFatalError(
-                f"{self.path} was moved or removed under a running member ({e.strerror}): restore it, then "
-                "start the member again"
+                f"{self.path} was moved or removed while the member was running ({e.strerror}): restore it, "
+                "then restart the member"
             ) from e
         if (there.st_dev, there.st_ino) != self._held:
             raise StorageFatalError(
-                f"{self.path} was replaced by another directory under a running member: restore the one of "
-                f"incarnation {self.incarnation}, then start the member again"
+                f"{self.path} was replaced by another directory while the member was running: restore the "
+                f"directory of incarnation {self.incarnation}, then restart the member"
             )
 
     def quarantine(self, reason: str) -> QuarantinedError:
@@ -208,8 +208,8 @@ def _prepare(path: Path) -> int:
     names = {item.name for item in path.iterdir()} - {_LOCK, _IDENTITY + ".tmp"}
     if names and _IDENTITY not in names:
         raise DataDirectoryError(
-            f"{path} has no {_IDENTITY} but holds {', '.join(sorted(names)[:3])}: give an empty directory, "
-            "or restore the file"
+            f"{path} has no {_IDENTITY} but contains {', '.join(sorted(names)[:3])}: use an empty "
+            "directory, or restore the file"
         )
     return os.open(path / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
@@ -220,7 +220,7 @@ def _take(path: Path, lock: int) -> None:
     except BlockingIOError as e:
         holder = os.pread(lock, 32, 0).decode("ascii", "replace").strip() or "unknown"
         raise DataDirectoryInUseError(
-            f"{path} is in use by process {holder}: stop that process first, or give another directory"
+            f"{path} is in use by process {holder}: stop that process first, or use another directory"
         ) from e
 
 
@@ -263,7 +263,7 @@ def _unusable(path: Path, error: OSError) -> OperatingError:
     if error.errno in (errno.EMFILE, errno.ENFILE):
         return refusal(path, error)
     return DataDirectoryError(
-        f"{path} cannot be used: {error.strerror}; free space, make it writable, or give another directory"
+        f"{path} cannot be used: {error.strerror}; free space, make it writable, or use another directory"
     )
 
 

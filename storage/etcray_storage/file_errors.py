@@ -69,7 +69,9 @@ def refusal(path: Path, error: BaseException) -> OperatingError:
     text = str(error)
     reason = " ".join(text.split("\n")[0].split())
     if is_full(error):
-        return StorageFullError(f"no space left to open {path}: free some, and it opens: {reason}")
+        return StorageFullError(
+            f"no space left to open {path}; free some space and the member retries: {reason}"
+        )
     if is_damage(error):
         return StorageCorruptError(f"{path} is damaged: {reason}")
     if _LOCK.search(text):
@@ -77,15 +79,15 @@ def refusal(path: Path, error: BaseException) -> OperatingError:
         holder = found[1] if found else "another process"
         return StorageBusyError(f"{path} is open in {holder}: close it there, and this member goes on")
     if _ATTACHED.search(text):
-        return StorageBusyError(f"{path} is still being read in this process; it is tried again")
+        return StorageBusyError(f"{path} is still being read in this process; retrying")
     if _TOO_MANY_FILES.search(text):
         return StorageBusyError(
-            f"{path} cannot be opened, because there are too many open files: close some, or raise the limit "
-            "(ulimit -n); it is tried again"
+            f"{path} cannot be opened because there are too many open files: close some, or raise the limit "
+            "(ulimit -n); retrying"
         )
     if _NEWER.search(text):
         return DataDirectoryError(
-            f"{path} was written by a newer version of DuckDB: install that one again (the file is intact)"
+            f"{path} was written by a newer version of DuckDB: reinstall that version (the file is intact)"
         )
     if _DENIED.search(text):
         return DataDirectoryError(
@@ -93,6 +95,6 @@ def refusal(path: Path, error: BaseException) -> OperatingError:
         )
     if _BROKEN_DISK.search(text):
         return DataDirectoryError(
-            f"{path} cannot be read ({reason}): look after its disk; if that is lost, replace this member"
+            f"{path} cannot be read ({reason}): check the disk; if it has failed, replace this member"
         )
-    return DataDirectoryError(f"{path} cannot be opened, and was left as it is: {reason}")
+    return DataDirectoryError(f"{path} cannot be opened and was left unchanged: {reason}")

@@ -29,7 +29,7 @@ def load_machine(tables: Tables, founders: Sequence[ListedMember], job: Job | No
 
 def _told(job: Job, tables: Tables) -> Iterator[LoadedRows]:
     """Rows come about as they were written, so the revision of one says how far it is."""
-    job.begin_share("reads its keys", tables.revision)
+    job.begin_share("loads keys", tables.revision)
     for rows in tables.load():
         for newest in rows.mains[-1:]:
             job.reach(newest)

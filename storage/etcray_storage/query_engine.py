@@ -112,7 +112,7 @@ class QueryEngine:
             run("SET TimeZone = $1", [time_zone])
         except duckdb.Error as e:
             self._connection.close()
-            unknown = f"there is no time zone {time_zone!r}: use a name such as UTC or Europe/Berlin"
+            unknown = f"unknown time zone {time_zone!r}: use a name such as UTC or Europe/Berlin"
             raise QueryFailedError(Failure.INVALID, unknown) from e
         run("SET temp_directory = ''")
         run("SET max_temp_directory_size = '0GB'")

@@ -96,7 +96,7 @@ def survey(path: Path, cluster_ids: list[ClusterId], founders: list[ListedMember
     try:
         identity = read_identity(path)
         if identity is None or not identity.complete:
-            raise DataDirectoryError(f"{path} was never complete")
+            raise DataDirectoryError(f"{path} was never fully initialized")
         cluster_id = ClusterId(int(identity.cluster_id, 16))
         if cluster_id not in cluster_ids:
             raise DataDirectoryError(f"{path} belongs to cluster {identity.cluster_id}")
@@ -162,7 +162,7 @@ def make_sole_member(
     Raises OperatingError; the same call finishes what was begun."""
     identity = read_identity(path)
     if identity is None:
-        raise DataDirectoryError(f"{path} is no member's directory")
+        raise DataDirectoryError(f"{path} is not a member's data directory")
     if identity.cluster_id == f"{new:x}":
         return
     member_id = MemberId(int(identity.member_id, 16))
@@ -207,8 +207,9 @@ class _Opened:
         log, machine = self.log, self.machine
         if log.is_new or log.base_index > machine.applied_index:
             raise StorageCorruptError(
-                f"{self.path}: entries are missing between the tables, which end at {machine.applied_index}, "
-                f"and the log, which begins after {log.base_index}: this member cannot be recovered from"
+                f"{self.path}: entries are missing between the tables, which end at "
+                f"{machine.applied_index}, and the log, which begins after {log.base_index}: this member "
+                "cannot be used for recovery"
             )
         time_ms = 0
         while machine.applied_index < log.last_index:

@@ -89,9 +89,9 @@ def test_a_launch_in_the_background_gets_the_same_words(monkeypatch: pytest.Monk
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--peer-cert-file", "server.pem"], "certificates of the cluster"),
-        (["--peer-client-cert-auth"], "certificates of the cluster"),
-        (["--host-whitelist=a.example"], "looks at where"),
+        (["--peer-cert-file", "server.pem"], "certificates that the cluster"),
+        (["--peer-client-cert-auth"], "certificates that the cluster"),
+        (["--host-whitelist=a.example"], "does not filter requests by host"),
         (["--listen-client-urls=127.0.0.1"], "http://HOST:PORT"),
         (["--force-new-cluster"], "etcray recover"),
     ],
@@ -105,13 +105,13 @@ def test_what_must_not_be_passed_over_is_refused(arguments: list[str], message: 
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b"heartbeat-intervall: 20\n", "do you mean heartbeat-interval"),
-        (b"a: [1, 2\n", "no YAML"),
-        (b"name: jobs\n\tlisten: :2380\n", r"no YAML: line 2: found character '\\t'"),
+        (b"heartbeat-intervall: 20\n", "did you mean heartbeat-interval"),
+        (b"a: [1, 2\n", "not valid YAML"),
+        (b"name: jobs\n\tlisten: :2380\n", r"not valid YAML: line 2: found character '\\t'"),
         ("name:\u00a0jobs\nlisten: :2380\n".encode(), "line 1 has a no-break space"),
-        (b"just words\n", "a line for each option"),
-        (b"\xff\xfe\x00", "no UTF-8"),
-        (b"peer-transport-security:\n  cert-file: server.pem\n", "certificates of the cluster"),
+        (b"just words\n", "one option per line"),
+        (b"\xff\xfe\x00", "not valid UTF-8"),
+        (b"peer-transport-security:\n  cert-file: server.pem\n", "certificates that the cluster"),
         (None, "No such file"),
     ],
 )

@@ -145,7 +145,7 @@ def belongings(kv: Client) -> None:
 
 
 def expect(kind: type[EtcrayError], refused: Callable[[], object]) -> None:
-    with pytest.raises(kind, match="the process that this one was forked from"):
+    with pytest.raises(kind, match="the parent process"):
         refused()
 
 

@@ -158,7 +158,7 @@ def test_a_token_from_elsewhere_serves_until_it_is_refused(
     spoil_token_of_ann(root)
     with pytest.raises(AccessDeniedError):
         guest.put("ann/1", "y")
-    with pytest.raises(ValueError, match="or a user and the password"):
+    with pytest.raises(ValueError, match="or a user and a password"):
         Client(guarded, token="a", user="ann")
 
 

@@ -68,7 +68,7 @@ def test_held_lock_is_not_to_be_had(store: Client) -> None:
         other = store.lock("jobs", timeout=0.2)
         assert not other.acquire(timeout=0)
         assert not other.acquire(timeout=0.1)
-        with pytest.raises(LockTimeoutError, match=r"did not become free in 0\.2 s"), other:
+        with pytest.raises(LockTimeoutError, match=r"timed out waiting for lock .* after 0\.2 s"), other:
             pass
         assert [kv.key for kv in store.get_prefix("jobs/")] == [held.key]
         with store.lock("elsewhere", timeout=0):

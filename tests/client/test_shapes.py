@@ -67,7 +67,7 @@ def test_prefix_ends_before_the_next_prefix(prefix: bytes, end: bytes) -> None:
 
 
 def test_two_ends_for_one_range_are_refused() -> None:
-    with pytest.raises(ValueError, match="only one of"):
+    with pytest.raises(ValueError, match="mutually exclusive"):
         key_interval("a", "b", prefix=True, from_key=False)
 
 
@@ -112,5 +112,5 @@ def test_what_is_no_endpoint_is_refused_at_once(endpoint: str) -> None:
 
 
 def test_condition_has_no_truth_of_its_own() -> None:
-    with pytest.raises(TypeError, match="judged by the store"):
+    with pytest.raises(TypeError, match="evaluated by the server"):
         bool(Version("a") == 0)

@@ -106,7 +106,7 @@ def test_operations_are_split_like_shell_words_with_go_escapes() -> None:
     assert split_operation(r'put "a b" "1\n\x41" --lease=7b') == ["put", "a b", "1\nA", "--lease=7b"]
     assert split_operation(r"put 'a\n' x") == ["put", r"a\n", "x"]
     assert split_operation('put k ""') == ["put", "k", ""]
-    with pytest.raises(ValueError, match="not closed"):
+    with pytest.raises(ValueError, match="unclosed quote"):
         split_operation('put "a')
 
 
@@ -155,4 +155,4 @@ def test_a_cluster_that_does_not_run_is_told_with_what_to_do() -> None:
         text=True,
     )
     assert done.returncode == 1
-    assert "`etcray up` starts one" in done.stderr
+    assert "Start one with `etcray up`" in done.stderr

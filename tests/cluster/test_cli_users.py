@@ -107,7 +107,7 @@ def test_commands_take_a_token_from_elsewhere(guarded: str) -> None:
     assert run(guarded, "put", "a", "1", f"--auth-jwt-token={token}")[:2] == (0, "OK\n")
     assert run(guarded, "get", "a", ETCDCTL_AUTH_JWT_TOKEN=token)[1] == "a\n1\n"
     code, _, error = run(guarded, "get", "a", f"--auth-jwt-token={token}", "--user=root:x")
-    assert (code, "leave --user out" in error) == (2, True)
+    assert (code, "--auth-jwt-token and --user are mutually exclusive" in error) == (2, True)
 
 
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ def test_a_password_is_asked_for_without_echo(guarded: str) -> None:
         "User fay created",
     ]
     shown = on_terminal(guarded, ["user", "passwd", "fay", "--user", "root"], ["one", "two"])
-    assert shown[-1] == "Error: these are two different passwords"
+    assert shown[-1] == "Error: the passwords do not match"
 
 
 def on_terminal(endpoint: str, arguments: list[str], typed: list[str]) -> list[str]:
@@ -170,7 +170,7 @@ def test_without_a_terminal_there_is_advice_in_place_of_a_question(guarded: str)
         check=False,
     )
     assert (process.returncode, process.stdout) == (2, "")
-    assert process.stderr == "Error: there is no terminal to ask for a password: set ETCRAY_PASSWORD\n"
+    assert process.stderr == "Error: cannot prompt for a password without a terminal: set ETCRAY_PASSWORD\n"
 
 
 def test_a_list_of_processes_shows_no_password(guarded: str) -> None:

@@ -145,7 +145,7 @@ def test_interactive_watches_and_progress(store: Client) -> None:
     process.stdin.close()
     assert process.wait(10) == 0
     assert process.stderr.read().splitlines() == [
-        "Error: 'foo': say watch or progress",
+        "Error: 'foo': expected watch or progress",
         "Error: watch needs a KEY, or --interactive",
     ]
     process.stdout.close() if process.stdout else None

@@ -204,7 +204,7 @@ def test_a_learner_is_added_promoted_and_leads_and_what_makes_no_sense_is_refuse
     assert ctl.refused("move-leader", f"{pupil.id:x}")[1].endswith("bad leader transferee")
     with pytest.raises(MembershipError, match="votes already"):
         whole.promote_member("0x" + f"{leader_of(whole).id:x}")
-    with pytest.raises(MembershipError, match="by-hand is a learner still"):
+    with pytest.raises(MembershipError, match="by-hand is still a learner"):
         whole.resize(5)
 
     wait_for(lambda: ctl.run("member", "promote", f"{pupil.id:x}").code == 0, "its promotion")

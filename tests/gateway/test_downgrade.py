@@ -58,4 +58,4 @@ def test_there_is_nothing_to_go_back_to(gateway: ServingGateway) -> None:
         store.call("Maintenance/Downgrade", DowngradeRequest(action=DowngradeRequest.CANCEL))
     with Endpoint(gateway.address) as store, pytest.raises(grpc.RpcError) as refused:
         store.call("Maintenance/Downgrade", DowngradeRequest(action=ENABLE, version="3.6.0"))
-    assert "snapshot save` makes a file that etcd 3.6.0 restores" in str(refused.value.details())
+    assert "snapshot save` writes a file that etcd 3.6.0 restores" in str(refused.value.details())

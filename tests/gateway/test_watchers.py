@@ -36,7 +36,7 @@ def test_watchers_are_counted_by_prefix(gateway: ServingGateway) -> None:
 def test_a_depth_that_makes_no_sense(gateway: ServingGateway, query: str) -> None:
     with pytest.raises(urllib.error.HTTPError) as refused:
         urllib.request.urlopen(f"http://{gateway.address}/watchers?{query}", timeout=10)
-    assert (refused.value.code, json.load(refused.value)["message"]) == (400, "depth is from 1 to 16")
+    assert (refused.value.code, json.load(refused.value)["message"]) == (400, "depth must be from 1 to 16")
 
 
 def test_who_may_not_read_all_keys_is_not_told() -> None:

@@ -60,7 +60,7 @@ def test_parameters_are_named_or_positional_and_not_both() -> None:
     assert parse_parameters([]) == []
     assert parse_parameters(["a", "1"]) == ["a", 1]
     assert parse_parameters(["key=/a=b", "n=2"]) == {"key": "/a=b", "n": 2}
-    with pytest.raises(OptionsError, match="either NAME=VALUE"):
+    with pytest.raises(OptionsError, match="either --param NAME=VALUE"):
         parse_parameters(["key=/a", "2"])
 
 

@@ -254,7 +254,7 @@ def test_parameters_may_be_bytes(gateway: ServingGateway) -> None:
         assert client.sql("SELECT key FROM history WHERE value = ?", [b"\xff\x00"]).fetchall() == [(b"/b",)]
         named = client.sql("SELECT count(*) FROM history WHERE key = $key", {"key": b"/a"})
         assert named.fetchall() == [(2,)]
-        with pytest.raises(TypeError, match="a parameter is"):
+        with pytest.raises(TypeError, match="a parameter must be"):
             client.sql("SELECT ?", [object()])  # type: ignore[list-item]
 
 

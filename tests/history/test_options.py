@@ -108,7 +108,7 @@ def test_a_limit_is_an_amount_or_off_or_stays_as_it_is(text: str | None, limit: 
 
 def test_what_is_no_number_is_refused() -> None:
     assert parse_count("1000") == 1_000
-    with pytest.raises(OptionsError, match="no number"):
+    with pytest.raises(OptionsError, match="not a whole number"):
         parse_count("1e3")
 
 

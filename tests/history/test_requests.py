@@ -138,5 +138,5 @@ def test_notes_are_bounded_and_losses_are_told(monkeypatch: pytest.MonkeyPatch) 
     with ServingGateway() as gateway:
         gateway.call(lambda: notes.start(lambda: Channel()))  # type: ignore[arg-type,return-value]
         gateway.run(notes.stop())
-    assert troubles == ["7 requests are missing in the table requests"]
+    assert troubles == ["7 requests are missing from the audit log (table requests)"]
     assert sum(taken) < 100 * (4 * KEY_BYTES_MAX + 200)

@@ -210,7 +210,7 @@ def test_a_base_of_an_empty_store_forgets_what_was_before_it(tmp_path: Path) -> 
     base.finish()
     assert (store.status().gaps, store.status().first_revision) == ([Gap(1, 24)], 25)
     assert pairs_of(store, "kv_at(25)") == model.pairs(25)
-    assert "ask for 25 or later" in ask(store, "FROM kv_at(24)").error_message
+    assert "use 25 or later" in ask(store, "FROM kv_at(24)").error_message
     store.close()
 
 

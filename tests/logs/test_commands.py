@@ -57,7 +57,7 @@ def test_json_is_an_object_for_each(stored: Path) -> None:
 def test_what_is_not_there_is_an_error_that_names_what_is(stored: Path) -> None:
     unknown = run(stored, "member9")
     assert (unknown.returncode, unknown.stdout) == (2, "")
-    assert "There are: gateway0, member1, member2" in unknown.stderr
+    assert "Available logs: gateway0, member1, member2" in unknown.stderr
     nowhere = run(stored, "--name", "other")
     assert nowhere.returncode == 2
     assert "there is no cluster 'other'" in nowhere.stderr

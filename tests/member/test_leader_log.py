@@ -21,7 +21,7 @@ def state(role: Role, leader: MemberId, term: int, *cause: object) -> SoftState:
 
 
 FOLLOWS = state(Role.FOLLOWER, ONE, 7, "")
-ALONE = state(Role.PRE_CANDIDATE, NOBODY, 7, "silent for 812 ms")
+ALONE = state(Role.PRE_CANDIDATE, NOBODY, 7, "leader was silent for 812 ms")
 
 
 def lines_of(directory: Path) -> list[str]:
@@ -39,7 +39,7 @@ def test_each_change_is_a_line_with_time_member_event_and_fields(tmp_path: Path)
         re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z member2 (.*)", x) for x in lines_of(tmp_path)
     ]
     assert [found and found[1] for found in written] == [
-        'leaderless term=7 before=member1 reason="silent for 812 ms"',
+        'leaderless term=7 before=member1 reason="leader was silent for 812 ms"',
         'leads term=8 reason="elected with 2 of 3 votes"',
         'follows term=8 leader="one of two words" before=member1 reason="higher term of one of two words"',
     ]

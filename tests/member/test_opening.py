@@ -45,7 +45,7 @@ def test_a_member_that_reads_large_tables_says_how_far_it_is(
     opening = threading.Thread(target=member.open)
     opening.start()
     try:
-        wait_for(lambda: doing(member) == "reads its keys, 50 %" or None, "half of the tables")
+        wait_for(lambda: doing(member) == "loads keys, 50 %" or None, "half of the tables")
         first = member.status().opening
         assert first is not None
         assert (member.status().role, first.done) == ("closed", 5)

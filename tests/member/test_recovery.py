@@ -106,7 +106,7 @@ def test_a_lost_log_is_noticed(tmp_path: Path) -> None:
     cluster = stopped_member(tmp_path)
     member = cluster.spec.members[0]
     shutil.rmtree(Path(member.data_directory, "log"))
-    with pytest.raises(StorageCorruptError, match="the log is gone"):
+    with pytest.raises(StorageCorruptError, match="the log is missing"):
         cluster.start(member.id)
 
 

@@ -103,7 +103,7 @@ def test_a_change_is_said_before_and_while_it_is_made(
     status, [forecast] = ask(cluster, "POST", "/cluster/changes", {**wanted, "dry_run": True})
     assert status == 200
     assert forecast["refusal"] == ""
-    assert "member4 gets a vote" in forecast["steps"][1]
+    assert "member4 is promoted to a voter" in forecast["steps"][1]
     assert supervisor.goals == []
     status, lines = ask(cluster, "POST", "/cluster/changes", wanted)
     assert status == 200
@@ -131,7 +131,7 @@ def test_changes_whose_clients_have_left_count(
     [
         ({"change": "explode"}, 400, "Invalid enum value"),
         ({"change": "remove", "member": "nobody"}, 400, "no member 'nobody'"),
-        ({"change": "add", "name": "a b"}, 400, "cannot be a member's name"),
+        ({"change": "add", "name": "a b"}, 400, "is not a valid member name"),
         ({"change": "resize", "voters": 4}, 400, "1, 3, 5 or 7"),
         ({"change": "add", "name": "x" * 5000}, 413, "4096 bytes"),
     ],
@@ -148,7 +148,7 @@ def test_what_makes_no_sense_is_refused(
 def test_a_name_that_is_taken_is_refused(cluster: ServedCluster, supervisor: PlanningSupervisor) -> None:
     name = cluster.spec.members[0].name
     found, [answer] = ask(cluster, "POST", "/cluster/changes", {"change": "add", "name": name})
-    assert (found, answer["message"]) == (400, f"there is a member {name} already")
+    assert (found, answer["message"]) == (400, f"a member {name} already exists")
 
 
 def test_other_methods_and_paths(cluster: ServedCluster, supervisor: PlanningSupervisor) -> None:

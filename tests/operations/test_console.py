@@ -45,7 +45,7 @@ def test_a_member_is_replaced_once_the_reader_knows_what_it_means(
 ) -> None:
     old = cluster.spec.members[0]
     page.click(f"button[aria-label='Replace {old.name}']")
-    page.wait_for_text("member4 gets a vote: 4 voters, of which 3 must be at work.", "dialog")
+    page.wait_for_text("member4 is promoted to a voter: 4 voters, with a quorum of 3.", "dialog")
     assert supervisor.goals == []
     page.click("dialog button", "Replace it")
     page.wait_for_text(f"Replace {old.name}: done.")
@@ -56,10 +56,10 @@ def test_what_cannot_be_is_said_before(page: Page, supervisor: PlanningSuperviso
     page.click("button", "Add a member")
     page.type("a b", "dialog input")
     page.press("Tab")
-    page.wait_for_text("'a b' cannot be a member's name", "dialog")
+    page.wait_for_text("'a b' is not a valid member name", "dialog")
     page.type("fresh", "dialog input")
     page.press("Tab")
-    page.wait_for_text("fresh is added and started", "dialog")
+    page.wait_for_text("fresh is added as a learner", "dialog")
     page.click("dialog button", "Add it")
     page.wait_for_text("Add a member: done.")
     assert supervisor.goals == [Add("fresh")]

@@ -75,7 +75,7 @@ def test_a_reader_logs_in_and_sees_what_the_role_may_see(browser: Browser, guard
         if has_more:
             page.wait_for_text("secret", ".events")
             page.click("button", "Add a member")
-            page.wait_for_text("is added and started")
+            page.wait_for_text("is added as a learner")
         else:
             page.wait_for_text("are for users with the role root")
             assert "Add a member" not in page.text("body")

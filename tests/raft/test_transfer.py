@@ -50,7 +50,7 @@ def test_one_transfer_at_a_time() -> None:
     leader = cluster.elect(1)
     cluster.transfer_leadership(1, 2)
     cluster.transfer_leadership(1, 2)
-    with pytest.raises(TransferRefusedError, match="on its way to 2") as caught:
+    with pytest.raises(TransferRefusedError, match="transfer to 2 is in progress") as caught:
         cluster.transfer_leadership(1, 3)
     assert caught.value.is_passing
     assert leader.raft.status().transfer_target == 2

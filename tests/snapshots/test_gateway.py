@@ -60,7 +60,7 @@ def test_without_a_file_the_client_hears_why(gateway: ServingGateway) -> None:
     gateway.member.lack_of_room = "no space left on device"
     assert status_of(gateway) == (
         grpc.StatusCode.UNKNOWN,
-        "etcray: no snapshot could be made: no space left on device",
+        "etcray: cannot create a snapshot: no space left on device",
     )
     gateway.member.lack_of_room = ""
     gateway.member.saving = True

@@ -120,7 +120,7 @@ def test_damaged_identity_is_refused(tmp_path: Path, content: str) -> None:
 
 def test_foreign_directory_is_refused(tmp_path: Path) -> None:
     (tmp_path / "holiday.jpg").write_bytes(b"")
-    with pytest.raises(DataDirectoryError, match=r"holds holiday\.jpg: give an empty directory"):
+    with pytest.raises(DataDirectoryError, match=r"contains holiday\.jpg: use an empty directory"):
         _open(tmp_path)
     assert _contents(tmp_path) == {"holiday.jpg": b""}
 

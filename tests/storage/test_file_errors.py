@@ -141,7 +141,7 @@ def test_a_file_of_a_newer_duckdb_is_left_for_that_one(database: Path) -> None:
     before = wal(database).read_bytes()
     make_newer(database)
     written = database.read_bytes()
-    with pytest.raises(DataDirectoryError, match="install that one again"):
+    with pytest.raises(DataDirectoryError, match="reinstall that version"):
         read(database)
     assert (database.read_bytes(), wal(database).read_bytes()) == (written, before)
 
@@ -171,9 +171,9 @@ def test_too_many_open_files_are_waited_for(database: Path) -> None:
     ("text", "kind", "advice"),
     [
         ('IO Error: Cannot open file "a": Permission denied', DataDirectoryError, "readable and writable"),
-        ('IO Error: Could not read from file "a": Input/output error', DataDirectoryError, "its disk"),
+        ('IO Error: Could not read from file "a": Input/output error', DataDirectoryError, "check the disk"),
         ('IO Error: Could not write file "a": No space left on device', StorageFullError, "free some"),
-        ("Something that nobody has seen before", DataDirectoryError, "left as it is"),
+        ("Something that nobody has seen before", DataDirectoryError, "left unchanged"),
     ],
 )
 def test_every_other_reason_is_named_with_what_to_do(

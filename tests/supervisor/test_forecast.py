@@ -14,12 +14,12 @@ from tests.supervisor.model import Model, id_of
 def test_a_replacement_in_words() -> None:
     assert foresee(Model.of(3).facts(), Replace(id_of("member1"), "new")) == Forecast(
         (
-            "new is added and started, and copies all data. It has no vote yet.",
-            "new gets a vote: 4 voters, of which 3 must be at work.",
+            "new is added as a learner, starts, and copies all data.",
+            "new is promoted to a voter: 4 voters, with a quorum of 3.",
             "member2 takes over from member1 as the leader.",
             (
-                "member1 is removed: 3 voters, of which 2 must be at work. "
-                "Its directory is set aside; its name never comes back."
+                "member1 is removed: 3 voters, with a quorum of 2. "
+                "Its directory is set aside, and its name cannot be reused."
             ),
         )
     )
@@ -58,5 +58,5 @@ def test_a_forecast_ends_as_the_change_does(data: st.DataObject) -> None:
     goal = data.draw(st.sampled_from([*goals, Replace(member, "x")]))
     forecast = foresee(model.facts(), goal)
     assert model.settle(goal).refusal == forecast.refusal
-    silent = ("tells where", "become a voter")
+    silent = ("publishing", "become a voter")
     assert len(forecast.steps) == len([line for line in model.log if not any(s in line for s in silent)])

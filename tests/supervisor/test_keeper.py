@@ -113,7 +113,7 @@ def test_a_member_that_opens_slowly_is_asked_how_far_it_is_and_left_alone(played
     played.until(lambda: played.created, "an actor")
     (actor,) = played.created
     for share in (10, 90):
-        opening = Progress(doing=f"reads its keys, {share} %", step=3, done=share, worked_seconds=1)
+        opening = Progress(doing=f"loads keys, {share} %", step=3, done=share, worked_seconds=1)
         actor.status_bytes = encode(msgspec.structs.replace(played.closed, opening=opening))
         played.until(lambda told=opening.doing: played.told() == f"opening: {told}", opening.doing)  # type: ignore[misc]
     actor.opens[0].set_result(encode(msgspec.structs.replace(played.closed, role="follower", ready=True)))

@@ -93,10 +93,10 @@ def test_a_start_that_takes_hours_is_waited_for_as_long_as_it_gets_on() -> None:
 
 def test_a_start_that_stands_still_is_given_up_and_what_stands_still_is_named() -> None:
     waiting = Waiting("c", now=0.0)
-    stuck = cluster(member(1, opening=at(2, 5, doing="reads its keys, 40 %")), member(2, "serving"))
+    stuck = cluster(member(1, opening=at(2, 5, doing="loads keys, 40 %")), member(2, "serving"))
     assert not waiting.is_over(stuck, 10.0)
     assert not waiting.is_over(stuck, 10.0 + STILL_SECONDS)
-    with pytest.raises(NotReadyError, match="member1 reads its keys, 40 %") as raised:
+    with pytest.raises(NotReadyError, match="member1 loads keys, 40 %") as raised:
         waiting.is_over(stuck, 11.0 + STILL_SECONDS)
     assert "1 of 2 members serve" in str(raised.value)
     assert "data is as it was" in str(raised.value)

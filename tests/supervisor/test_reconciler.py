@@ -114,9 +114,9 @@ def test_a_quarantined_voter_is_replaced_in_four_steps() -> None:
     break_disk(model, "member2")
     assert model.settle() == Plan()
     assert model.names == ["member1", "member3", "member4"]
-    assert [line for line in model.log if "tells" not in line] == [
-        "adding member4 in place of member2",
-        "removing member2, for which member4 has come",
+    assert [line for line in model.log if "publishing" not in line] == [
+        "adding member4 to replace member2",
+        "removing member2, which member4 replaces",
         "promoting member4",
         "member4 has become a voter",
     ]
@@ -148,7 +148,7 @@ def test_nobody_is_replaced_when_the_rest_has_no_majority() -> None:
     model.now = DEADLINE
     decided = plan(replace(model.facts(), leader=id_of("member1")), None)
     assert decided.change is None
-    assert "no majority" in decided.doing
+    assert "no quorum" in decided.doing
 
 
 def test_two_lost_members_are_replaced_one_after_the_other() -> None:
@@ -256,11 +256,11 @@ def test_a_leader_hands_over_before_it_is_removed() -> None:
         (Promote(MemberId(5)), "no member 5"),
         (Lead(MemberId(5)), "etcdserver: bad leader transferee: there is no member 5"),
         (Lead(id_of("watcher")), "etcdserver: bad leader transferee: watcher is a learner"),
-        (Add("other"), "watcher is a learner still"),
-        (Resize(5), "watcher is a learner still"),
+        (Add("other"), "watcher is still a learner"),
+        (Resize(5), "watcher is still a learner"),
         (Replace(MemberId(5), "x"), "no member 5"),
         (Replace(id_of("watcher"), "x"), "watcher is a learner"),
-        (Replace(id_of("member1"), "x"), "watcher is a learner still"),
+        (Replace(id_of("member1"), "x"), "watcher is still a learner"),
     ],
 )
 def test_what_cannot_be_is_refused(goal: Goal, why: str) -> None:
@@ -278,7 +278,7 @@ def test_the_last_voter_stays() -> None:
 def test_a_voter_whose_loss_would_cost_the_majority_stays() -> None:
     model = Model.of(3)
     model.change(model.named("member3"), serves=False)
-    assert "no majority" in model.step(Remove(id_of("member2"))).refusal
+    assert "no quorum" in model.step(Remove(id_of("member2"))).refusal
     assert model.settle(Remove(id_of("member3"))).is_done
 
 
@@ -292,11 +292,11 @@ def test_who_is_replaced_goes_once_the_new_one_votes() -> None:
     model = Model.of(3)
     leader = model.leader
     assert model.settle(Replace(leader, "new")).is_done
-    assert [line for line in model.log if "tells" not in line] == [
+    assert [line for line in model.log if "publishing" not in line] == [
         "adding new",
         "promoting new",
         "new has become a voter",
-        "member2 is to lead before member1 goes",
+        "transferring leadership to member2 before removing member1",
         "removing member1",
     ]
     assert model.names == ["member2", "member3", "new"]
@@ -359,10 +359,10 @@ def test_a_node_that_ends_gives_its_leadership_and_its_member_away_while_it_serv
     model.change(model.named("member1"), is_leaving=True)
     assert model.settle() == Plan()
     assert model.names == ["member2", "member3", "member4"]
-    assert model.log[0].endswith(" is to lead: the node of member1 ends")
-    assert [line for line in model.log[1:] if "tells" not in line] == [
-        "adding member4 in place of member1",
-        "removing member1, for which member4 has come",
+    assert model.log[0].endswith(": the node of member1 is being drained")
+    assert [line for line in model.log[1:] if "publishing" not in line] == [
+        "adding member4 to replace member1",
+        "removing member1, which member4 replaces",
         "promoting member4",
         "member4 has become a voter",
     ]
@@ -410,7 +410,7 @@ def test_replicas_come_and_go_as_they_are_wanted_and_are_in_nobodys_way() -> Non
     assert model.settle() == Plan()
     assert (len(model.voters), len(model.members)) == (5, 7)
     refusal = plan(model.facts(), Promote(id_of("member5"))).refusal
-    assert "is a replica and stays one" in refusal
+    assert "is a read replica and cannot be promoted" in refusal
     model.replicas_wanted = 0
     assert model.settle() == Plan()
     assert not [one for one in model.members.values() if one.is_learner]

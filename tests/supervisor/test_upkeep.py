@@ -37,7 +37,7 @@ def test_a_span_is_what_etcd_takes_it_for(text: str, seconds: int) -> None:
         ((None, "daily", "1"), "periodic or revision"),
         ((None, "periodic", None), "needs --auto-compaction-retention"),
         ((None, None, "an hour"), "number of hours"),
-        ((None, "revision", "1h"), "no number"),
+        ((None, "revision", "1h"), "not a whole number"),
     ],
 )
 def test_what_makes_no_sense_is_refused(arguments: tuple[int, str, str], message: str) -> None:

@@ -38,26 +38,27 @@ class Login(Options):
     tls_cacert: str | None = _option(
         "--cacert",
         "FILE",
-        "Authorities that are believed. With this or one of the next three, endpoints speak TLS.",
+        "CA bundle for verifying the server. This option, --cert, --key and --insecure-skip-tls-verify "
+        "each enable TLS.",
     )
-    tls_cert: str | None = _option("--cert", "FILE", "Certificate to show.")
-    tls_key: str | None = _option("--key", "FILE", "Its key.")
+    tls_cert: str | None = _option("--cert", "FILE", "TLS client certificate.")
+    tls_key: str | None = _option("--key", "FILE", "Private key of --cert.")
     insecure_skip_tls_verify: bool = _option(
-        "--insecure-skip-tls-verify", None, "Believe any server.", default=False
+        "--insecure-skip-tls-verify", None, "Do not verify the server's certificate.", default=False
     )
     login_user: str | None = _option(
         "--user",
         "NAME[:PASSWORD]",
-        "Who asks, if the cluster has users. A password that is nowhere given is asked for.",
+        "User name for authentication. Prompts for the password if none is given.",
     )
     login_password: str | None = _option(
         "--password",
         None,
-        "Better in the environment: others on this machine see that of a command line until it has been "
-        "read.",
+        "Password for authentication. Prefer the environment variable: other local users can briefly see a "
+        "command line.",
     )
     login_token: str | None = _option(
-        "--auth-jwt-token", "TOKEN", "In place of --user: what says who asks, made elsewhere."
+        "--auth-jwt-token", "TOKEN", "Authenticate with this JWT instead of --user."
     )
 
     @property
@@ -82,7 +83,7 @@ class Login(Options):
                 passwords.hide(secret)
         if self.login_token:
             if self.login_user:
-                raise OptionsError("--auth-jwt-token says who asks: leave --user out")
+                raise OptionsError("--auth-jwt-token and --user are mutually exclusive")
             return {"token": self.login_token}
         if self.login_user and self.login_password is not None:
             return {"user": self.login_user, "password": self.login_password}
@@ -103,9 +104,15 @@ def login_of(user: str | None, otherwise: str = "write NAME:PASSWORD") -> dict[s
 DEFAULT_ENDPOINTS: Final = "127.0.0.1:2379"
 Endpoints = Annotated[
     str,
-    typer.Option("--endpoints", envvar=_variables("--endpoints"), help="HOST:PORT of gateways, with commas."),
+    typer.Option(
+        "--endpoints",
+        envvar=_variables("--endpoints"),
+        help="Comma-separated gateway endpoints, as HOST:PORT.",
+    ),
 ]
-CommandTimeout = Annotated[float, typer.Option("--command-timeout", help="Seconds, retries included.")]
+CommandTimeout = Annotated[
+    float, typer.Option("--command-timeout", help="Timeout in seconds, including retries.")
+]
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,7 @@ from etcray.cli.options import ConfigFile, DataDirectory, Json, Name
 from etcray.cli.up_options import Certificates, Kept, Launch, Logins, launch_options
 
 app = Commands()
-config_app = Commands(help="The settings of a cluster, and where they come from.", no_args_is_help=True)
+config_app = Commands(help="Inspect the configuration of a cluster.", no_args_is_help=True)
 app.add_typer(config_app, name="config")
 
 DEFAULTS: Final = (None, "default", "./etcray-data")
@@ -29,8 +29,11 @@ def show(
     config_file: ConfigFile = None,
     json: Json = False,
 ) -> None:
-    """Show the settings with which `etcray up` would start the cluster, and where each comes from: the
-    environment, a file, what is stored, or the default. What `up` would refuse is refused here, too."""
+    """Show the settings that `etcray up` would use, and the source of each.
+
+    A source is the environment, the configuration file, the stored settings or the default. Settings that
+    `up` would reject are rejected here too.
+    """
     from rich.console import Console
     from rich.table import Table
 

@@ -104,10 +104,10 @@ class UpCommand(TyperCommand):
                 idle += [setting.source if name in NO_USE and setting.source[:4] != "file" else name]
             else:
                 near = get_close_matches(name, [*options, *KNOWN], 1)
-                advice = f": do you mean {near[0]}?" if near else ""
-                raise OptionsError(f"{setting.source} has {name!r}, which is no option{advice}")
+                advice = f": did you mean {near[0]}?" if near else ""
+                raise OptionsError(f"{setting.source} has the unknown option {name!r}{advice}")
         if idle:
-            say(f"etcray has no use for {', '.join(sorted(idle))}, and goes on without", sys.stderr)
+            say(f"warning: ignoring unsupported options: {', '.join(sorted(idle))}", sys.stderr)
         return found
 
     def _given(self, option: str, value: str) -> tuple[str, Any]:
@@ -125,14 +125,16 @@ def read_file(path: Path) -> dict[str, str]:
         text = path.read_text(encoding="utf-8-sig")
         content = yaml.safe_load(text)
     except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is no UTF-8 text"
+        reason = error.strerror if isinstance(error, OSError) else "it is not valid UTF-8"
         raise OptionsError(f"--{CONFIG_FILE} {path}: {reason}") from error
     except yaml.YAMLError as error:
-        raise OptionsError(f"--{CONFIG_FILE} {path} is no YAML: {_what_is_wrong(error, text)}") from error
+        raise OptionsError(
+            f"--{CONFIG_FILE} {path} is not valid YAML: {_what_is_wrong(error, text)}"
+        ) from error
     if content is None:
         return {}
     if not isinstance(content, dict):
-        raise OptionsError(f"--{CONFIG_FILE} {path}: write a line for each option, as `name: jobs`")
+        raise OptionsError(f"--{CONFIG_FILE} {path}: expected one option per line, such as `name: jobs`")
     section = content.pop(CLIENT_SECTION, None)
     content |= section if isinstance(section, dict) else {}
     return {plain(str(name)): _as_text(value) for name, value in content.items() if value is not None}
@@ -142,7 +144,7 @@ def _what_is_wrong(error: Exception, text: str) -> str:
     """In a line, with its number. A space that was copied from a web page looks like any other."""
     for number, line in enumerate(text.splitlines(), 1):
         if "\u00a0" in line:
-            return f"line {number} has a no-break space, write a plain one"
+            return f"line {number} has a no-break space; use a normal space"
     mark = getattr(error, "problem_mark", None)
     return str(error) if mark is None else f"line {mark.line + 1}: {getattr(error, 'problem', '')}"
 

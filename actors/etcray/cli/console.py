@@ -20,9 +20,9 @@ def open_console(endpoints: str, *, is_secure: bool = False) -> None:
     address = find_console(endpoints, is_secure=is_secure)
     say(address)
     if sys.platform == "linux" and not {"DISPLAY", "WAYLAND_DISPLAY", "BROWSER"} & os.environ.keys():
-        say("No screen here: open that address in a browser that can reach it.", sys.stderr)
+        say("No display found: open that address in a browser that can reach it.", sys.stderr)
     elif not webbrowser.open(address):
-        say("No browser was found: open that address in one.", sys.stderr)
+        say("No browser found: open that address manually.", sys.stderr)
 
 
 def find_console(endpoints: str, *, is_secure: bool) -> str:
@@ -39,6 +39,6 @@ def find_console(endpoints: str, *, is_secure: bool) -> str:
             continue
         return f"{address if address.startswith('https://') else f'http://{address}'}/"
     raise ClusterError(
-        f"nobody listens at {endpoints}. Is the cluster running? `etcray up` starts one, --endpoints says "
-        "where it listens"
+        f"nothing is listening at {endpoints}. Is the cluster running? Start one with `etcray up`, or set "
+        "--endpoints"
     )

@@ -48,8 +48,8 @@ GUARDS: Final = _names(
 """They keep somebody out. To pass them over would open a door that a person wants shut."""
 
 ELSEWHERE: Final = {
-    "force-new-cluster": "`etcray recover` goes on from one member",
-    "unsafe-no-fsync": "--durability written does that",
+    "force-new-cluster": "not supported; use `etcray recover`",
+    "unsafe-no-fsync": "not supported; use --durability written",
 }
 
 WITHOUT_VALUE: Final = _names(
@@ -85,8 +85,11 @@ def check_use(name: str, value: str) -> None:
 
 def _why_refused(name: str) -> str:
     if name.startswith("peer-"):
-        return "members speak TLS as soon as gateways do, by certificates of the cluster's own; leave it out"
-    return "nobody looks at where a request comes from, so the cluster would be open where you want it closed"
+        return "not supported; peer TLS uses certificates that the cluster generates. Remove this option"
+    return (
+        "not supported; etcray does not filter requests by host, so ignoring this option would leave the "
+        "cluster open"
+    )
 
 
 def listen_of(urls: str) -> str:
@@ -95,8 +98,10 @@ def listen_of(urls: str) -> str:
     for url in urls.split(","):
         parts = urlsplit(url.strip())
         if parts.scheme not in ("http", "https") or not parts.netloc:
-            raise OptionsError(f"{LISTEN} is http://HOST:PORT, or https://, not {url!r}")
+            raise OptionsError(f"{LISTEN} must be http://HOST:PORT or https://HOST:PORT, not {url!r}")
         found.append(("https://" if parts.scheme == "https" else "") + parts.netloc)
     if len(found) > 1:
-        raise OptionsError(f"{LISTEN}: a gateway listens at one address; http://0.0.0.0:2379 is all of them")
+        raise OptionsError(
+            f"{LISTEN}: a gateway listens on one address; use http://0.0.0.0:2379 for all interfaces"
+        )
     return found[0]

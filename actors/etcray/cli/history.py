@@ -30,7 +30,7 @@ _DIFF: Final = """SELECT key, change, old_value, new_value, old_mod_revision, ne
 def log(key: str, at: At, *, prefix: bool, limit: int, full: bool, stale: bool) -> None:
     """Every change of a key, or of all keys with a prefix, the newest first."""
     if limit < 0:
-        raise OptionsError(f"--limit is not below 0, {limit} is")
+        raise OptionsError(f"--limit must not be negative, got {limit}")
     condition, parameters = key_condition(os.fsencode(key), prefix=prefix)
     query = _LOG.format(condition=condition) + (f" LIMIT {limit}" if limit else "")
     rows, revision = _rows(query, parameters, at, stale)
@@ -40,14 +40,14 @@ def log(key: str, at: At, *, prefix: bool, limit: int, full: bool, stale: bool) 
     for row in rows:
         say(_log_line(row, with_key=prefix, full=full))
     if not rows:
-        say(f"no change of {text_of(os.fsencode(key))} up to revision {revision}", sys.stderr)
+        say(f"no changes to {text_of(os.fsencode(key))} up to revision {revision}", sys.stderr)
 
 
 def diff(first: int, last: int | None, at: At, *, prefix: str, stat: bool, stale: bool) -> None:
     """What the later revision has that the earlier one had not, and the other way round."""
     if first < 1 or (last is not None and last < first):
         raise OptionsError(
-            f"REVISION1 is at least 1 and REVISION2 not before it; {first} and {last} are given"
+            f"REVISION1 must be at least 1 and REVISION2 must not be lower; got {first} and {last}"
         )
     condition, parameters = key_condition(os.fsencode(prefix), prefix=True)
     if last is None:

@@ -23,7 +23,7 @@ def restore(key_at_revision: str, at: At, *, dry_run: bool, delete: bool) -> Non
         value = _value_at(client, key, revision)
         if value is None and not delete:
             raise CommandFailedError(
-                f"{text_of(key)} did not exist at revision {revision}; --delete deletes it again"
+                f"{text_of(key)} did not exist at revision {revision}; use --delete to delete it"
             )
         now = client.get(key)
         done = {"key": text_of(key), "from_revision": revision, "deleted": value is None}
@@ -35,8 +35,8 @@ def restore(key_at_revision: str, at: At, *, dry_run: bool, delete: bool) -> Non
         result = client.txn().compare(ModRevision(key) == seen).then(operation).commit()
         if not result.succeeded:
             raise CommandFailedError(
-                f"{text_of(key)} was changed after revision {seen}, meanwhile: nothing was written. Look at "
-                "it with `etcray log`, then try again"
+                f"{text_of(key)} was modified concurrently after revision {seen}: nothing was written. "
+                "Check it with `etcray log`, then retry"
             )
         _tell({**done, "revision": result.revision}, value, at, "is")
 
@@ -45,7 +45,7 @@ def parse(text: str) -> tuple[bytes, int]:
     """KEY@REVISION; the key may contain @. Raises OptionsError."""
     key, separator, revision = text.rpartition("@")
     if not separator or not key or not revision.isdecimal() or int(revision) < 1:
-        raise OptionsError(f"KEY@REVISION is needed, as /config/size@42, not {text!r}")
+        raise OptionsError(f"expected KEY@REVISION, such as /config/size@42, not {text!r}")
     return os.fsencode(key), int(revision)
 
 
@@ -59,7 +59,7 @@ def _tell(done: dict[str, Any], value: bytes | None, at: At, verb: str) -> None:
     what = (
         "deleted"
         if value is None
-        else f"what it was at revision {done['from_revision']}: {text_of(value)[:200]}"
+        else f"its value at revision {done['from_revision']}: {text_of(value)[:200]}"
     )
     shown = {**done, "value": None if value is None else text_of(value)}
     at.answer(shown, [f"{done['key']} {verb} {what}"])

@@ -109,7 +109,7 @@ def range_from(parameters: Parameters) -> RangeArguments:
     """Raises OptionsError for options that exclude each other."""
     range_end = range_end_of(parameters)
     if parameters["keys_only"] and parameters["count_only"]:
-        raise OptionsError("--keys-only and --count-only exclude each other")
+        raise OptionsError("--keys-only and --count-only are mutually exclusive")
     if parameters["print_value_only"] and (parameters["keys_only"] or parameters["count_only"]):
         raise OptionsError("--print-value-only leaves nothing to print with --keys-only or --count-only")
     options = RangeOptions(
@@ -130,11 +130,11 @@ def put_from(parameters: Parameters, *, standard_input: bool) -> PutArguments:
     """A missing value is read from standard input, if that may be. Raises OptionsError."""
     lease = lease_id_from(parameters["lease"])
     if lease and parameters["ignore_lease"]:
-        raise OptionsError("--lease and --ignore-lease exclude each other")
+        raise OptionsError("--lease and --ignore-lease are mutually exclusive")
     text: str | None = parameters["value"]
     if parameters["ignore_value"]:
         if text is not None:
-            raise OptionsError("--ignore-value keeps the value: leave VALUE out")
+            raise OptionsError("--ignore-value keeps the current value: omit VALUE")
         value = b""
     elif text is not None:
         value = os.fsencode(text)
@@ -166,7 +166,7 @@ def operation_from(line: str, read_line: ReadLine) -> Operation:
     except ValueError as error:
         raise OptionsError(f"{line!r}: {error}") from error
     if verb not in ("get", "put", "del"):
-        raise OptionsError(f"{line!r}: an operation is get, put or del")
+        raise OptionsError(f"{line!r}: an operation must be get, put or del")
     try:
         parameters = read_line(verb, words)
     except OptionsError as error:
@@ -185,7 +185,7 @@ def key_of(parameters: Parameters) -> bytes:
     """Raises OptionsError for an empty key that does not mean all keys."""
     key = os.fsencode(parameters["key"])
     if not key and not (parameters.get("prefix") or parameters.get("from_key")):
-        raise OptionsError("an empty KEY means all keys, with --prefix or --from-key")
+        raise OptionsError("an empty KEY requires --prefix or --from-key, and then selects all keys")
     return key
 
 
@@ -193,7 +193,7 @@ def range_end_of(parameters: Parameters) -> bytes | None:
     """Raises OptionsError for two ways to say the end."""
     text: str | None = parameters["range_end"]
     if (text is not None) + parameters["prefix"] + parameters["from_key"] > 1:
-        raise OptionsError("RANGE_END, --prefix and --from-key exclude each other")
+        raise OptionsError("RANGE_END, --prefix and --from-key are mutually exclusive")
     return None if text is None else os.fsencode(text)
 
 

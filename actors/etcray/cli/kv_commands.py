@@ -37,21 +37,23 @@ def get(
     range_end: RangeEnd = None,
     prefix: Prefix = False,
     from_key: FromKey = False,
-    rev: Annotated[int, typer.Option("--rev", help="As of this revision; 0 is now.")] = 0,
-    limit: Annotated[int, typer.Option("--limit", help="At most so many pairs; 0 is all.")] = 0,
-    keys_only: Annotated[bool, typer.Option("--keys-only", help="Without values.")] = False,
-    count_only: Annotated[bool, typer.Option("--count-only", help="Only how many there are.")] = False,
-    print_value_only: Annotated[bool, typer.Option("--print-value-only", help="Without keys.")] = False,
+    rev: Annotated[int, typer.Option("--rev", help="Read at this revision; 0 means the latest.")] = 0,
+    limit: Annotated[int, typer.Option("--limit", help="Maximum number of results; 0 means no limit.")] = 0,
+    keys_only: Annotated[bool, typer.Option("--keys-only", help="Print only the keys.")] = False,
+    count_only: Annotated[bool, typer.Option("--count-only", help="Print only the number of keys.")] = False,
+    print_value_only: Annotated[
+        bool, typer.Option("--print-value-only", help="Print only the values.")
+    ] = False,
     sort_by: Annotated[SortBy, typer.Option("--sort-by", case_sensitive=False)] = SortBy.KEY,
     order: Annotated[Order, typer.Option("--order", case_sensitive=False)] = Order.ASCEND,
     consistency: Annotated[
         Consistency,
-        typer.Option("--consistency", help="l: linearizable. s: serializable, faster, may be old."),
+        typer.Option("--consistency", help="l: linearizable. s: serializable (faster, may be stale)."),
     ] = Consistency.LINEARIZABLE,
     *,
     at: At,
 ) -> None:
-    """Show the value of a key, or of several."""
+    """Get a key or a range of keys."""
     from etcray.cli import kv
 
     kv.get(
@@ -66,12 +68,16 @@ def put(
     context: typer.Context,
     key: Key,
     value: Annotated[
-        str | None, typer.Argument(metavar="VALUE", help="From standard input if left out.")
+        str | None, typer.Argument(metavar="VALUE", help="Read from standard input if omitted.")
     ] = None,
-    lease: Annotated[str, typer.Option("--lease", help="Lease to attach the key to, hexadecimal.")] = "0",
+    lease: Annotated[str, typer.Option("--lease", help="Lease ID (hexadecimal) to attach the key to.")] = "0",
     prev_kv: PrevKv = False,
-    ignore_value: Annotated[bool, typer.Option("--ignore-value", help="Keep the value.")] = False,
-    ignore_lease: Annotated[bool, typer.Option("--ignore-lease", help="Keep the lease.")] = False,
+    ignore_value: Annotated[
+        bool, typer.Option("--ignore-value", help="Keep the key's current value.")
+    ] = False,
+    ignore_lease: Annotated[
+        bool, typer.Option("--ignore-lease", help="Keep the key's current lease.")
+    ] = False,
     *,
     at: At,
 ) -> None:
@@ -92,7 +98,7 @@ def delete(
     *,
     at: At,
 ) -> None:
-    """Remove a key, or several."""
+    """Delete a key or a range of keys."""
     from etcray.cli import kv
 
     kv.delete(kv.delete_from(context.params), at)
@@ -101,16 +107,17 @@ def delete(
 @app.command()
 def txn(
     interactive: Annotated[
-        bool, typer.Option("--interactive", "-i", help="With prompts; so it is on a terminal.")
+        bool, typer.Option("--interactive", "-i", help="Show prompts (the default on a terminal).")
     ] = False,
     *,
     at: At,
 ) -> None:
-    """Carry out a transaction, read from standard input.
+    """Run a transaction that is read from standard input.
 
-    Comparisons, then what to do if all of them hold, then what to do if not; each part ends with an
-    empty line. A comparison: mod("key") > "0", also create, version, value and lease, with < = != >.
-    An operation: get, put or del with the options of those commands.
+    The input has three parts, each ended by an empty line: comparisons, operations to run if all
+    comparisons succeed, and operations to run otherwise. A comparison looks like mod("key") > "0"; the
+    targets are mod, create, version, value and lease, and the operators < = != >. An operation is get, put
+    or del, with the options of those commands.
     """
     from etcray.cli import kv
 
@@ -126,7 +133,7 @@ class CommandBehindDashes(TyperCommand):
             own, command = args[: args.index("--")], args[args.index("--") + 1 :]
         rest = super().parse_args(ctx, own)
         if ctx.params.get("command"):
-            raise OptionsError("to run a command for each event, put it behind --")
+            raise OptionsError("to run a command for each event, put it after --")
         ctx.params["command"] = command
         return rest
 
@@ -137,22 +144,24 @@ def watch(
     key: Annotated[str | None, typer.Argument(metavar="KEY", show_default=False)] = None,
     range_end: RangeEnd = None,
     command: Annotated[
-        list[str] | None, typer.Argument(metavar="-- COMMAND", help="Run for each event.")
+        list[str] | None,
+        typer.Argument(metavar="-- COMMAND", help="Command to run for each event, after --."),
     ] = None,
     prefix: Prefix = False,
     from_key: FromKey = False,
-    rev: Annotated[int, typer.Option("--rev", help="From this revision on; 0 is now.")] = 0,
+    rev: Annotated[int, typer.Option("--rev", help="Start at this revision; 0 means now.")] = 0,
     prev_kv: PrevKv = False,
     progress_notify: Annotated[
-        bool, typer.Option("--progress-notify", help="Show how far the server is, now and then.")
+        bool, typer.Option("--progress-notify", help="Request periodic progress notifications.")
     ] = False,
     interactive: Annotated[
-        bool, typer.Option("--interactive", "-i", help="Read watch and progress from standard input.")
+        bool,
+        typer.Option("--interactive", "-i", help="Read watch and progress commands from standard input."),
     ] = False,
     *,
     at: At,
 ) -> None:
-    """Show events as they happen, until Ctrl-C."""
+    """Watch a key or a range of keys, until Ctrl-C."""
     from etcray.cli import watch as program
 
     if interactive:

@@ -15,10 +15,10 @@ from etcray.errors import OptionsError
 RENEWALS_PER_TTL: Final = 3
 LEASE_MAX: Final = 2**63 - 1
 
-LeaseId = Annotated[str, typer.Argument(metavar="ID", help="Hexadecimal.", show_default=False)]
+LeaseId = Annotated[str, typer.Argument(metavar="ID", help="Lease ID (hexadecimal).", show_default=False)]
 
 app = Commands()
-lease_app = Commands(help="Leases: keys that vanish when nobody cares.", no_args_is_help=True)
+lease_app = Commands(help="Manage leases (keys with a TTL).", no_args_is_help=True)
 app.add_typer(lease_app, name="lease")
 
 
@@ -27,16 +27,18 @@ def lease_id_from(text: str) -> int:
     try:
         lease = int(text, 16)
     except ValueError as error:
-        raise OptionsError(f"a lease is a hexadecimal number, not {text!r}") from error
+        raise OptionsError(f"a lease ID must be a hexadecimal number, not {text!r}") from error
     if not 0 <= lease <= LEASE_MAX:
-        raise OptionsError(f"a lease is from 0 to {LEASE_MAX:x}, not {text}")
+        raise OptionsError(f"a lease ID must be from 0 to {LEASE_MAX:x}, not {text}")
     return lease
 
 
 @lease_app.command()
 def grant(
-    ttl: Annotated[int, typer.Argument(metavar="TTL", help="Seconds.", show_default=False)],
-    lease_id: Annotated[str, typer.Option("--id", help="Hexadecimal; 0: the server chooses.")] = "0",
+    ttl: Annotated[int, typer.Argument(metavar="TTL", help="Time to live in seconds.", show_default=False)],
+    lease_id: Annotated[
+        str, typer.Option("--id", help="Lease ID (hexadecimal); 0 lets the server choose.")
+    ] = "0",
     *,
     at: At,
 ) -> None:
@@ -49,7 +51,7 @@ def grant(
 
 @lease_app.command()
 def revoke(lease_id: LeaseId, *, at: At) -> None:
-    """End a lease and delete its keys."""
+    """Revoke a lease and delete its keys."""
     number = lease_id_from(lease_id)
     with at.client() as client:
         client.find_lease(number).revoke()
@@ -59,7 +61,7 @@ def revoke(lease_id: LeaseId, *, at: At) -> None:
 @lease_app.command(name="keep-alive")
 def keep_alive(
     lease_id: LeaseId,
-    once: Annotated[bool, typer.Option("--once", help="Renew it once and return.")] = False,
+    once: Annotated[bool, typer.Option("--once", help="Renew the lease once and exit.")] = False,
     *,
     at: At,
 ) -> None:
@@ -85,11 +87,11 @@ def keep_alive(
 @lease_app.command()
 def timetolive(
     lease_id: LeaseId,
-    keys: Annotated[bool, typer.Option("--keys", help="With the keys that are attached.")] = False,
+    keys: Annotated[bool, typer.Option("--keys", help="Also list the attached keys.")] = False,
     *,
     at: At,
 ) -> None:
-    """Show how long a lease still has."""
+    """Show the remaining TTL of a lease."""
     from etcray.cli.output import bytes_json
     from etcray.client import NotFoundError
 
@@ -115,7 +117,7 @@ def timetolive(
 
 @lease_app.command(name="list")
 def list_leases(*, at: At) -> None:
-    """Show the ids of all leases."""
+    """List the IDs of all leases."""
     with at.client() as client:
         found = client.leases()
     lines = [f"found {len(found)} leases", *(f"{number:016x}" for number in found)]

@@ -31,14 +31,24 @@ def lock(
     name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
     command: Annotated[
         list[str] | None,
-        typer.Argument(metavar="-- COMMAND", help="Run while it is held; its exit code is ours."),
+        typer.Argument(
+            metavar="-- COMMAND",
+            help="Command to run while the lock is held; etcray exits with its exit code.",
+        ),
     ] = None,
-    ttl: Annotated[int, typer.Option("--ttl", help="Seconds until a holder that vanished loses it.")] = 10,
+    ttl: Annotated[
+        int,
+        typer.Option(
+            "--ttl", help="TTL of the lease in seconds: a holder that dies loses the lock after this time."
+        ),
+    ] = 10,
     *,
     at: At,
 ) -> None:
-    """Hold a lock while a command runs, or until Ctrl-C. The command finds ETCD_LOCK_KEY and ETCD_LOCK_REV in
-    its environment, and is stopped if the lock is lost."""
+    """Hold a lock while a command runs, or until Ctrl-C.
+
+    The command gets ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and is stopped if the lock is lost.
+    """
     from etcray.cli.output import bytes_json
 
     code = 0
@@ -90,15 +100,17 @@ def _end(child: subprocess.Popen[bytes]) -> None:
 def elect(
     name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
     proposal: Annotated[
-        str | None, typer.Argument(metavar="PROPOSAL", help="What to say as the leader.")
+        str | None, typer.Argument(metavar="PROPOSAL", help="Value to publish as the leader.")
     ] = None,
-    listen: Annotated[bool, typer.Option("--listen", "-l", help="Show who leads; do not take part.")] = False,
+    listen: Annotated[
+        bool, typer.Option("--listen", "-l", help="Observe the election without campaigning.")
+    ] = False,
     *,
     at: At,
 ) -> None:
-    """Take part in an election and lead until Ctrl-C, or watch one."""
+    """Campaign in an election and lead until Ctrl-C, or observe an election."""
     if listen and proposal is not None:
-        raise OptionsError("--listen only listens: leave PROPOSAL out")
+        raise OptionsError("--listen only observes: omit PROPOSAL")
     if not listen and proposal is None:
         raise OptionsError("elect needs a PROPOSAL, or --listen")
     with until_interrupted(), at.client() as client:

@@ -18,29 +18,33 @@ app = Commands()
 def logs(
     actor: Annotated[
         str | None,
-        typer.Argument(metavar="ACTOR", help="Only of member2, gateway0, history or supervisor."),
+        typer.Argument(
+            metavar="ACTOR", help="Show only this actor, such as member2, gateway0, history or supervisor."
+        ),
     ] = None,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Go on until Ctrl-C.")] = False,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Print new events until Ctrl-C.")] = False,
     tail: Annotated[
         int | None,
-        typer.Option("--tail", "-n", min=0, help="Only so many of the newest lines.", show_default=False),
+        typer.Option(
+            "--tail", "-n", min=0, help="Show only this many of the newest lines.", show_default=False
+        ),
     ] = None,
     name: Name = "default",
     data_dir: Annotated[
         str | None,
         typer.Option(
             "--data-dir",
-            help="Where clusters keep their data. Default: that of the running cluster, or ./etcray-data.",
+            help="Data directory. Default: that of the running cluster, or ./etcray-data.",
             show_default=False,
         ),
     ] = None,
     address: Address = None,
     json: Json = False,
 ) -> None:
-    """Show what members, gateways, the history and the supervisor did and met, in order, and why.
+    """Show the event logs of members, gateways, the history and the supervisor, in time order.
 
-    Why the leader changed, slow requests and disks, alarms, changes of members, refused clients, and actors
-    that ended. Also of a cluster that does not run.
+    Events include leader changes, slow requests and disks, alarms, membership changes, rejected clients and
+    actor failures. Also works for a stopped cluster.
     """
     from etcray.cli import logs as program
 
@@ -50,15 +54,15 @@ def logs(
 @app.command()
 def top(
     depth: Annotated[
-        int, typer.Option("--depth", help="Parts of a key that make a prefix: /a/b/ has 2.")
+        int, typer.Option("--depth", help="Number of key segments in a prefix: /a/b/ has 2.")
     ] = 1,
-    interval: Annotated[float, typer.Option("--interval", "-d", help="Seconds between two looks.")] = 2.0,
-    limit: Annotated[int, typer.Option("--limit", "-n", help="At most so many prefixes.")] = 30,
-    once: Annotated[bool, typer.Option("--once", help="One look, and no live table.")] = False,
+    interval: Annotated[float, typer.Option("--interval", "-d", help="Refresh interval in seconds.")] = 2.0,
+    limit: Annotated[int, typer.Option("--limit", "-n", help="Maximum number of prefixes.")] = 30,
+    once: Annotated[bool, typer.Option("--once", help="Print one sample and exit.")] = False,
     *,
     at: PatientAt,
 ) -> None:
-    """Show which prefixes grow: by writes, bytes and watchers. The history answers."""
+    """Show the busiest key prefixes by writes, bytes and watchers. Requires the history."""
     from etcray.cli import top as program
 
     program.top(at, depth=depth, interval=interval, limit=limit, once=once)

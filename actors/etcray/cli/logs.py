@@ -50,7 +50,7 @@ def logs(place: Place, shown: Shown) -> None:
         events = in_order(found, shown.actor)
         if shown.actor is not None and not events:
             known = ", ".join(sorted({event.actor for event in in_order(found)}))
-            raise OptionsError(f"there is no log of {shown.actor!r}. There are: {known or 'none at all'}")
+            raise OptionsError(f"there is no log of {shown.actor!r}. Available logs: {known or 'none'}")
         _print(events if shown.tail is None else events[max(0, len(events) - shown.tail) :], shown)
         if shown.follow:
             _follow(lines, shown)
@@ -102,7 +102,7 @@ def _lines_of(place: Place, until_done: ExitStack) -> Lines:
     except ClusterError as error:
         if not is_here or place.address is not None:
             raise
-        say(f"Only of this machine, because the cluster does not answer: {error}", sys.stderr)
+        say(f"Showing logs of this machine only, because the cluster does not respond: {error}", sys.stderr)
         return Here(directory)
 
 

@@ -22,10 +22,10 @@ TITLES: Final = ("id", "status", "name", "peer URLs", "client URLs", "is learner
 ClientUrls = Mapping[MemberId, tuple[str, ...]]
 """By member."""
 
-Member = Annotated[str, typer.Argument(metavar="MEMBER", help="Its name, or its id.", show_default=False)]
+Member = Annotated[str, typer.Argument(metavar="MEMBER", help="Member name or ID.", show_default=False)]
 
 app = Commands()
-member_app = Commands(help="The members of a running cluster.", no_args_is_help=True)
+member_app = Commands(help="Manage the members of a running cluster.", no_args_is_help=True)
 app.add_typer(member_app, name="member")
 
 
@@ -33,7 +33,7 @@ app.add_typer(member_app, name="member")
 class Changing(Running):
     """A cluster whose members are to change."""
 
-    timeout: Annotated[float, typer.Option("--timeout", help="Seconds until it has to be done.")] = 120.0
+    timeout: Annotated[float, typer.Option("--timeout", help="Timeout in seconds.")] = 120.0
 
     @property
     def tell(self) -> Teller:
@@ -43,36 +43,43 @@ class Changing(Running):
 
 @app.command()
 def resize(
-    nodes: Annotated[int, typer.Argument(metavar="N", help="1, 3, 5 or 7.", show_default=False)],
+    nodes: Annotated[
+        int, typer.Argument(metavar="N", help="Number of voting members: 1, 3, 5 or 7.", show_default=False)
+    ],
     *,
     at: Changing,
 ) -> None:
-    """Have N members: add them, let them catch up and promote them, or remove some, while it serves."""
+    """Resize a running cluster to N voting members. New members join as learners and are then promoted."""
     _show(at, lambda cluster: cluster.resize(nodes, timeout=at.timeout, tell=at.tell))
 
 
 @app.command()
 def move_leader(to: Member, *, at: Changing) -> None:
-    """Have another member lead."""
+    """Transfer leadership to another member."""
     _show(at, lambda cluster: cluster.move_leader(to, timeout=at.timeout, tell=at.tell))
 
 
 @member_app.command(name="list")
 def list_members(*, at: Running) -> None:
-    """Show the members."""
+    """List the members."""
     _show(at, lambda cluster: cluster.status())
 
 
 @member_app.command()
 def add(
     member_name: Annotated[
-        str | None, typer.Argument(metavar="NAME", help="Chosen if left out.", show_default=False)
+        str | None,
+        typer.Argument(
+            metavar="NAME", help="Name of the new member. Generated if omitted.", show_default=False
+        ),
     ] = None,
-    learner: Annotated[bool, typer.Option("--learner", help="It stays a learner, without a vote.")] = False,
+    learner: Annotated[
+        bool, typer.Option("--learner", help="Keep it as a learner (non-voting member).")
+    ] = False,
     *,
     at: Changing,
 ) -> None:
-    """Add a member, start it, let it catch up and promote it."""
+    """Add a member as a learner, start it, and promote it once it has caught up."""
     _show(
         at, lambda cluster: cluster.add_member(member_name, learner=learner, timeout=at.timeout, tell=at.tell)
     )
@@ -80,7 +87,7 @@ def add(
 
 @member_app.command()
 def remove(which: Member, *, at: Changing) -> None:
-    """Remove a member; a leader hands its leadership over first. Its directory is set aside."""
+    """Remove a member and set its directory aside. A leader transfers leadership first."""
     _show(at, lambda cluster: cluster.remove_member(which, timeout=at.timeout, tell=at.tell))
 
 
@@ -89,37 +96,41 @@ def replace(
     which: Member,
     member_name: Annotated[
         str | None,
-        typer.Argument(metavar="NAME", help="Of the new one. Chosen if left out.", show_default=False),
+        typer.Argument(
+            metavar="NAME", help="Name of the new member. Generated if omitted.", show_default=False
+        ),
     ] = None,
     *,
     at: Changing,
 ) -> None:
-    """Add a member, and remove that one as soon as the new one votes."""
+    """Replace a member: add a new one, and remove the old one once the new one is a voter."""
     _show(at, lambda cluster: cluster.replace_member(which, member_name, timeout=at.timeout, tell=at.tell))
 
 
 @member_app.command()
 def promote(which: Member, *, at: Changing) -> None:
-    """Make a learner a voter, as soon as it has caught up."""
+    """Promote a learner to a voter once it has caught up."""
     _show(at, lambda cluster: cluster.promote_member(which, timeout=at.timeout, tell=at.tell))
 
 
 @member_app.command()
 def update(
     which: Member,
-    peer_urls: Annotated[str, typer.Option("--peer-urls", help="With commas.", show_default=False)],
+    peer_urls: Annotated[
+        str, typer.Option("--peer-urls", help="Comma-separated peer URLs.", show_default=False)
+    ],
     *,
     at: Changing,
 ) -> None:
-    """Show other peer URLs for a member. Members of etcray do not need them to find each other."""
+    """Update the peer URLs in the member list. etcray does not use them to connect members."""
     _show(at, lambda cluster: cluster.update_member(which, peer_urls.split(","), timeout=at.timeout))
 
 
 @app.command()
 def restart(*, at: Changing) -> None:
-    """Restart every process, one after the other, while clients go on: a new version takes over.
+    """Do a rolling restart of all processes, for example to upgrade, while the cluster serves clients.
 
-    Install it on every machine before. The timeout is for each process.
+    Install the new version on every machine first. The timeout applies to each process.
     """
     _show(at, lambda cluster: cluster.restart(timeout=at.timeout, tell=at.tell))
 

@@ -41,28 +41,36 @@ class Consistency(StrEnum):
     SERIALIZABLE = "s"
 
 
-Json = Annotated[bool, typer.Option("--json", help="Print JSON and nothing else.")]
+Json = Annotated[bool, typer.Option("--json", help="Print only JSON.")]
 Name = Annotated[str, typer.Option("--name", help="Name of the cluster.")]
 Address = Annotated[
-    str | None, typer.Option("--address", help="A running Ray: auto, or HOST:PORT. Default: one of its own.")
+    str | None,
+    typer.Option(
+        "--address",
+        help="Address of a running Ray cluster: auto or HOST:PORT. Default: the Ray instance that `etcray "
+        "up` starts.",
+    ),
 ]
-DataDirectory = Annotated[str, typer.Option("--data-dir", help="Where clusters keep their data.")]
+DataDirectory = Annotated[
+    str, typer.Option("--data-dir", help="Data directory; each cluster has a subdirectory in it.")
+]
 ConfigFile = Annotated[
     str | None,
     typer.Option(
         "--config-file",
         metavar="FILE",
-        help="etcd's YAML: a line for each option. Options here, and the environment (ETCRAY_LISTEN, "
-        "ETCD_DATA_DIR), come first.",
+        help="Configuration file in etcd's YAML format. Command-line options and environment variables "
+        "(ETCRAY_LISTEN, ETCD_DATA_DIR) take precedence.",
         show_default=False,
     ),
 ]
 Prefix = Annotated[bool, typer.Option("--prefix", help="All keys that start with KEY.")]
-FromKey = Annotated[bool, typer.Option("--from-key", help="All keys that are not smaller than KEY.")]
-PrevKv = Annotated[bool, typer.Option("--prev-kv", help="Show what was there before.")]
+FromKey = Annotated[bool, typer.Option("--from-key", help="All keys greater than or equal to KEY.")]
+PrevKv = Annotated[bool, typer.Option("--prev-kv", help="Also print the previous key-value pair.")]
 Key = Annotated[str, typer.Argument(metavar="KEY", show_default=False)]
 RangeEnd = Annotated[
-    str | None, typer.Argument(metavar="RANGE_END", help="Up to, without, this key.", show_default=False)
+    str | None,
+    typer.Argument(metavar="RANGE_END", help="End of the key range (exclusive).", show_default=False),
 ]
 
 

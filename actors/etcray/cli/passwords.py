@@ -18,7 +18,7 @@ def ask(prompt: str, otherwise: str) -> str:
     try:
         os.close(os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY))
     except OSError as error:
-        raise OptionsError(f"there is no terminal to ask for a password: {otherwise}") from error
+        raise OptionsError(f"cannot prompt for a password without a terminal: {otherwise}") from error
     return getpass(prompt)
 
 
@@ -26,11 +26,11 @@ def of_new(user: str, *, is_interactive: bool) -> str:
     """What it will be. Raises OptionsError."""
     if not is_interactive:
         return read()
-    first = ask(f"Password of {user}: ", "give it on standard input, with --interactive=false")
+    first = ask(f"Password of {user}: ", "pass it on standard input with --interactive=false")
     if not first:
         raise OptionsError("empty password")
     if ask(f"Type password of {user} again for confirmation: ", "") != first:
-        raise OptionsError("these are two different passwords")
+        raise OptionsError("the passwords do not match")
     return first
 
 
@@ -38,7 +38,7 @@ def read() -> str:
     """The first line of standard input. Raises OptionsError."""
     line = sys.stdin.readline().rstrip("\r\n")
     if not line:
-        raise OptionsError("there is no password on standard input")
+        raise OptionsError("no password on standard input")
     return line
 
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from etcray.launching.recovery import Prospect
     from etcray_storage.recover import Survivor
 
-NOTHING_DONE: Final = "Nothing was changed. The same command with --yes does it"
+NOTHING_DONE: Final = "Nothing was changed. Run the same command with --yes to recover"
 
 app = Commands()
 
@@ -24,14 +24,16 @@ app = Commands()
 def recover(
     data_dir: DataDirectory = "./etcray-data",
     name: Name = "default",
-    yes: Annotated[bool, typer.Option("--yes", help="Do it. Otherwise it is only said.")] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Recover. Without this option, only print the plan.")
+    ] = False,
     *,
     at: Answering,
 ) -> None:
-    """Go on after a majority of the members was lost: the one with the longest log becomes the only member.
+    """Recover from the loss of a quorum: the member with the longest log becomes the only member.
 
-    For a cluster that is stopped. Says first what may be lost; members that are left out are set aside, and
-    nobody listens to them any more if they come back elsewhere. `etcray resize` makes it grow again.
+    The cluster must be stopped. The command first reports which writes may be lost. The other members are
+    set aside, and are rejected if they come back. Use `etcray resize` afterwards to add members.
     """
     from etcray.launching.recovery import Recovery
 
@@ -56,7 +58,7 @@ def _next_steps(prospect: Prospect, of_name: str, of_directory: str) -> list[str
     size = min(count for count in VOTERS if count >= min(voters, max(VOTERS)))
     return [
         f"{prospect.chosen.name} is the only member now. Start it with `etcray up{of_name}{of_directory}`",
-        f"Then `etcray resize {size}{of_name}` makes the cluster grow again",
+        f"Then add members with `etcray resize {size}{of_name}`",
     ]
 
 
@@ -65,12 +67,13 @@ def _lines(prospect: Prospect) -> list[str]:
     lines = [f"{survivor.name}: {_described(survivor)}" for survivor in prospect.survivors]
     lines += [f"{voter.name or format(voter.id, 'x')}: lost" for voter in loss.lost_voters]
     lines.append(
-        f"{chosen.name} knows most: entry {chosen.last_index} of term {chosen.last_term}{_when(chosen)}"
+        f"{chosen.name} has the longest log: entry {chosen.last_index} of term "
+        f"{chosen.last_term}{_when(chosen)}"
     )
     if loss.unconfirmed:
         lines.append(
-            f"Its last {loss.unconfirmed} entries were not known to be committed. They are kept, so writes "
-            "that clients saw fail may turn out to be there"
+            f"Its last {loss.unconfirmed} entries are not known to be committed. They are kept, so writes "
+            "that clients saw fail may appear"
         )
     if loss.is_possible:
         lines.append(
@@ -78,7 +81,7 @@ def _lines(prospect: Prospect) -> list[str]:
             f"without {chosen.name}"
         )
     else:
-        lines.append("No acknowledged write is lost: every majority had a member in it that is here")
+        lines.append("No acknowledged write is lost: every quorum included a surviving member")
     return lines
 
 

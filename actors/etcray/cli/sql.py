@@ -33,7 +33,7 @@ def run(
 ) -> None:
     """Carry out one query and print it; what it took goes to standard error."""
     if not text.strip():
-        raise OptionsError("there is no query")
+        raise OptionsError("no query was given")
     with until_interrupted(), at.client() as client:
         result = ask(client, text, parse_parameters(parameters), asked)
         tables.write(result.arrow(), output_format, output)
@@ -79,7 +79,7 @@ def parse_parameters(texts: list[str]) -> Parameters:
     if texts and all(named):
         return {found[1]: parse_value(found[2]) for found in named if found is not None}
     if any(named):
-        raise OptionsError("--param is either NAME=VALUE everywhere, for $NAME, or VALUE everywhere, for ?")
+        raise OptionsError("use either --param NAME=VALUE (for $NAME) or --param VALUE (for ?), not both")
     return [parse_value(text) for text in texts]
 
 

@@ -23,13 +23,11 @@ from etcray.client import Client, EtcrayError
 from etcray.errors import OptionsError
 from etcray.terminal import say
 
-HELP: Final = """\
-A query ends with ; or an empty line. Ctrl-C stops it, Ctrl-D leaves.
-  .tables           what can be asked
-  .describe TABLE   its columns
-  .format FORMAT    table, json or csv
-  .stale on|off     answer at once, from what the history has
-  .help  .quit"""
+HELP: Final = (
+    "End a query with ; or an empty line. Ctrl-C cancels it, Ctrl-D exits.\n  .tables           list the "
+    "tables\n  .describe TABLE   show its columns\n  .format FORMAT    table, json or csv\n  .stale "
+    "on|off     do not wait for the history to catch up\n  .help  .quit"
+)
 
 KEYWORDS: Final = """
 SELECT FROM WHERE GROUP BY ORDER LIMIT JOIN LEFT USING HAVING WITH AS DISTINCT UNION ALL EXCEPT INTERSECT
@@ -64,7 +62,7 @@ def run(at: At, asked: Asked) -> None:
             key_bindings=_keys(),
             prompt_continuation="   ... ",
         )
-        print("SQL over all revisions; .help says more")
+        print("SQL over the history of all keys; type .help for help")
         while True:
             try:
                 text = session.prompt("etcray> ").strip()
@@ -117,7 +115,7 @@ def _command(text: str, settings: _Settings) -> str | None:
         case [".stale", ("on" | "off") as chosen]:
             settings.asked = settings.asked._replace(stale=chosen == "on")
             return None
-    raise OptionsError(f"no such command: {text}. .help shows them")
+    raise OptionsError(f"no such command: {text}. Type .help for a list")
 
 
 def _keys() -> KeyBindings:

@@ -62,9 +62,9 @@ class Row(NamedTuple):
 def top(at: At, *, depth: int, interval: float, limit: int, once: bool) -> None:
     """Live on a terminal, until Ctrl-C; elsewhere one look after the other."""
     if not 1 <= depth <= DEPTH_MAX:
-        raise OptionsError(f"--depth is from 1 to {DEPTH_MAX}, not {depth}")
+        raise OptionsError(f"--depth must be from 1 to {DEPTH_MAX}, not {depth}")
     if interval < INTERVAL_SECONDS_MIN or limit < 1:
-        raise OptionsError(f"--interval is {INTERVAL_SECONDS_MIN} or more, --limit 1 or more")
+        raise OptionsError(f"--interval must be at least {INTERVAL_SECONDS_MIN}, and --limit at least 1")
     with until_interrupted(), at.client() as client:
         looks = (rows[:limit] for rows in _looks(client, depth, interval))
         if at.json:
@@ -151,7 +151,7 @@ def _table(rows: list[Row], endpoint: str) -> Table:
     from rich.table import Table
     from rich.text import Text
 
-    caption = "measuring" if not rows else "the prefixes that grow most; Ctrl-C ends"
+    caption = "measuring" if not rows else "fastest-growing prefixes; Ctrl-C exits"
     table = Table(box=None, pad_edge=False, header_style="dim", title=endpoint, caption=caption)
     for title in TITLES:
         table.add_column(title, justify="left" if title == "prefix" else "right", no_wrap=True)

@@ -61,7 +61,7 @@ def parse_condition(line: str) -> Condition:
     """Raises ValueError, saying what is wrong."""
     match = _CONDITION.fullmatch(line)
     if match is None:
-        raise ValueError('a comparison is target("key") relation "operand", as in mod("a") > "0"')
+        raise ValueError('a comparison has the form target("key") operator "operand", such as mod("a") > "0"')
     target = _TARGETS.get(match["target"].lower())
     if target is None:
         raise ValueError(f"{match['target']} is not one of mod, create, version, value and lease")
@@ -73,7 +73,9 @@ def parse_condition(line: str) -> Condition:
     try:
         number = int(operand, 16 if target is Lease else 10)
     except ValueError as error:
-        raise ValueError(f"{match['target']} is a number, {match['operand']} is not") from error
+        raise ValueError(
+            f"{match['target']} must be compared with a number, not {match['operand']}"
+        ) from error
     return compare(target(key), number)
 
 
@@ -85,12 +87,12 @@ def split_operation(line: str) -> list[str]:
     while position < len(line):
         match = _WORD.match(line, position)
         if match is None:
-            raise ValueError(f"a quote is not closed at {line[position:]!r}")
+            raise ValueError(f"unclosed quote at {line[position:]!r}")
         pieces = (_unquote(piece) for piece in _PIECE.findall(match["word"]))
         words.append(b"".join(pieces).decode("utf-8", "surrogateescape"))
         position = match.end()
     if not words:
-        raise ValueError("an operation is get, put or del")
+        raise ValueError("an operation must be get, put or del")
     return words
 
 
@@ -123,5 +125,5 @@ def _escaped(match: re.Match[str]) -> bytes:
         return chr(int(match["short"] or match["long"], 16)).encode("utf-8", "surrogatepass")
     known = _CHARACTERS.get(match["char"])
     if known is None:
-        raise ValueError(f"\\{match['char']} is no escape")
+        raise ValueError(f"\\{match['char']} is not a valid escape")
     return known

@@ -33,19 +33,19 @@ User = Annotated[str, typer.Argument(metavar="USER", show_default=False)]
 Role = Annotated[str, typer.Argument(metavar="ROLE", show_default=False)]
 Key = Annotated[str, typer.Argument(metavar="KEY", show_default=False)]
 EndKey = Annotated[
-    str | None, typer.Argument(metavar="ENDKEY", help="Up to, without, this key.", show_default=False)
+    str | None, typer.Argument(metavar="ENDKEY", help="End of the key range (exclusive).", show_default=False)
 ]
 Interactive = Annotated[
     bool,
     typer.Option(
         "--interactive/--no-interactive",
-        help="Ask for the password on the terminal; with --interactive=false it is a line of standard input.",
+        help="Prompt for the password; with --interactive=false, read it from standard input.",
     ),
 ]
 
-user_app = Commands(help="Users, who have roles.", no_args_is_help=True)
-role_app = Commands(help="Roles, which may read or write keys.", no_args_is_help=True)
-auth_app = Commands(help="Whether everybody has to be a user.", no_args_is_help=True)
+user_app = Commands(help="Manage users.", no_args_is_help=True)
+role_app = Commands(help="Manage roles and their key permissions.", no_args_is_help=True)
+auth_app = Commands(help="Enable or disable authentication.", no_args_is_help=True)
 
 app = Commands()
 app.add_typer(user_app, name="user")
@@ -67,22 +67,30 @@ def add(
         str,
         typer.Argument(
             metavar="USER",
-            help="Or USER:PASSWORD; others may see that for a moment.",
+            help="User name, or USER:PASSWORD (briefly visible to other local users).",
             show_default=False,
         ),
     ],
     interactive: Interactive = True,
     new_user_password: Annotated[
         str | None,
-        typer.Option("--new-user-password", help="So may they here.", show_default=False),
+        typer.Option(
+            "--new-user-password",
+            help="Password of the new user (briefly visible to other local users).",
+            show_default=False,
+        ),
     ] = None,
     no_password: Annotated[
-        bool, typer.Option("--no-password", help="Only a certificate with this common name is the user.")
+        bool,
+        typer.Option(
+            "--no-password",
+            help="Create a user who authenticates only by a client certificate with this common name.",
+        ),
     ] = False,
     *,
     at: At,
 ) -> None:
-    """Add a user. The password is asked for."""
+    """Add a user. Prompts for the password."""
     from etcray.cli import passwords
 
     passwords.hide(new_user_password or "")
@@ -108,7 +116,7 @@ def delete(user: User, *, at: At) -> None:
 @user_app.command()
 def get(
     user: User,
-    detail: Annotated[bool, typer.Option("--detail", help="With what the roles may do.")] = False,
+    detail: Annotated[bool, typer.Option("--detail", help="Also show the permissions of each role.")] = False,
     *,
     at: At,
 ) -> None:
@@ -126,7 +134,7 @@ def get(
 
 @user_app.command(name="list")
 def list_users(*, at: At) -> None:
-    """Show the names of all users."""
+    """List all users."""
     with at.client() as client:
         names = client.auth.users()
     at.answer({"users": names}, names)
@@ -134,7 +142,7 @@ def list_users(*, at: At) -> None:
 
 @user_app.command(cls=AsksForPassword)
 def passwd(user: User, interactive: Interactive = True, *, at: At) -> None:
-    """Change a user's password, which is asked for."""
+    """Change a user's password. Prompts for the new one."""
     from etcray.cli import passwords
 
     password = passwords.of_new(user, is_interactive=interactive)
@@ -145,7 +153,7 @@ def passwd(user: User, interactive: Interactive = True, *, at: At) -> None:
 
 @user_app.command(name="grant-role")
 def grant_role(user: User, role: Role, *, at: At) -> None:
-    """Give a user a role."""
+    """Grant a role to a user."""
     with at.client() as client:
         client.auth.grant_role(user, role)
     at.answer({"user": user, "role": role, "granted": True}, [f"Role {role} is granted to user {user}"])
@@ -153,7 +161,7 @@ def grant_role(user: User, role: Role, *, at: At) -> None:
 
 @user_app.command(name="revoke-role")
 def revoke_role(user: User, role: Role, *, at: At) -> None:
-    """Take a role from a user."""
+    """Revoke a role from a user."""
     with at.client() as client:
         client.auth.revoke_role(user, role)
     at.answer({"user": user, "role": role, "granted": False}, [f"Role {role} is revoked from user {user}"])
@@ -172,7 +180,7 @@ def add_role(role: Role, *, at: At) -> None:
 
 @role_app.command(name="delete")
 def delete_role(role: Role, *, at: At) -> None:
-    """Delete a role, and take it from all users."""
+    """Delete a role and revoke it from all users."""
     with at.client() as client:
         client.auth.delete_role(role)
     at.answer({"role": role, "deleted": True}, [f"Role {role} deleted"])
@@ -180,7 +188,7 @@ def delete_role(role: Role, *, at: At) -> None:
 
 @role_app.command(name="get")
 def get_role(role: Role, *, at: At) -> None:
-    """Show what a role may read and write."""
+    """Show a role's permissions."""
     with at.client() as client:
         found = client.auth.role(role)
     at.answer({"role": role, "permissions": _permissions_json(found)}, _role_lines(found))
@@ -188,7 +196,7 @@ def get_role(role: Role, *, at: At) -> None:
 
 @role_app.command(name="list")
 def list_roles(*, at: At) -> None:
-    """Show the names of all roles."""
+    """List all roles."""
     with at.client() as client:
         names = client.auth.roles()
     at.answer({"roles": names}, names)
@@ -199,7 +207,7 @@ class Keys(Options):
     """More keys than one."""
 
     prefix: Annotated[bool, typer.Option("--prefix", help="All keys that start with KEY.")] = False
-    from_key: Annotated[bool, typer.Option("--from-key", help="All keys that are not smaller than KEY.")] = (
+    from_key: Annotated[bool, typer.Option("--from-key", help="All keys greater than or equal to KEY.")] = (
         False
     )
 
@@ -211,7 +219,7 @@ class Keys(Options):
         try:
             found = key_interval(start or b"", last, prefix=self.prefix, from_key=self.from_key)
         except ValueError as error:
-            raise OptionsError("give only one of ENDKEY, --prefix and --from-key") from error
+            raise OptionsError("ENDKEY, --prefix and --from-key are mutually exclusive") from error
         return found[0] or b"\0", found[1]
 
 
@@ -225,7 +233,7 @@ def grant_permission(
     keys: Keys,
     at: At,
 ) -> None:
-    """Let a role read or write a key, or several."""
+    """Grant a role permission to read or write a key or a range of keys."""
     start, end = keys.interval(key, endkey)
     with at.client() as client:
         client.auth.grant_permission(role, right.value, start, end or None)
@@ -234,7 +242,7 @@ def grant_permission(
 
 @role_app.command(name="revoke-permission")
 def revoke_permission(role: Role, key: Key, endkey: EndKey = None, *, keys: Keys, at: At) -> None:
-    """Take back what was granted, for exactly these keys."""
+    """Revoke a permission. The key range must match the grant exactly."""
     start, end = keys.interval(key, endkey)
     with at.client() as client:
         client.auth.revoke_permission(role, start, end or None)
@@ -279,7 +287,7 @@ def _permissions_json(role: FoundRole) -> list[dict[str, Any]]:
 
 @auth_app.command()
 def enable(*, at: At) -> None:
-    """From now on everybody has to be a user. There is one named root, who may do everything."""
+    """Enable authentication. Requires a user named root, who has all permissions."""
     from etcray.client import PreconditionError
     from etcray_storage.errors import ROOT_ROLE_NOT_EXIST
 
@@ -299,7 +307,7 @@ def enable(*, at: At) -> None:
 
 @auth_app.command()
 def disable(*, at: At) -> None:
-    """From now on everybody may do everything again."""
+    """Disable authentication: every client may then do everything."""
     with at.client() as client:
         client.auth.disable()
     at.answer({"enabled": False}, ["Authentication Disabled"])
@@ -307,7 +315,7 @@ def disable(*, at: At) -> None:
 
 @auth_app.command()
 def status(*, at: At) -> None:
-    """Show whether it is so."""
+    """Show whether authentication is enabled."""
     with at.client() as client:
         found = client.auth.status()
     state = str(found.is_enabled).lower()

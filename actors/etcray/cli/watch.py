@@ -83,7 +83,7 @@ def _obey(client: Client, line: str, read_line: ReadLine, at: At) -> None:
         client.request_progress()
         return
     if verb != "watch":
-        raise OptionsError(f"{line!r}: say watch or progress")
+        raise OptionsError(f"{line!r}: expected watch or progress")
     try:
         parameters = read_line("watch", words)
     except OptionsError as error:

@@ -68,7 +68,7 @@ class Connection(asyncio.Protocol):
     def begin(self, call: Call, request: bytes | None = None) -> None:
         """With its only request, if there is just one. Raises `CallError`."""
         if not self._http2.is_usable:
-            raise CallError(Code.UNAVAILABLE, self._loss or "the server ends", Reach.NOBODY)
+            raise CallError(Code.UNAVAILABLE, self._loss or "the server is shutting down", Reach.NOBODY)
         self._http2.begin(call, time.monotonic())
         if request is not None:
             self._http2.send(call, request, is_last=True)
@@ -85,7 +85,7 @@ class Connection(asyncio.Protocol):
         await self._wait(call, until, lambda: call.is_over)
         if call.failure is None and call.messages:
             return self._http2.take(call)
-        raise call.failure or CallError(Code.INTERNAL, "an answer without a message", Reach.OPEN)
+        raise call.failure or CallError(Code.INTERNAL, "the response has no message", Reach.OPEN)
 
     async def next_message(self, call: Call, until: float) -> bytes | None:
         """None at the end. Raises `CallError`."""
@@ -117,7 +117,7 @@ class Connection(asyncio.Protocol):
                     changed.clear()
                     await changed.wait()
         except TimeoutError:
-            failure = CallError(Code.DEADLINE_EXCEEDED, "no answer in time", call.reach)
+            failure = CallError(Code.DEADLINE_EXCEEDED, "timed out waiting for a response", call.reach)
             self.cancel(call)
             raise failure from None
         except BaseException:
@@ -142,7 +142,7 @@ class Connection(asyncio.Protocol):
             self._is_told.set()
         self._flush()
         if self._http2.is_done:
-            self._lose("the server ends")
+            self._lose("the server is shutting down")
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
@@ -221,7 +221,7 @@ async def _connect(endpoint: str, tls: Tls) -> Connection | CallError:
         try:
             addresses = [*await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
         except OSError as error:
-            return CallError(Code.UNAVAILABLE, f"cannot look up {host}: {error}", Reach.NOBODY)
+            return CallError(Code.UNAVAILABLE, f"cannot resolve {host}: {error}", Reach.NOBODY)
     for address in addresses:
         connection = Connection(endpoint, tls)
         try:
@@ -230,7 +230,7 @@ async def _connect(endpoint: str, tls: Tls) -> Connection | CallError:
         except CallError as error:
             reason = error.message
         except OSError as error:
-            reason = explain(error) or "it does not greet as a gRPC server"
+            reason = explain(error) or "it is not a gRPC server"
         else:
             return connection
         connection.close()
@@ -298,7 +298,7 @@ class AsyncChannels:
             async with asyncio.timeout(until - time.monotonic()):
                 found = await asyncio.shield(newest)
         except TimeoutError:
-            found = CallError(Code.DEADLINE_EXCEEDED, f"no connection to {endpoint} in time", Reach.NOBODY)
+            found = CallError(Code.DEADLINE_EXCEEDED, f"timed out connecting to {endpoint}", Reach.NOBODY)
         if isinstance(found, CallError):
             raise CallError(*found.args)
         return found

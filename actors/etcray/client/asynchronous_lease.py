@@ -109,7 +109,7 @@ class AsyncSession:
 
     async def open(self) -> Self:
         """Raises what granting a lease raises."""
-        assert self._lease is None, "a session is opened once"
+        assert self._lease is None, "a session can be opened only once"
         self._lease = await grant(self._client, self._ttl)
         await self._lease.keep_alive(self._on_lost)
         return self
@@ -148,6 +148,6 @@ async def leave_block(
         if error is None and lost is None:
             raise
         if not isinstance(failure, LeaseLostError):
-            logger.warning("not released, it ends with its lease: %s", failure)
+            logger.warning("could not release; it expires with its lease: %s", failure)
     if lost is not None and (loss_is_news(error) or (owner is not None and owner.was_interrupted(error))):
         raise lost from error

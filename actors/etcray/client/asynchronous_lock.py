@@ -80,7 +80,7 @@ class _Driver:
                 left = None if self._deadline is None else max(0.0, self._deadline - time.monotonic())
                 batch = await step.watch.next_batch(left)
                 if batch is None:
-                    raise LockTimeoutError(Code.DEADLINE_EXCEEDED, "the lock did not become free in time")
+                    raise LockTimeoutError(Code.DEADLINE_EXCEEDED, "timed out waiting for the lock")
                 return batch
             case Emit():
                 return None
@@ -158,7 +158,7 @@ class AsyncLock(_Contender):
         """True once it is held; False if it did not become free for `timeout` seconds, 0 for a try.
 
         Raises LeaseLostError if the lease is lost while waiting."""
-        assert self._place is None, f"lock {self.name!r} is held already by this instance"
+        assert self._place is None, f"lock {self.name!r} is already held by this instance"
         session = self._given or await AsyncSession(self._client, self._ttl).open()
         session.lease.check_process()
         try:
@@ -203,7 +203,7 @@ class AsyncLock(_Contender):
     async def __aenter__(self) -> Self:
         if not await self.acquire(self._timeout):
             raise LockTimeoutError(
-                Code.DEADLINE_EXCEEDED, f"lock {self.name!r} did not become free in {self._timeout} s"
+                Code.DEADLINE_EXCEEDED, f"timed out waiting for lock {self.name!r} after {self._timeout} s"
             )
         self._owner = Owner(self._its_session.lease)
         return self

@@ -69,7 +69,7 @@ class Connection:
                 if left > 0.0:
                     self._attend(left)
                 else:
-                    self._lose("it does not greet as a gRPC server")
+                    self._lose("it is not a gRPC server")
             if self._loss:
                 raise CallError(Code.UNAVAILABLE, self._loss, Reach.NOBODY)
 
@@ -85,7 +85,7 @@ class Connection:
         """With its only request, if there is just one. Raises `CallError`."""
         with self._lock:
             if not self._http2.is_usable:
-                raise CallError(Code.UNAVAILABLE, self._loss or "the server ends", Reach.NOBODY)
+                raise CallError(Code.UNAVAILABLE, self._loss or "the server is shutting down", Reach.NOBODY)
             self._http2.begin(call, time.monotonic())
             if request is not None:
                 self._http2.send(call, request, is_last=True)
@@ -102,7 +102,7 @@ class Connection:
             self._wait(call, until, lambda: call.is_over)
             if call.failure is None and call.messages:
                 return self._http2.take(call)
-        raise call.failure or CallError(Code.INTERNAL, "an answer without a message", Reach.OPEN)
+        raise call.failure or CallError(Code.INTERNAL, "the response has no message", Reach.OPEN)
 
     def next_message(self, call: Call, until: float) -> bytes | None:
         """None at the end. Raises `CallError`."""
@@ -136,7 +136,7 @@ class Connection:
             while not is_enough():
                 left = until - time.monotonic()
                 if left <= 0.0:
-                    raise CallError(Code.DEADLINE_EXCEEDED, "no answer in time", call.reach)
+                    raise CallError(Code.DEADLINE_EXCEEDED, "timed out waiting for a response", call.reach)
                 if self._is_attended:
                     self._stand_by(call, left)
                 else:
@@ -286,7 +286,7 @@ class Channel:
             found = newest.result(max(0.0, until - time.monotonic()))
         except TimeoutError:
             found = CallError(
-                Code.DEADLINE_EXCEEDED, f"no connection to {self._endpoint} in time", Reach.NOBODY
+                Code.DEADLINE_EXCEEDED, f"timed out connecting to {self._endpoint}", Reach.NOBODY
             )
         if isinstance(found, CallError):
             raise CallError(*found.args)
@@ -311,7 +311,7 @@ def _close(made: Future[Connection | CallError]) -> None:
 
 def _connect(endpoint: str, tls: Tls, until: float) -> Connection:
     """To the first of its addresses that answers. Raises `CallError`."""
-    reason = "no time is left"
+    reason = "timed out"
     for address in known_addresses(endpoint) or _look_up(endpoint, until):
         end = min(until, time.monotonic() + connect_seconds(endpoint))
         connected = open_socket(address)
@@ -349,7 +349,7 @@ def _look_up(endpoint: str, until: float) -> list[Address]:
     try:
         return found.result(max(0.0, until - time.monotonic()))
     except (OSError, TimeoutError) as error:
-        raise CallError(Code.UNAVAILABLE, f"cannot look up {host}: {error}", Reach.NOBODY) from error
+        raise CallError(Code.UNAVAILABLE, f"cannot resolve {host}: {error}", Reach.NOBODY) from error
 
 
 class Channels:

@@ -29,7 +29,7 @@ class Condition:
         self.message = message
 
     def __bool__(self) -> bool:
-        raise TypeError("a condition is judged by the store: hand it to compare()")
+        raise TypeError("a condition is evaluated by the server: pass it to compare()")
 
 
 class Target(ABC, Generic[Operand]):

@@ -30,7 +30,7 @@ class BeginsAnew(Protocol):
         """In a child, before anything else happens there."""
 
 
-PARENT: Final = "the process that this one was forked from"
+PARENT: Final = "the parent process"
 """For messages."""
 
 _generation = 0

@@ -135,10 +135,10 @@ def identity_of(user: str | None, password: str | None, token: str | None) -> Id
     """Raises ValueError if they do not go together."""
     if token is not None:
         if user is not None or password is not None:
-            raise ValueError("a token says who asks: give it, or a user and the password")
+            raise ValueError("pass either a token, or a user and a password")
         return Bearer(token)
     if user is None and password is None:
         return None
     if not user or password is None:
-        raise ValueError("a user and the password go together: give both, or neither")
+        raise ValueError("pass both user and password, or neither")
     return Identity(user, password)

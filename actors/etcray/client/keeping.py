@@ -69,7 +69,7 @@ class OwnedLease(Belonging):
         if self.lost.is_set():
             return
         self.lost.set()
-        logger.error("lease %x is lost: its keys are gone, or will be soon", self.id)
+        logger.error("lease %x is lost: its keys are deleted, or will be soon", self.id)
         for tell in tuple(self._on_lost):
             try:
                 tell()

@@ -92,7 +92,7 @@ def range_request(key: Data, range_end: Data | None, options: RangeOptions) -> r
     start, end = _interval(key, range_end, fields)
     sort, is_descending = fields.pop("sort", "key"), fields.pop("descending", False)
     if sort not in _SORT_TARGETS:
-        raise ValueError(f"sort is one of {', '.join(_SORT_TARGETS)}, not {sort!r}")
+        raise ValueError(f"sort must be one of {', '.join(_SORT_TARGETS)}, not {sort!r}")
     orders = rpc_pb2.RangeRequest.SortOrder
     # Key order is what a range gives by itself; asking for it would cost the server a sort.
     order = orders.DESCEND if is_descending else orders.NONE if sort == "key" else orders.ASCEND

@@ -51,7 +51,7 @@ def _parse_endpoint(endpoint: str, is_secure: bool) -> str:
         address = f"{address}:{PORT_DEFAULT}"
     port = address.rpartition(":")[2]
     if not address.startswith("unix:") and not (port.isdecimal() and int(port) < 65536):
-        raise ValueError(f"an endpoint is HOST:PORT, not {endpoint}")
+        raise ValueError(f"an endpoint must be HOST:PORT, not {endpoint}")
     return ("https://" if is_secure and not address.startswith("unix:") else "") + address
 
 

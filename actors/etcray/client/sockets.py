@@ -47,7 +47,7 @@ def host_and_port(endpoint: str) -> tuple[str, int]:
     """Raises ValueError if there is no port."""
     host, _, port = endpoint.removeprefix(SECURE).rpartition(":")
     if not port.isdecimal():
-        raise ValueError(f"{endpoint}: an endpoint is HOST:PORT")
+        raise ValueError(f"{endpoint}: an endpoint must be HOST:PORT")
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 

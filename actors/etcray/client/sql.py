@@ -248,7 +248,7 @@ def answer_of(
     except (OSError, http.client.HTTPException) as error:
         host = f"[{connection.host}]" if ":" in connection.host else connection.host
         where = f"{host}:{connection.port}"
-        raise UnavailableError(Code.UNAVAILABLE, f"no answer from {where}: {explain(error)}") from error
+        raise UnavailableError(Code.UNAVAILABLE, f"no response from {where}: {explain(error)}") from error
     finally:
         connection.close()
     if response.status != http.HTTPStatus.OK:
@@ -294,7 +294,7 @@ def _plain(parameters: Parameters | None) -> object:
     if parameters is None:
         return []
     if isinstance(parameters, str | bytes):
-        raise TypeError("parameters are a list for ?, or a mapping for $name; not a single text")
+        raise TypeError("parameters must be a list (for ?) or a mapping (for $name), not a single string")
     if isinstance(parameters, Mapping):
         return {str(name): _parameter(value) for name, value in parameters.items()}
     return [_parameter(value) for value in parameters]
@@ -305,4 +305,4 @@ def _parameter(value: Parameter) -> object:
         return {"base64": base64.b64encode(value).decode()}
     if value is None or isinstance(value, bool | int | float | str):
         return value
-    raise TypeError(f"a parameter is None, a bool, a number, a text or bytes, not {type(value).__name__}")
+    raise TypeError(f"a parameter must be None, a bool, a number, str or bytes, not {type(value).__name__}")

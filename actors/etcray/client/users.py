@@ -110,7 +110,7 @@ def grant_permission(
 ) -> Call[None]:
     start, end = key_interval(key, range_end, prefix=prefix, from_key=from_key)
     if right not in _TYPES:
-        raise ValueError(f"a right is one of {', '.join(_TYPES)}, not {right!r}")
+        raise ValueError(f"a permission must be one of {', '.join(_TYPES)}, not {right!r}")
     permission = auth_pb2.Permission(permType=_TYPES[right], key=start, range_end=end)
     return change("RoleGrantPermission", rpc_pb2.AuthRoleGrantPermissionRequest(name=role, perm=permission))
 

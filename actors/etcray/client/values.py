@@ -16,7 +16,7 @@ def to_bytes(data: Data) -> bytes:
         return data
     if isinstance(data, str):
         return data.encode()
-    raise TypeError(f"a key or a value is str or bytes, not {type(data).__name__}")
+    raise TypeError(f"a key or a value must be str or bytes, not {type(data).__name__}")
 
 
 def prefix_end(prefix: bytes) -> bytes:
@@ -33,7 +33,7 @@ def key_interval(key: Data, range_end: Data | None, *, prefix: bool, from_key: b
     An empty key with `prefix` or `from_key` means every key; the API spells that as a zero byte.
     """
     if (range_end is not None) + prefix + from_key > 1:
-        raise ValueError("give only one of range_end, prefix and from_key")
+        raise ValueError("range_end, prefix and from_key are mutually exclusive")
     start = to_bytes(key)
     if range_end is not None:
         return start, to_bytes(range_end)

@@ -287,7 +287,7 @@ class ClientWatches:
         self._is_connected = False
         self._failures = 0
         self._jitter = jitter
-        self.last_failure = (Code.DEADLINE_EXCEEDED, "no answer in time")
+        self.last_failure = (Code.DEADLINE_EXCEEDED, "timed out waiting for a response")
         """Why the last stream ended; for those who waited in vain."""
 
     @property

@@ -93,5 +93,7 @@ class RequestNotes:
             for _ in asked:
                 self._waiting.popleft()
         if self._lost and not self._waiting:
-            self._note("trouble", reason=f"{self._lost} requests are missing in the table requests")
+            self._note(
+                "trouble", reason=f"{self._lost} requests are missing from the audit log (table requests)"
+            )
             self._lost = 0

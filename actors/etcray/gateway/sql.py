@@ -58,7 +58,7 @@ _CLIENT_CLOSED_REQUEST: Final = 499
 STALE_PATIENCE_SECONDS: Final = 0.1
 """A stale query waits for members as long as this, and for longer only while one of them answers."""
 
-AWAY: Final = "the history is being opened, or started again: ask again in a moment"
+AWAY: Final = "the history is starting or restarting: retry in a moment"
 ABSENT: Final = "this cluster runs without history: start it without --no-history"
 
 
@@ -124,11 +124,11 @@ class SqlApi:
     async def handle(self, request: HttpRequest) -> HttpResponse:
         by = await self._context.caller_of(request)
         if request.too_large or len(request.body) > SQL_BODY_BYTES_MAX:
-            return error_response(413, "invalid", f"a request may have {SQL_BODY_BYTES_MAX} bytes")
+            return error_response(413, "invalid", f"a request may have at most {SQL_BODY_BYTES_MAX} bytes")
         try:
             body = _decode_body(request.body)
         except msgspec.DecodeError as error:
-            return error_response(400, "invalid", f"the request is not as it should be: {error}")
+            return error_response(400, "invalid", f"invalid request: {error}")
         if body.timeout_ms < 0 or body.rows_max < 0:
             return error_response(400, "invalid", "timeout_ms and rows_max cannot be negative")
         channel = self.channel
@@ -137,7 +137,7 @@ class SqlApi:
             return error_response(status, "unavailable", message)
         if self._running >= SQL_REQUESTS_MAX:
             return error_response(
-                429, "busy", f"{SQL_REQUESTS_MAX} queries run at this gateway: ask again later"
+                429, "busy", f"{SQL_REQUESTS_MAX} queries are already running at this gateway: retry later"
             )
         self._running += 1
         try:

@@ -62,7 +62,7 @@ class TreeApi:
         try:
             question = _decode(request.body or b"{}")
         except msgspec.DecodeError as error:
-            return error_response(400, "invalid", f"the request is not as it should be: {error}")
+            return error_response(400, "invalid", f"invalid request: {error}")
         began_at, by, code, sent = time.monotonic(), None, Code.CANCELED, b""
         try:
             by = await self._context.caller_of(request)

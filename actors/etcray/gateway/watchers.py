@@ -41,7 +41,7 @@ class WatchersApi:
     async def handle(self, request: HttpRequest) -> HttpResponse:
         depth = parse_qs(urlsplit(request.target).query).get("depth", ["1"])[0]
         if not depth.isdecimal() or not 1 <= int(depth) <= DEPTH_MAX:
-            return error_response(400, "invalid", f"depth is from 1 to {DEPTH_MAX}")
+            return error_response(400, "invalid", f"depth must be from 1 to {DEPTH_MAX}")
         await self._context.may(await self._context.caller_of(request), Right.RANGE, b"\0", b"\0")
         prefixes = await asyncio.to_thread(_count, self._hub.index.buckets(), int(depth))
         return json_response(200, Watchers(self._context.place, prefixes))

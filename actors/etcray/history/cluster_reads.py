@@ -176,7 +176,7 @@ class ClusterReads:
                     break
                 avoided.clear()
                 time.sleep(min(RETRY_SECONDS, remaining))
-        raise NoAnswerError("no member could say how far the cluster is: there is no leader, or it is busy")
+        raise NoAnswerError("no member could confirm the current revision: there is no leader, or it is busy")
 
     def _choose(self, avoided: set[MemberId]) -> MemberId:
         members = self._channels.members

@@ -86,7 +86,7 @@ def _align(log: Log, tables: Tables, directory: DataDirectory) -> None:
     applied, term = tables.applied_index, tables.applied_term
     if log.is_new and directory.identity.complete:
         raise StorageCorruptError(
-            f"{directory.path}: the log is gone, and with it votes and acks that this member gave. "
+            f"{directory.path}: the log is missing, including this member's votes and acknowledgements. "
             "Rebuild this member from its peers."
         )
     if log.base_index > applied:

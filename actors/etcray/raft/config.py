@@ -42,7 +42,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_report_s: float = SNAPSHOT_REPORT_SECONDS_MAX
 
     def __post_init__(self) -> None:
-        assert self.member > 0, f"member {self.member} is nobody"
+        assert self.member > 0, f"{self.member} is not a valid member id"
         assert 0 < self.heartbeat_s < self.election_s, (
             f"heartbeat {self.heartbeat_s} s must be shorter than election timeout {self.election_s} s"
         )

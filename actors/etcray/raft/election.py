@@ -54,7 +54,7 @@ def campaign_if_wanted(state: State) -> None:
     if not wanted_at or wanted_at != state.log.last_index or state.installing is not None:
         return
     if state.is_voter and not state.newest_committed_change():
-        state.cause = Cause("asked to take over")
+        state.cause = Cause("leadership transfer requested")
         _become_candidate(state, transfer=True)
 
 
@@ -75,7 +75,7 @@ def leader_suspected(state: State) -> None:
 def _become_pre_candidate(state: State) -> None:
     assert state.leading is None, "a leader does not campaign"
     if state.leader != NOBODY:
-        state.cause = Cause(f"silent for {1000 * (state.now - state.leader_heard_at):.0f} ms")
+        state.cause = Cause(f"leader was silent for {1000 * (state.now - state.leader_heard_at):.0f} ms")
     state.role = Role.PRE_CANDIDATE
     state.leader = NOBODY
     state.votes = {state.member: True}

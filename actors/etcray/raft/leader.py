@@ -38,7 +38,8 @@ def propose(state: State, leading: Leadership, data: bytes, kind: EntryKind) -> 
     if leading.uncommitted_bytes and leading.uncommitted_bytes + size > state.config.uncommitted_bytes_max:
         raise ProposalDroppedError(
             DropReason.BYTES,
-            f"{leading.uncommitted_bytes} bytes are proposed and not committed; no room for {size}",
+            f"{leading.uncommitted_bytes} bytes are proposed and not committed; {size} more would exceed "
+            "the limit",
         )
     index = _append(state, data, kind)
     leading.uncommitted.append((index, size))
@@ -226,7 +227,9 @@ def _confirm_reads(state: State, leading: Leadership) -> None:
 def tick(state: State, leading: Leadership) -> None:
     config = state.config
     if leading.voter_progress and state.now >= state.quorum_heard_at() + config.election_s:
-        state.cause = Cause(f"no majority heard for {1000 * (state.now - state.quorum_heard_at()):.0f} ms")
+        state.cause = Cause(
+            f"no response from a quorum for {1000 * (state.now - state.quorum_heard_at()):.0f} ms"
+        )
         state.become_follower(state.term, NOBODY)
         return
     if transfer.is_over(state, leading):

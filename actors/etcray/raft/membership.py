@@ -40,10 +40,10 @@ from etcray_storage.types import Index, Membership
 def check_proposal(state: State, leading: Leadership) -> None:
     """Raises ProposalDroppedError if no change may be proposed now."""
     if state.log.changes:
-        message = f"the change of membership in entry {state.log.changes[0]} is not applied yet"
+        message = f"the membership change in entry {state.log.changes[0]} is not applied yet"
         raise ProposalDroppedError(DropReason.MEMBERSHIP, message)
     if state.applied < leading.first_index:
-        message = f"what came before this leader's entry {leading.first_index} is not applied yet"
+        message = f"entries before this leader's first entry {leading.first_index} are not applied yet"
         raise ProposalDroppedError(DropReason.MEMBERSHIP, message)
 
 

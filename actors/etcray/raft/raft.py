@@ -167,7 +167,7 @@ class Raft:
         Raises NotLeaderError, or ProposalDroppedError, which says what to wait for."""
         leading = self._leading(now)
         if leading.transfer is not None:
-            message = f"leadership is on its way to {leading.transfer.target}"
+            message = f"leadership transfer to {leading.transfer.target} is in progress"
             raise ProposalDroppedError(DropReason.TRANSFER, message)
         if kind is EntryKind.MEMBERSHIP:
             membership.check_proposal(self.state, leading)

@@ -29,18 +29,21 @@ from etcray_storage.types import NOBODY, Index, MemberId
 def begin(state: State, leading: Leadership, to: MemberId) -> None:
     """Raises TransferRefusedError. Asking for the same again changes nothing."""
     if to == state.member:
-        raise TransferRefusedError(f"{to} leads already")
+        raise TransferRefusedError(f"{to} is already the leader")
     if to not in state.membership.voters:
-        raise TransferRefusedError(f"{to} is not a voter; leadership can go to {state.membership.voters}")
+        raise TransferRefusedError(
+            f"{to} is not a voter; leadership can be transferred to {state.membership.voters}"
+        )
     if leading.transfer is not None:
         if leading.transfer.target != to:
             raise TransferRefusedError(
-                f"leadership is on its way to {leading.transfer.target}; try later", is_passing=True
+                f"leadership transfer to {leading.transfer.target} is in progress; retry later",
+                is_passing=True,
             )
         return
     if state.log.changes:
         raise TransferRefusedError(
-            f"entry {state.log.changes[0]} changes the membership; try when it is applied", is_passing=True
+            f"entry {state.log.changes[0]} changes the membership; retry when it is applied", is_passing=True
         )
     leading.transfer = Transfer(to, state.now + state.config.election_s)
     leading.flush_due = True

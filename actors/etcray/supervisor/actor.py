@@ -85,7 +85,7 @@ class Supervisor:
         if wish.ended.wait(seconds):
             return wish.refusal
         self._membership.give_up(wish)
-        return f"not within {seconds:.0f} s: {self._membership.described or 'no reason is known'}"
+        return f"not finished within {seconds:.0f} s: {self._membership.described or 'no reason is known'}"
 
     def foresee(self, goal: bytes) -> bytes:
         """The encoded `Forecast` of a goal. Nothing is done."""

@@ -45,11 +45,11 @@ def _described(before: Facts, after: Facts, change: Change) -> Iterator[str]:
         return
     match change.content:
         case MemberAdd(name=name):
-            yield f"{name} is added and started, and copies all data. It has no vote yet."
+            yield f"{name} is added as a learner, starts, and copies all data."
         case MemberPromote(id=member):
-            yield f"{_name(before, member)} gets a vote: {_majority(after)}."
+            yield f"{_name(before, member)} is promoted to a voter: {_majority(after)}."
         case MemberRemove(id=member):
-            gone, where = _name(before, member), "Its directory is set aside; its name never comes back."
+            gone, where = _name(before, member), "Its directory is set aside, and its name cannot be reused."
             yield f"{gone} is removed: {_majority(after)}. {where}"
         case MemberUpdate(id=member, peer_urls=urls) if not _has_intent(before, member):
             yield f"{_name(before, member)} is listed with {', '.join(urls)}."
@@ -58,7 +58,7 @@ def _described(before: Facts, after: Facts, change: Change) -> Iterator[str]:
 def _majority(facts: Facts) -> str:
     voters = len(facts.voters)
     needed = voters // 2 + 1
-    return f"{voters} voter{'' if voters == 1 else 's'}, of which {needed} must be at work"
+    return f"{voters} voter{'' if voters == 1 else 's'}, with a quorum of {needed}"
 
 
 def _name(facts: Facts, member_id: Any) -> str:

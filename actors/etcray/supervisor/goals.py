@@ -88,11 +88,11 @@ def check_new_name(status: ClusterStatus, name: str) -> None:
     """Raises OptionsError if no member can have that name, MembershipError if one has it."""
     if not NAME.fullmatch(name) or name == HISTORY_NAME:
         raise OptionsError(
-            f"{name!r} cannot be a member's name: use letters, digits, '.', '_' and '-', and not "
+            f"{name!r} is not a valid member name: use letters, digits, '.', '_' and '-', and not "
             f"{HISTORY_NAME!r}"
         )
     if any(member.name == name for member in status.members):
-        raise MembershipError(f"there is a member {name} already")
+        raise MembershipError(f"a member {name} already exists")
 
 
 def check_voters(count: int) -> None:

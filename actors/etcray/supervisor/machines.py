@@ -39,5 +39,5 @@ class Machines:
                 self.ending = ray_runtime.ending_nodes()
             except Exception as error:
                 if told != (told := str(error)):
-                    sys.stderr.write(f"cannot see Ray's nodes: {told}\n")
+                    sys.stderr.write(f"cannot list Ray's nodes: {told}\n")
             time.sleep(LOOK_SECONDS)

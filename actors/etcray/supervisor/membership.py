@@ -239,7 +239,7 @@ class MembershipKeeper:
         if isinstance(step, StopActor):
             self._stop(step.name)
             return
-        has_no_place = f"{step.name} has no place: "
+        has_no_place = f"cannot place {step.name}: "
         try:
             pin = self._new_pin()
         except LookupError as error:
@@ -272,7 +272,7 @@ class MembershipKeeper:
 
     def _stop(self, name: str) -> None:
         watched = self._keeper.watched[name]
-        assert isinstance(watched, WatchedMember), f"{name} is no member"
+        assert isinstance(watched, WatchedMember), f"{name} is not a member"
         self._keeper.dismiss(name)
         self._book.remove(name)
         self._keeper.introduce_soon()

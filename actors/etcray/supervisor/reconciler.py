@@ -267,7 +267,9 @@ def _publication(facts: Facts) -> Propose | None:
             continue
         if (member.name, member.client_urls) != (member.actor, facts.client_urls):
             content = MemberPublish(member.id, member.actor, facts.client_urls)
-            return Propose(CommandKind.MEMBER_PUBLISH, content, f"{member.actor} tells where it serves")
+            return Propose(
+                CommandKind.MEMBER_PUBLISH, content, f"publishing the client URL of {member.actor}"
+            )
         if not member.is_learner and member.intent:
             url = (peer_url(facts.cluster, member.actor),)
             content_of_url = MemberUpdate(member.id, url)
@@ -290,7 +292,12 @@ def _heal(facts: Facts) -> _Step | None:
     staying = [voter for voter in facts.voters if voter.serves and voter not in lost]
     if leader is not None and leader in lost and staying:
         successor = max(staying, key=lambda voter: (voter.applied, voter.id))
-        return _Step(HandOver(successor.id, f"{successor.name} is to lead: the node of {leader.name} ends"))
+        return _Step(
+            HandOver(
+                successor.id,
+                f"transferring leadership to {successor.name}: the node of {leader.name} is being drained",
+            )
+        )
     for learner in facts.learners:
         # One that a person keeps stays in the list, unless it is in the way of a voter.
         if facts.is_lost(learner) and (learner.is_coming or lost):
@@ -304,16 +311,16 @@ def _heal(facts: Facts) -> _Step | None:
 def _replace(facts: Facts, lost: Seen) -> _Step:
     if lost.serves and len(facts.voters) % 2 == 0:
         # One less can lose as many.
-        return _Step(_removal(lost, f"removing {lost.name}, whose node ends"))
+        return _Step(_removal(lost, f"removing {lost.name}, whose node is being drained"))
     if not facts.leaves_majority(lost) and not lost.serves:
-        return _Step(doing=f"{lost.name} is lost, but without it there would be no majority at work")
+        return _Step(doing=f"{lost.name} is lost, but removing it would leave no quorum")
     if facts.learners:
         in_the_way = facts.learners[0].name
         return _Step(
             doing=f"{lost.name} is lost; promote or remove the learner {in_the_way} to let it be replaced"
         )
     name = next_name(facts)
-    return _Step(_addition(facts, name, f"{_REPLACES}{lost.id:x}", f"adding {name} in place of {lost.name}"))
+    return _Step(_addition(facts, name, f"{_REPLACES}{lost.id:x}", f"adding {name} to replace {lost.name}"))
 
 
 def _bring_in(facts: Facts, coming: Seen) -> _Step:
@@ -327,8 +334,8 @@ def _bring_in(facts: Facts, coming: Seen) -> _Step:
     if old is None or (old.serves and len(facts.voters) == 1):
         return _Step(Propose(CommandKind.MEMBER_PROMOTE, MemberPromote(coming.id), f"promoting {name}"))
     if not facts.leaves_majority(old):
-        return _Step(doing=f"{old.name} is not removed: without it there would be no majority at work")
-    return _Step(_removal(old, f"removing {old.name}, for which {name} has come"))
+        return _Step(doing=f"{old.name} is not removed: that would leave no quorum")
+    return _Step(_removal(old, f"removing {old.name}, which {name} replaces"))
 
 
 def _replicate(facts: Facts) -> _Step | None:
@@ -339,7 +346,7 @@ def _replicate(facts: Facts) -> _Step | None:
         return _Step(_removal(gone[0], f"removing {gone[0].name}, a replica whose disk or node is lost"))
     if surplus > 0:
         spare = min(facts.replicas, key=lambda replica: (replica.serves, -facts.members.index(replica)))
-        return _Step(_removal(spare, f"removing {spare.name}, a replica too many"))
+        return _Step(_removal(spare, f"removing {spare.name}, a surplus replica"))
     if surplus < 0:
         name = next_name(facts)
         return _Step(_addition(facts, name, "", f"adding the replica {name}", is_replica=True))
@@ -353,7 +360,9 @@ def _seat(facts: Facts) -> _Step | None:
     if leader is None or leader.may_lead or not able:
         return None
     successor = max(able, key=lambda voter: (voter.applied, voter.id))
-    return _Step(HandOver(successor.id, f"{successor.name} is to lead: it lives where the leader is wanted"))
+    return _Step(
+        HandOver(successor.id, f"transferring leadership to {successor.name}, which matches --leader-on")
+    )
 
 
 def _addition(facts: Facts, name: str, intent: str, reason: str, *, is_replica: bool = False) -> Propose:
@@ -381,7 +390,10 @@ def _toward(facts: Facts, goal: Remove | Promote | Update | Lead) -> _Step | Non
             return _remove(facts, member)
         case Promote():
             if member.is_replica:
-                return _Step(refusal=f"{member.name} is a replica and stays one: `etcray resize` adds voters")
+                return _Step(
+                    refusal=f"{member.name} is a read replica and cannot be promoted: `etcray resize` adds "
+                    "voters"
+                )
             if not member.is_learner:
                 return None
             change = Propose(CommandKind.MEMBER_PROMOTE, MemberPromote(member.id), f"promoting {member.name}")
@@ -394,8 +406,12 @@ def _toward(facts: Facts, goal: Remove | Promote | Update | Lead) -> _Step | Non
             content = MemberUpdate(member.id, goal.peer_urls)
             return _Step(Propose(CommandKind.MEMBER_UPDATE, content, f"updating {member.name}"))
     if member.is_learner:
-        return _bad_transferee(f"{member.name} is a learner, it cannot lead")
-    return None if facts.leader == member.id else _Step(HandOver(member.id, f"{member.name} is to lead"))
+        return _bad_transferee(f"{member.name} is a learner and cannot lead")
+    return (
+        None
+        if facts.leader == member.id
+        else _Step(HandOver(member.id, f"transferring leadership to {member.name}"))
+    )
 
 
 def _bad_transferee(why: str) -> _Step:
@@ -409,10 +425,12 @@ def _remove(facts: Facts, member: Seen) -> _Step:
     if len(facts.voters) == 1:
         return _Step(refusal=f"{name} is the only voter")
     if not facts.leaves_majority(member):
-        return _Step(refusal=f"without {name} there would be no majority of the members at work")
+        return _Step(refusal=f"removing {name} would leave no quorum")
     if facts.leader == member.id:
         successor = _successor(facts, member)
-        return _Step(HandOver(successor.id, f"{successor.name} is to lead before {name} goes"))
+        return _Step(
+            HandOver(successor.id, f"transferring leadership to {successor.name} before removing {name}")
+        )
     return _Step(_removal(member, f"removing {name}"))
 
 
@@ -426,11 +444,9 @@ def _add(facts: Facts, goal: Add) -> _Step | None:
     if any(member.name == goal.name for member in facts.members):
         return None
     if _id_of(facts, goal.name) in facts.removed:
-        return _Step(
-            refusal=f"there was a member {goal.name} before, and it was removed: choose another name"
-        )
+        return _Step(refusal=f"the name {goal.name} belonged to a removed member: choose another name")
     if facts.learners:
-        return _Step(refusal=f"{facts.learners[0].name} is a learner still; promote or remove it first")
+        return _Step(refusal=f"{facts.learners[0].name} is still a learner; promote or remove it first")
     return _Step(_addition(facts, goal.name, "" if goal.is_learner else _VOTER, f"adding {goal.name}"))
 
 

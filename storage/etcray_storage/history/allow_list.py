@@ -69,7 +69,7 @@ def check(tree: str) -> Allowed:
         )
     statements = parsed["statements"]
     if len(statements) != 1:
-        raise RefusedError(f"one statement at a time: these are {len(statements)}")
+        raise RefusedError(f"send one statement at a time, not {len(statements)}")
     return _Walk().statement(statements[0]["node"])
 
 
@@ -106,10 +106,10 @@ class _Walk:
             return
         elif kind == "SHOW_REF":
             if node["show_type"] not in ("DESCRIBE", "SUMMARY") or node["table_name"]:
-                raise RefusedError("of SHOW, only SHOW TABLES can be run here")
+                raise RefusedError("the only supported SHOW statement is SHOW TABLES")
         elif isinstance(kind, str) and kind not in QUERY_NODES | TABLE_NODES | MODIFIERS:
             raise RefusedError(
-                f"{kind} is not allowed: queries only read here; use SELECT, with joins and set operations"
+                f"{kind} is not allowed: queries are read-only; use SELECT, with joins and set operations"
             )
         if kind == "RECURSIVE_CTE_NODE":
             scope = scope | {_cte_name(node["cte_name"])}
@@ -131,7 +131,7 @@ class _Walk:
             _check_unqualified(node, name, ("", "main"))
             if name not in FUNCTIONS:
                 raise RefusedError(
-                    f"the function {name} is not allowed: it does more than compute, or is not known"
+                    f"the function {name} is not allowed: it is unknown or not on the allow list"
                 )
         elif kind not in EXPRESSIONS:
             raise RefusedError(f"{kind} is not allowed in an expression")
@@ -165,7 +165,7 @@ class _Walk:
 def _cte_name(name: str) -> str:
     if not _CTE_NAME.fullmatch(name):
         raise RefusedError(
-            f"{name!r} is no name for a common table expression here: use letters, digits and _"
+            f"{name!r} is not a valid name for a common table expression: use letters, digits and _"
         )
     return name.lower()
 
@@ -176,4 +176,4 @@ def _check_unqualified(node: dict[str, Any], name: str, schemas: tuple[str, ...]
     schema = node.get("schema_name", "") or node.get("schema", "")
     path = node.get("qualified_name", {}).get("path", [])
     if catalog or schema not in schemas or len(path) > 1 + bool(schema) or node.get("at_clause"):
-        raise RefusedError(f"name {name} alone, without a catalog or schema or version")
+        raise RefusedError(f"write {name} without a catalog, schema or version")

@@ -89,7 +89,7 @@ def read_checked(path: Path) -> bytes:
     """The JSON. Raises StorageCorruptError if the checksum does not fit, OSError."""
     body, _, checksum = path.read_bytes().rstrip(b"\n").rpartition(b"\n")
     if checksum != f"{zlib.crc32(body):08x}".encode():
-        raise StorageCorruptError(f"{path} is damaged: its checksum does not fit")
+        raise StorageCorruptError(f"{path} is damaged: checksum mismatch")
     return body
 
 
@@ -115,7 +115,7 @@ def read_manifest(directory: Path, cluster_id: str) -> Manifest | None:
     manifest = msgspec.json.decode(body, type=Manifest)
     if manifest.cluster_id != cluster_id:
         raise DataDirectoryError(
-            f"{directory} is the history of cluster {manifest.cluster_id}, not of {cluster_id}: "
-            "give another directory"
+            f"{directory} is the history of cluster {manifest.cluster_id}, not of {cluster_id}: use another "
+            "directory"
         )
     return manifest

@@ -93,13 +93,16 @@ class Sandbox:
         if query.readable is not None and 0 < query.readable_through < run.position:
             run = msgspec.structs.replace(run, position=query.readable_through)
             if any(gap.first <= run.position <= gap.last for gap in run.gaps):
-                text = f"revision {run.position} was forgotten while the query was on its way: ask again"
+                text = f"revision {run.position} was dropped by retention before the query began: retry"
                 return QueryAnswer(UNAVAILABLE, text, run.position)
         arrow, rows, code, message = b"", 0, "", ""
         try:
             prefix, allowed = self._judge(query)
             if not run.knows_sides and allowed.names & OF_MEMBERS:
-                code, message = UNAVAILABLE, "no member answers, and nobody else knows leases and members"
+                code, message = (
+                    UNAVAILABLE,
+                    "the tables leases and members are unavailable: no member responds",
+                )
             elif allowed.lists_tables:
                 arrow, rows = _listing(_metadata(run, allowed, {}), sees_all=query.readable is None)
             else:
@@ -123,7 +126,7 @@ class Sandbox:
 
     def _judge(self, query: Query) -> tuple[str, Allowed]:
         if len(query.sql.encode(errors="replace")) > HISTORY_QUERY_SQL_BYTES_MAX:
-            raise RefusedError(f"a statement has at most {HISTORY_QUERY_SQL_BYTES_MAX} bytes")
+            raise RefusedError(f"a statement may have at most {HISTORY_QUERY_SQL_BYTES_MAX} bytes")
         try:
             count = self._parser.count(query.sql)
         except QueryFailedError as e:
@@ -131,7 +134,7 @@ class Sandbox:
                 raise RefusedError(f"this kind of statement is not allowed: only queries are ({e})") from e
             raise
         if count != 1:
-            raise RefusedError(f"one statement at a time: there are {count} here")
+            raise RefusedError(f"send one statement at a time, not {count}")
         prefix, rest = without_explain(query.sql)
         return prefix, check(self._parser.tree(rest))
 
@@ -144,7 +147,7 @@ class Sandbox:
             made = statements(allowed.names, run.parts, run.position, run.gaps, request_files=files)
             engine = self._begin(run, relations, made, [*run.parts, *files])
         elif "requests" in allowed.names:
-            raise RefusedError("only users with the role root may ask the table requests")
+            raise RefusedError("only users with the role root may query the table requests")
         else:
             gap_times = self._gap_times(run, relations) if "kv_as_of" in allowed.names else []
             relations = self._readable(run, relations, allowed.names)
@@ -235,16 +238,16 @@ class Sandbox:
         if error.failure is Failure.INTERRUPTED:
             return (
                 TIMEOUT,
-                f"the query was stopped after {query.timeout_ms} ms: give it more time, or less to do",
+                f"the query timed out after {query.timeout_ms} ms: raise the timeout, or simplify it",
             )
         if error.failure is Failure.OUT_OF_MEMORY:
             first_line = message.partition("\n")[0]  # then comes advice about settings, which are locked here
             return OUT_OF_MEMORY, (
-                f"the query needs more than its {memory_mib} MiB of memory: ask for fewer keys, revisions or "
-                f"values ({first_line})"
+                f"the query exceeded its memory limit of {memory_mib} MiB: select fewer keys, revisions "
+                f"or values ({first_line})"
             )
         if error.failure is Failure.DENIED:
-            return REFUSED, f"this query does more than read the history's tables: {message}"
+            return REFUSED, f"queries may only read the history tables: {message}"
         if RETENTION_MARK in message:
             return RETENTION, message.partition(RETENTION_MARK)[2]
         return INVALID, message
@@ -280,10 +283,11 @@ def _collect(
             rows += batch.num_rows
             if rows > query.rows_max:
                 raise _TooMuchError(
-                    f"the result has more than {query.rows_max} rows: add a LIMIT, aggregate, or allow more"
+                    f"the result has more than {query.rows_max} rows: add a LIMIT, aggregate, or raise the "
+                    "row limit"
                 )
             if time.monotonic() > deadline:
-                raise QueryFailedError(Failure.INTERRUPTED, "the time is over")
+                raise QueryFailedError(Failure.INTERRUPTED, "the query timed out")
             writer.write_batch(pa.RecordBatch.from_arrays(batch.columns, schema=schema))
             if out.tell() > query.bytes_max:
                 raise _TooMuchError(

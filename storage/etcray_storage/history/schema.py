@@ -32,23 +32,23 @@ GAPS_TOLD_MAX: Final = 5
 """In a warning."""
 
 TABLES: Final = {
-    "history": "every revision of every key",
-    "history_with_previous": "history, with what the key held before",
-    "kv": "all keys now",
-    "leases": "leases now",
-    "members": "members of the cluster now",
-    "compactions": "compactions of the members, as far as they were noticed",
-    "requests": "who asked the gateways for what (`etcray up --audit`); for the role root",
-    "gaps": "revisions that the history lacks, from the first to the last of each gap",
+    "history": "every retained revision of every key",
+    "history_with_previous": "history, with each key's previous value",
+    "kv": "current keys and values",
+    "leases": "current leases",
+    "members": "current cluster members",
+    "compactions": "compactions that the history has observed",
+    "requests": "audit log of client requests (`etcray up --audit`); requires the role root",
+    "gaps": "revision ranges that are missing from the history",
 }
 """Views, with what SHOW TABLES says about them."""
 
 TABLE_FUNCTIONS: Final = {
     "kv_at(revision)": "all keys at a revision",
-    "kv_as_of(timestamp)": "all keys at a time; if it names no zone, by the clock of who asks",
+    "kv_as_of(timestamp)": "all keys at a time; a timestamp without a zone is in the client's time zone",
     "changes(from_revision, to_revision)": "keys whose state differs between two revisions",
     "history_of(key)": "every revision of one key, given as text or blob",
-    "prefixes(depth)": "keys, bytes and writes per prefix of so many '/'-separated parts",
+    "prefixes(depth)": "keys, bytes and writes per prefix, to a depth of '/'-separated parts",
 }
 
 _PAIR_COLUMNS: Final = """key, value, key_text, {value_text} AS value_text,
@@ -149,12 +149,12 @@ def _requests(files: Sequence[str]) -> str:
 def warning(names: Set[str], gaps: Sequence[Gap], has_requests: bool) -> str:
     """What is missing in the answer to a query that names these tables; empty if nothing is."""
     if "requests" in names and not has_requests:
-        return "requests are not kept: `etcray up --audit 1G` keeps the newest, in so many bytes"
+        return "requests are not kept: `etcray up --audit 1G` enables an audit log of that size"
     if not gaps or not names & OF_REVISIONS:
         return ""
     told = ", ".join(f"{gap.first} to {gap.last}" for gap in gaps[:GAPS_TOLD_MAX])
-    more = f" and {len(gaps) - GAPS_TOLD_MAX} gaps more" if len(gaps) > GAPS_TOLD_MAX else ""
-    return f"the history lacks revisions {told}{more}: its table gaps lists them"
+    more = f" and {len(gaps) - GAPS_TOLD_MAX} more gaps" if len(gaps) > GAPS_TOLD_MAX else ""
+    return f"the history lacks revisions {told}{more}: see the table gaps"
 
 
 def _rows(parts: Sequence[str]) -> str:
@@ -201,7 +201,7 @@ def _revisions(position: int, gaps: Sequence[Gap], gap_times: Sequence[GapTime] 
 def _refusal(gap: Gap, revision: str = "r") -> str:
     return (
         f"'{RETENTION_MARK}the state at revision ' || {revision} || ' is not kept: revisions {gap.first} to "
-        f"{gap.last} were forgotten, ask for {gap.last + 1} or later'"
+        f"{gap.last} are missing from the history, use {gap.last + 1} or later'"
     )
 
 

@@ -41,8 +41,8 @@ from etcray_storage.syncing import sync_directory
 from etcray_storage.types import HardState, Index, Term
 
 _REMEDY = (
-    "This member must not vote with it: remove the member from the cluster, and add it again with "
-    "an empty data directory."
+    "This member must not vote with this log: remove the member from the cluster, and add it again with an "
+    "empty data directory."
 )
 
 
@@ -258,7 +258,7 @@ class _Replay:
         if row.sequence == self._tip.sequence and row.checksum != self._tip.checksum:
             _refuse(
                 self._file.path,
-                f"row {row.sequence} with checksum {self._tip.checksum:08x}, as the tip says",
+                f"row {row.sequence} with checksum {self._tip.checksum:08x}, as the high-water mark records",
                 f"{row.checksum:08x}",
             )
 

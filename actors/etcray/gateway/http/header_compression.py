@@ -90,7 +90,7 @@ class HeaderDecoder:
                 self.is_steady = False
                 index, at = _number(block, at, 0x1F)
                 if index > TABLE_BYTES_MAX or fields:
-                    raise HeaderError("a change of the table's size that is not permitted")
+                    raise HeaderError("invalid header table size update")
                 self._bytes_max = index
                 self._shrink()
                 continue
@@ -102,7 +102,7 @@ class HeaderDecoder:
 
     def _field(self, index: i64) -> tuple[str, bytes]:
         if index == 0 or index > _STATIC_COUNT + len(self._table):
-            raise HeaderError(f"there is no field {index}")
+            raise HeaderError(f"invalid header field index {index}")
         return _STATIC[index - 1] if index <= _STATIC_COUNT else self._table[index - _STATIC_COUNT - 1]
 
     def _add(self, name: str, value: bytes) -> None:
@@ -130,17 +130,17 @@ def _number(block: bytes, at: i64, mask: i64) -> tuple[i64, i64]:
         if byte < 0x80:
             return number, at
         shift += 7
-    raise HeaderError("a number without an end")
+    raise HeaderError("truncated integer")
 
 
 def _text(block: bytes, at: i64) -> tuple[bytes, i64]:
     if at >= len(block):
-        raise HeaderError("a field without an end")
+        raise HeaderError("truncated header field")
     is_compressed = block[at] >= 0x80
     size, start = _number(block, at, 0x7F)
     end = start + size
     if end > len(block):
-        raise HeaderError("a text without an end")
+        raise HeaderError("truncated string")
     return _expanded(block, start, end) if is_compressed else block[start:end], end
 
 
@@ -155,11 +155,11 @@ def _expanded(block: bytes, start: i64, end: i64) -> bytes:
         step: i64 = 3 * (state << 4 | (byte & 0x0F if half & 1 else byte >> 4))
         state, flags = _HUFFMAN[step], _HUFFMAN[step + 1]
         if flags & _IS_WRONG:
-            raise HeaderError("a text that is not in Huffman's code")
+            raise HeaderError("invalid Huffman code")
         if flags & _HAS_SYMBOL:
             text.append(_HUFFMAN[step + 2])
     if not flags & _MAY_END:
-        raise HeaderError("a text that ends inside of a symbol")
+        raise HeaderError("a Huffman string ends inside a symbol")
     return text.getvalue()
 
 

@@ -89,7 +89,7 @@ class Http1:
         """What the client sent behind the head are frames already."""
         try:
             if head.http10 or head.body_kind != "empty":
-                raise HandshakeError("not a GET of HTTP/1.1 without a body")
+                raise HandshakeError("expected an HTTP/1.1 GET without a body")
             request, fields = read_handshake(head.target, head.headers, self._owner.peer)
         except HandshakeError as error:
             self._refuse(400, f"bad WebSocket handshake: {error}")

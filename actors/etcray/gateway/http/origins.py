@@ -48,7 +48,10 @@ class Origins:
         host = (headers.get("host") or headers.get(":authority") or b"").decode("latin-1").lower()
         if self._may(origin, host):
             return None
-        text = f"pages of {origin} may not ask this cluster; `etcray up --cors private,{origin}` lets them\n"
+        text = (
+            f"requests from the origin {origin} are not allowed; allow them with `etcray up --cors "
+            f"private,{origin}`\n"
+        )
         return HttpResponse(403, "text/plain; charset=utf-8", text.encode(), is_shared=False)
 
     def _may(self, origin: str, host: str) -> bool:

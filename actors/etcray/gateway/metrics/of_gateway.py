@@ -21,18 +21,18 @@ assert len(_CODES) == CODES
 def add_gateway(page: Page, counted: GatewayCounters, traffic: Traffic, tallies: Mapping[str, Tally]) -> None:
     _add_calls(page, tallies)
     received, sent = traffic.received_bytes, traffic.sent_bytes
-    page.counter("etcd_network_client_grpc_received_bytes_total", "Received from clients.", received)
-    page.counter("etcd_network_client_grpc_sent_bytes_total", "Sent to clients.", sent)
-    page.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", counted.watchers)
-    page.gauge("etcd_debugging_mvcc_watch_stream_total", "Streams with watchers.", counted.watch_streams)
-    page.gauge("etcray_gateway_connections", "Connections of clients.", counted.connections)
-    page.gauge("etcray_gateway_pending", "Requests that wait for the cluster.", counted.pending)
+    page.counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from clients.", received)
+    page.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", sent)
+    page.gauge("etcd_debugging_mvcc_watcher_total", "Number of watchers.", counted.watchers)
+    page.gauge("etcd_debugging_mvcc_watch_stream_total", "Number of watch streams.", counted.watch_streams)
+    page.gauge("etcray_gateway_connections", "Open client connections.", counted.connections)
+    page.gauge("etcray_gateway_pending", "Requests waiting for a response from the members.", counted.pending)
     counter = page.counter
-    counter("etcray_gateway_commands_total", "Writes, renewals not among them.", counted.commands)
-    counter("etcray_gateway_command_batches_total", "Batches in which they went.", counted.command_batches)
-    counter("etcray_gateway_reads_total", "Reads.", counted.reads)
-    counter("etcray_gateway_read_batches_total", "Batches in which they went.", counted.read_batches)
-    counter("etcray_gateway_resends_total", "Batches that were sent again.", counted.resends)
+    counter("etcray_gateway_commands_total", "Write requests, excluding lease renewals.", counted.commands)
+    counter("etcray_gateway_command_batches_total", "Write batches sent.", counted.command_batches)
+    counter("etcray_gateway_reads_total", "Read requests.", counted.reads)
+    counter("etcray_gateway_read_batches_total", "Read batches sent.", counted.read_batches)
+    counter("etcray_gateway_resends_total", "Retried batches.", counted.resends)
 
 
 def _add_calls(page: Page, tallies: Mapping[str, Tally]) -> None:
@@ -41,25 +41,27 @@ def _add_calls(page: Page, tallies: Mapping[str, Tally]) -> None:
     for path, tally in tallies.items():
         service, _, method = path.removeprefix("/").rpartition("/")
         methods.append((labels(grpc_type=tally.kind, grpc_service=service, grpc_method=method), tally))
-    page.counters("grpc_server_started_total", "Calls.", [(of, int(tally.started)) for of, tally in methods])
+    page.counters(
+        "grpc_server_started_total", "RPCs started.", [(of, int(tally.started)) for of, tally in methods]
+    )
     page.counters(
         "grpc_server_handled_total",
-        "Calls that are over.",
+        "RPCs completed, by status code.",
         [(f"{of},{code}", _ended(tally, number)) for of, tally in methods for number, code in _CODES],
     )
     page.counters(
         "grpc_server_msg_received_total",
-        "Messages of clients.",
+        "Messages received from clients.",
         [(of, int(tally.started) if tally.kind == UNARY else tally.received) for of, tally in methods],
     )
     page.counters(
         "grpc_server_msg_sent_total",
-        "Messages to clients.",
+        "Messages sent to clients.",
         [(of, int(tally.succeeded) if tally.kind == UNARY else tally.sent) for of, tally in methods],
     )
     page.histograms(
         "grpc_server_handling_seconds",
-        "How long calls took.",
+        "RPC latency.",
         [(of, durations(tally.took)) for of, tally in methods if tally.started],
     )
 

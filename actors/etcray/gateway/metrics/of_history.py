@@ -7,15 +7,25 @@ from etcray.history.api import HistoryStatus
 
 
 def add_history(page: Page, status: HistoryStatus) -> None:
-    page.gauge("etcray_history_revision", "Complete up to here.", status.revision)
-    page.gauge("etcray_history_first_revision", "The oldest that can be asked for.", status.first_revision)
-    page.gauge("etcray_history_lag_revisions", "How far it is behind the members.", status.lag_revisions)
-    page.gauge("etcray_history_following", "0 while nothing new reaches it.", int(status.is_following))
-    page.gauge("etcray_history_gaps", "Ranges of revisions that it lacks.", len(status.gaps))
-    page.gauge("etcray_history_rows", "Rows.", status.rows)
-    page.gauge("etcray_history_size_bytes", "Its files.", status.size_bytes)
-    page.gauge("etcray_history_queries", "Queries that run now.", status.queries)
+    page.gauge("etcray_history_revision", "Latest revision in the history.", status.revision)
+    page.gauge("etcray_history_first_revision", "Oldest revision that can be queried.", status.first_revision)
+    page.gauge(
+        "etcray_history_lag_revisions",
+        "Revisions by which the history lags the members.",
+        status.lag_revisions,
+    )
+    page.gauge(
+        "etcray_history_following",
+        "1 while the history receives new revisions, else 0.",
+        int(status.is_following),
+    )
+    page.gauge("etcray_history_gaps", "Revision ranges missing from the history.", len(status.gaps))
+    page.gauge("etcray_history_rows", "Rows in the history.", status.rows)
+    page.gauge("etcray_history_size_bytes", "Size of the history on disk.", status.size_bytes)
+    page.gauge("etcray_history_queries", "SQL queries currently running.", status.queries)
     if status.backup is not None:
         seconds = status.backup.time_ms / 1000
-        page.gauge("etcray_history_backup_timestamp_seconds", "Of the newest scheduled backup.", seconds)
-    page.counter("etcray_history_queries_total", "Queries.", status.query_count)
+        page.gauge(
+            "etcray_history_backup_timestamp_seconds", "Unix time of the latest scheduled backup.", seconds
+        )
+    page.counter("etcray_history_queries_total", "SQL queries received.", status.query_count)

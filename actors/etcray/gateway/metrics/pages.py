@@ -91,7 +91,7 @@ class MetricsPages:
     async def _add_history(self, page: Page) -> None:
         channel = self._sql.channel
         if channel is None:
-            raise AwayError("the history is away")
+            raise AwayError("the history is unavailable")
         try:
             async with asyncio.timeout(ANSWER_SECONDS_MAX):
                 status = decode_status(await channel.status())

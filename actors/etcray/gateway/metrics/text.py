@@ -65,9 +65,9 @@ class Page:
 
     def process(self, used: ProcessUsage) -> None:
         """The names that every exporter has."""
-        self.counter("process_cpu_seconds_total", "CPU time, in seconds.", used.cpu_seconds)
-        self.gauge("process_resident_memory_bytes", "Resident memory.", used.resident_bytes)
-        self.gauge("process_virtual_memory_bytes", "Virtual memory.", used.virtual_bytes)
-        self.gauge("process_start_time_seconds", "Start, in seconds since 1970.", used.started_at)
-        self.gauge("process_open_fds", "Open files.", used.open_files)
-        self.gauge("process_max_fds", "Files that may be open.", used.open_files_max)
+        self.counter("process_cpu_seconds_total", "User and system CPU time, in seconds.", used.cpu_seconds)
+        self.gauge("process_resident_memory_bytes", "Resident memory, in bytes.", used.resident_bytes)
+        self.gauge("process_virtual_memory_bytes", "Virtual memory, in bytes.", used.virtual_bytes)
+        self.gauge("process_start_time_seconds", "Start time of the process, in Unix time.", used.started_at)
+        self.gauge("process_open_fds", "Open file descriptors.", used.open_files)
+        self.gauge("process_max_fds", "Limit on open file descriptors.", used.open_files_max)

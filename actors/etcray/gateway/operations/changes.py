@@ -74,7 +74,7 @@ def goal_of(wanted: Wanted, status: ClusterStatus) -> Goal:
 def _new_name(name: str, status: ClusterStatus) -> str:
     name = name or status.next_name
     if not name:
-        raise MembershipError("the supervisor does not know its members yet: ask again in a moment")
+        raise MembershipError("the supervisor does not know its members yet: retry in a moment")
     check_new_name(status, name)
     return name
 
@@ -97,7 +97,7 @@ async def tell(supervisor: SupervisorChannel, reaching: asyncio.Future[str]) -> 
                 yield _line({"doing": doing})
         refusal = reaching.result()
     except SupervisorUnreachableError:
-        refusal = "the supervisor ended meanwhile. It starts again: look whether the change was made"
+        refusal = "the supervisor exited and is restarting: check whether the change was made"
     yield _line({"error": refusal} if refusal else {"done": True})
 
 

@@ -155,7 +155,7 @@ class Feed:
             async with asyncio.timeout(ANSWER_SECONDS):
                 self._status = decode_status(await self.supervisor.status())
         except (SupervisorUnreachableError, TimeoutError):
-            return "the supervisor does not answer: Ray starts it again"
+            return "the supervisor does not answer: Ray restarts it"
         return ""
 
     async def _read_logs(self, status: ClusterStatus) -> None:

@@ -34,7 +34,7 @@ LOOKS_ALLOWED: Final = 30
 """After so many it is asked again whether the follower may."""
 
 _LINES: Final = "application/x-ndjson"
-_NO_SUPERVISOR: Final = error_response(501, "unavailable", "this gateway knows no supervisor")
+_NO_SUPERVISOR: Final = error_response(501, "unavailable", "this gateway has no supervisor")
 
 
 class ClusterPages:
@@ -53,7 +53,9 @@ class ClusterPages:
         if self.feed.supervisor is None:
             return _NO_SUPERVISOR
         if self.feed.followers >= FOLLOWERS_MAX:
-            return error_response(429, "busy", f"{FOLLOWERS_MAX} clients follow the cluster at this gateway")
+            return error_response(
+                429, "busy", f"{FOLLOWERS_MAX} clients already follow the cluster status at this gateway"
+            )
         looks = self.feed.follow(with_events=await self._is_root(by))
         if parse_qs(urlsplit(request.target).query).get("follow") == ["true"]:
             return HttpResponse(200, _LINES, b"", chunks=self._while_allowed(by, looks))
@@ -92,7 +94,7 @@ class ClusterPages:
         if supervisor is None:
             return _NO_SUPERVISOR
         if request.too_large or len(request.body) > BODY_BYTES_MAX:
-            return error_response(413, "invalid", f"a request may have {BODY_BYTES_MAX} bytes")
+            return error_response(413, "invalid", f"a request may have at most {BODY_BYTES_MAX} bytes")
         try:
             wanted = decode_wanted(request.body)
             goal = goal_of(wanted, decode_status(await supervisor.status()))
@@ -101,9 +103,11 @@ class ClusterPages:
         except (msgspec.DecodeError, ClusterError) as error:
             return error_response(400, "invalid", str(error))
         except SupervisorUnreachableError:
-            return error_response(503, "unavailable", "the supervisor does not answer: ask again in a moment")
+            return error_response(503, "unavailable", "the supervisor does not answer: retry in a moment")
         if len(self._under_way) >= CHANGES_MAX:
-            return error_response(429, "busy", f"{CHANGES_MAX} changes are under way: ask again later")
+            return error_response(
+                429, "busy", f"{CHANGES_MAX} membership changes are in progress: retry later"
+            )
         reaching = asyncio.ensure_future(supervisor.reach(encode_goal(goal), CHANGE_SECONDS))
         self._under_way.add(reaching)
         reaching.add_done_callback(self._over)

@@ -23,8 +23,7 @@ VERSION: Final = CLUSTER_VERSION.rpartition(".")[0]
 
 _TARGET: Final = re.compile(r"(\d+)\.(\d+)(\.\d+(-[0-9A-Za-z.-]+)?(\+[0-9A-Za-z.-]+)?)?")
 _NOT_HERE: Final = (
-    "etcray: there is no earlier release to go back to: `etcdctl snapshot save` makes a file that etcd {} "
-    "restores"
+    "etcray: downgrades are not supported: `etcdctl snapshot save` writes a file that etcd {} restores"
 )
 
 

@@ -77,7 +77,7 @@ async def _make(channels: AsyncIterator[MemberChannel]) -> tuple[MemberChannel, 
         if piece.piece:
             return channel, piece
         if piece.problem:
-            reason = EtcdError(Code.UNKNOWN, f"etcray: no snapshot could be made: {piece.problem}")
+            reason = EtcdError(Code.UNKNOWN, f"etcray: cannot create a snapshot: {piece.problem}")
         elif piece.outcome is api.Outcome.BUSY:
             reason = error_by_number(REQUEST_TOO_MANY_REQUESTS.number)
     raise reason
