@@ -5,8 +5,11 @@ A read's frames are taken in one loop. A request costs one object, the `Stream`,
 heads that are the same are read once (`header_compression`). What a client may send is bounded by HTTP/2's
 windows: `Stream.consume` opens them again.
 
-A mistake ends its stream or, where the two ends cannot know any more what they mean, the connection: that is
-a `Fault`, and it is told by GOAWAY.
+A stream error is answered with RST_STREAM. A connection error is a `Fault`, and is answered with GOAWAY.
+
+A SETTINGS frame is acknowledged before any frame that relies on it: gRPC's C core counts a wider window only
+from the acknowledgement on, and fails a stream whose DATA comes earlier. The last stream id of a GOAWAY never
+exceeds that of an earlier one: the client may have retried those requests elsewhere.
 """
 
 from __future__ import annotations
@@ -19,7 +22,13 @@ from mypy_extensions import i64, mypyc_attr
 from etcray.gateway.http import http2_frames as frames
 from etcray.gateway.http.header_compression import LIST_BYTES_MAX, Fields, HeaderDecoder, HeaderError
 from etcray.gateway.http.http2_frames import Fault
-from etcray.gateway.http.http2_streams import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, Answering, Stream
+from etcray.gateway.http.http2_streams import (
+    CONNECTION_WINDOW_BYTES,
+    STREAM_WINDOW_BYTES,
+    Answering,
+    RateLimit,
+    Stream,
+)
 from etcray.gateway.http.messages import Exchange, HttpRequest, HttpResponse, Outlet
 from etcray.gateway.http.request_head import AlikeHeads, RequestHead, is_trailers
 
@@ -34,7 +43,8 @@ BLOCK_BYTES_MAX: Final = 2 * LIST_BYTES_MAX
 BLOCK_FRAMES_MAX: Final = 64
 """That such a block may be spread over: frames without content could go on for ever."""
 WINDOW_CHANGES_MAX: Final = 1_000
-"""Settings that widen or narrow the windows of all streams at once: each is work for every stream."""
+"""Changes of SETTINGS_INITIAL_WINDOW_SIZE in `RATE_SECONDS`: each is work for every stream. gRPC's C core
+changes it whenever its estimate of the bandwidth moves."""
 _LAST_PING: Final = b"goodbye!"
 """Its answer says that the client has read the first GOAWAY."""
 
@@ -89,7 +99,9 @@ class Http2(Answering):
         """The stream whose block of header fields is not complete; 0 if there is none."""
         self._block_flags: i64 = 0
         self._block_frames = 0
-        self._window_changes = 0
+        self._window_changes = RateLimit(WINDOW_CHANGES_MAX)
+        self._last_served = frames.STREAM_MAX
+        """The last stream id of the newest GOAWAY."""
         first = {
             frames.MAX_CONCURRENT_STREAMS: STREAMS_PER_CONNECTION_MAX,
             frames.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES,
@@ -151,9 +163,11 @@ class Http2(Answering):
         self.receive_window -= size
         if self.receive_window < 0:
             raise Fault(frames.FLOW_CONTROL_ERROR, "more data than the connection's window")
+        if self.receive_window < CONNECTION_WINDOW_BYTES // 2:
+            self.give_back(0)  # this frame may stay unconsumed, and leave the client without a window
         stream = self.live.get(number)
         if stream is None or stream.request_ended:
-            if number == 0 or number > self.last_stream:
+            if self._is_idle(number):
                 raise Fault(frames.PROTOCOL_ERROR, f"data on stream {number}, which is not open")
             self.give_back(size)
             if stream is not None:
@@ -176,6 +190,10 @@ class Http2(Answering):
             stream.data_received(data[start:after])
         if flags & frames.END_STREAM:
             self._request_ended(stream)
+
+    def _is_idle(self, number: int) -> bool:
+        """Whether the client cannot have opened this stream."""
+        return number & 1 == 0 or number > self.last_stream
 
     def _request_ended(self, stream: Stream) -> None:
         if not stream.closed:
@@ -225,8 +243,8 @@ class Http2(Answering):
                     return
             self._open(number, head, flags & frames.END_STREAM != 0)
             return
-        if number == 0:
-            raise Fault(frames.PROTOCOL_ERROR, "header fields of no stream")
+        if self._is_idle(number):
+            raise Fault(frames.PROTOCOL_ERROR, f"header fields on stream {number}, which is not open")
         fields = self._decode(block)
         stream = self.live.get(number)
         if stream is not None:
@@ -281,13 +299,15 @@ class Http2(Answering):
             self._window_update(number, frames.number(payload))
         elif kind == frames.RST_STREAM:
             frames.number(payload)
-            if number == 0 or number > self.last_stream:
+            if self._is_idle(number):
                 raise Fault(frames.PROTOCOL_ERROR, f"stream {number} is reset, which is not open")
             self.abandon(number)
         elif kind == frames.PRIORITY:
             if not number:
                 raise Fault(frames.PROTOCOL_ERROR, "a priority of no stream")
             if len(payload) != 5:
+                if self._is_idle(number):  # which must not be reset
+                    raise Fault(frames.FRAME_SIZE_ERROR, f"a priority of {len(payload)} bytes")
                 self.fail(number, frames.FRAME_SIZE_ERROR)
         elif kind == frames.PUSH_PROMISE:
             raise Fault(frames.PROTOCOL_ERROR, "clients do not push")
@@ -298,23 +318,26 @@ class Http2(Answering):
 
     def _of_connection(self, kind: i64, flags: i64, payload: bytes) -> None:
         if kind == frames.GOAWAY:
-            self.closing = True
+            if len(payload) < 8:
+                raise Fault(frames.FRAME_SIZE_ERROR, f"a GOAWAY of {len(payload)} bytes")
+            self._take_no_more_streams()
         elif kind == frames.PING:
             if len(payload) != 8:
                 raise Fault(frames.FRAME_SIZE_ERROR, f"a ping of {len(payload)} bytes")
             if not flags & frames.ACK:
                 self.out.write(frames.frame(frames.PING, frames.ACK, 0, payload))
             elif payload == _LAST_PING and self._is_shutting_down:
-                self._go_away(self.last_stream, frames.NO_ERROR, "")
-                self.closing = True
+                self._take_no_more_streams()
         elif not flags & frames.ACK:
             self._has_settings = True
             self._settings(frames.read_settings(payload))
             self.out.write(frames.frame(frames.SETTINGS, frames.ACK, 0, b""))
+            self.send_waiting()
         elif payload:
             raise Fault(frames.FRAME_SIZE_ERROR, "an acknowledgement with settings")
 
     def _settings(self, values: list[tuple[int, int]]) -> None:
+        """Apply them, and send nothing: the acknowledgement comes first."""
         window = self.stream_window
         for name, value in values:
             if name == frames.HEADER_TABLE_SIZE:
@@ -323,14 +346,12 @@ class Http2(Answering):
                 window = value
         if window == self.stream_window:
             return
-        self._window_changes += 1
-        if self._window_changes > WINDOW_CHANGES_MAX:
+        if not self._window_changes.allows(self._loop.time()):
             raise Fault(frames.ENHANCE_YOUR_CALM, "too many changes of the windows of all streams")
         more = window - self.stream_window
         self.stream_window = window
         for stream in self.live.values():
             self._widen(stream, more)
-        self.send_waiting()
 
     def _window_update(self, number: int, more: int) -> None:
         stream = self.live.get(number)
@@ -340,7 +361,7 @@ class Http2(Answering):
                 raise Fault(frames.PROTOCOL_ERROR, "the connection's window is widened by nothing")
             if self.send_window > frames.WINDOW_BYTES_MAX:
                 raise Fault(frames.FLOW_CONTROL_ERROR, "the connection's window is too wide")
-        elif number > self.last_stream:
+        elif self._is_idle(number):
             raise Fault(frames.PROTOCOL_ERROR, f"stream {number} has no window: it is not open")
         elif stream is not None:
             if more == 0:
@@ -361,8 +382,14 @@ class Http2(Answering):
     # --- ends -------------------------------------------------------------------------------------
 
     def _go_away(self, last_stream: int, code: int, text: str) -> None:
-        payload = last_stream.to_bytes(4, "big") + code.to_bytes(4, "big") + text.encode()
+        self._last_served = min(self._last_served, last_stream)
+        payload = self._last_served.to_bytes(4, "big") + code.to_bytes(4, "big") + text.encode()
         self.out.write(frames.frame(frames.GOAWAY, 0, 0, payload))
+
+    def _take_no_more_streams(self) -> None:
+        if not self.closing:
+            self.closing = True
+            self._go_away(self.last_stream, frames.NO_ERROR, "")
 
     def _end_for(self, fault: Fault) -> None:
         self._is_over = self.closing = True
@@ -372,7 +399,7 @@ class Http2(Answering):
 
     def shut_down(self) -> None:
         """Two-phase GOAWAY: requests that are on their way are still served."""
-        if not self._is_over and not self._is_shutting_down:
+        if not self.closing and not self._is_shutting_down:
             self._is_shutting_down = True
             self._go_away(frames.STREAM_MAX, frames.NO_ERROR, "")
             self.out.write(frames.frame(frames.PING, 0, 0, _LAST_PING))

@@ -12,7 +12,7 @@ client cannot pile up answers.
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from typing import Final, final
 
 from librt.strings import BytesWriter, write_i32_be, write_i64_be
 from mypy_extensions import i64, mypyc_attr
@@ -33,7 +33,26 @@ GRPC_SUCCESS: Final[Headers] = [("grpc-status", "0")]
 _PREFIX_BYTES: Final = 5
 """Of a gRPC message: whether it is compressed, and its length."""
 FAULTS_MAX: Final = 1024
-"""Streams of one connection that may end by a mistake of the client."""
+"""Stream errors that the client of one connection may cause in `RATE_SECONDS`."""
+RATE_SECONDS: Final = 10.0
+
+
+@final
+class RateLimit:
+    """At most `count_max` events in each period of `RATE_SECONDS`. A limit on the total would sooner or later
+    end every connection that stays open for months."""
+
+    def __init__(self, count_max: int) -> None:
+        self._count_max = count_max
+        self._count = 0
+        self._period_end = 0.0
+
+    def allows(self, now: float) -> bool:
+        """Count one more event."""
+        if not self._count or now >= self._period_end:
+            self._count, self._period_end = 0, now + RATE_SECONDS
+        self._count += 1
+        return self._count <= self._count_max
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -155,7 +174,7 @@ class Answering:
         """The stream that is being opened has no body."""
         self.closing = False
         """There are no new streams; the connection ends when the last one does."""
-        self._faults = 0
+        self._faults = RateLimit(FAULTS_MAX)
         self.encoder = HeaderEncoder()
         self.receive_window: i64 = CONNECTION_WINDOW_BYTES
         self._released_bytes: i64 = 0
@@ -175,6 +194,16 @@ class Answering:
         stream: i64 = number
         write_i64_be(self.out, size << 40 | kind << 32 | flags << 24 | stream >> 8)
         self.out.append(number & 0xFF)
+
+    def _write_block(self, flags: i64, number: int, block: bytes) -> None:
+        """A HEADERS frame, and CONTINUATION frames if the block is larger than a frame."""
+        kind: i64 = frames.HEADERS
+        while len(block) > frames.FRAME_BYTES_MAX:
+            self._write_head(kind, flags, number, frames.FRAME_BYTES_MAX)
+            self.out.write(block[: frames.FRAME_BYTES_MAX])
+            kind, flags, block = frames.CONTINUATION, 0, block[frames.FRAME_BYTES_MAX :]
+        self._write_head(kind, flags | frames.END_HEADERS, number, len(block))
+        self.out.write(block)
 
     def write_number(self, kind: int, number: int, value: int) -> None:
         """A frame with one number in it."""
@@ -214,8 +243,7 @@ class Answering:
         if end:
             self._end_with(stream, block)
         else:
-            self._write_head(frames.HEADERS, frames.END_HEADERS, stream.number, len(block))
-            self.out.write(block)
+            self._write_block(0, stream.number, block)
             self.schedule_flush()
 
     def send_at_once(self, stream: Stream, data: bytes) -> bool:
@@ -277,9 +305,7 @@ class Answering:
             self._answered(stream)
 
     def _end_with(self, stream: Stream, block: bytes) -> None:
-        flags = frames.END_HEADERS | frames.END_STREAM
-        self._write_head(frames.HEADERS, flags, stream.number, len(block))
-        self.out.write(block)
+        self._write_block(frames.END_STREAM, stream.number, block)
         self._answered(stream)
 
     def _answered(self, stream: Stream) -> None:
@@ -298,9 +324,8 @@ class Answering:
 
     def fail(self, number: int, code: int) -> None:
         """The client made a mistake that is this stream's alone."""
-        self._faults += 1
-        if self._faults > FAULTS_MAX:
-            raise frames.Fault(frames.ENHANCE_YOUR_CALM, "too many streams with mistakes")
+        if not self._faults.allows(self._loop.time()):
+            raise frames.Fault(frames.ENHANCE_YOUR_CALM, "too many stream errors")
         self.write_number(frames.RST_STREAM, number, code)
         self.abandon(number)
 
@@ -338,9 +363,10 @@ class Answering:
                 self.schedule_flush()
 
     def give_back(self, count: i64) -> None:
-        """Of the connection's window."""
+        """Release bytes of the connection's window. The client is told once that at least doubles what it
+        has left: a fixed threshold is never reached while stalled streams hold most of the window."""
         self._released_bytes += count
-        if self._released_bytes >= CONNECTION_WINDOW_BYTES // 2:
+        if self._released_bytes >= self.receive_window and self._released_bytes > 0:
             self.write_number(frames.WINDOW_UPDATE, 0, self._released_bytes)
             self.receive_window += self._released_bytes
             self._released_bytes = 0
