@@ -199,3 +199,13 @@ def test_answers_of_any_size_arrive_within_their_windows(sizes: list[int], piece
             server.others.clear()
             assert call.kept_bytes <= 2 * window + max(sizes)
     assert taken == sizes
+
+
+def test_calls_that_wait_when_the_stream_ids_run_out_can_be_sent_elsewhere() -> None:
+    server = Server({frames.MAX_CONCURRENT_STREAMS: 1})
+    server.connection._next_number = frames.STREAM_MAX - 4
+    first, last, waiting = server.begin(), server.begin(), server.begin()
+    server.fields(first, {":status": "200", "grpc-status": "0"}, is_last=True)
+    assert (last.is_over, reach_of(waiting), server.connection.is_usable) == (False, Reach.NOBODY, False)
+    server.fields(last, {":status": "200", "grpc-status": "0"}, is_last=True)
+    assert (last.failure, server.connection.is_done) == (None, True)

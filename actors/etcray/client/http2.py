@@ -139,7 +139,7 @@ class Http2:
     @property
     def is_usable(self) -> bool:
         """Calls can begin here."""
-        return self.is_greeted and not self._is_leaving and self._next_number < frames.STREAM_MAX
+        return self.is_greeted and not self._is_leaving
 
     @property
     def is_idle(self) -> bool:
@@ -212,6 +212,8 @@ class Http2:
                 self._calls[call.number] = call
                 self.out += frames.frame(frames.HEADERS, frames.END_HEADERS, call.number, self._head(call))
                 self._send_unsent(call)
+                if self._next_number >= frames.STREAM_MAX:
+                    self._leave(call.number, "the connection has used up its stream ids")
 
     def _head(self, call: Call) -> bytes:
         block = self._heads.get((call.path, call.metadata))
@@ -395,13 +397,14 @@ class Http2:
     def _take_goodbye(self, payload: bytes) -> None:
         """Calls behind the last one that the server names are not looked at by it."""
         last = int.from_bytes(payload[:4], "big") & frames.STREAM_MAX
-        reason = payload[8:].decode(errors="replace")
+        self._leave(last, f"the server says goodbye: {payload[8:].decode(errors='replace')}")
+
+    def _leave(self, last: int, reason: str) -> None:
+        """Begin no more calls. Those after stream `last` fail, and are safe to retry."""
         self._is_leaving = True
         for call in [*self._calls.values(), *self._waiting]:
             if call.number == 0 or call.number > last:
-                self._end(
-                    call, CallError(Code.UNAVAILABLE, f"the server says goodbye: {reason}", Reach.NOBODY)
-                )
+                self._end(call, CallError(Code.UNAVAILABLE, reason, Reach.NOBODY))
 
     def _take_credit(self, number: int, more: int) -> None:
         if number == 0:

@@ -21,7 +21,9 @@ from etcray.gateway.http import http2_frames as frames
 from etcray_bench.load.errors import LoadError
 
 CREDIT_RENEWED_BYTES: Final = 2**26
-"""The server gets new connection credit each time it has sent so much."""
+"""The server gets new credit for the connection, or for a stream that stays open, after so many bytes."""
+STREAM_NUMBER_MAX: Final = frames.STREAM_MAX - 2**24
+"""A connection ends beyond this stream id, which leaves ids for the calls that begin meanwhile."""
 GRPC_PREFIX_BYTES: Final = 5
 """Before each message: whether it is compressed, and its length."""
 SHORT_MESSAGE_BYTES_MAX: Final = frames.FRAME_BYTES_MAX - GRPC_PREFIX_BYTES
@@ -62,13 +64,15 @@ class Reader(Protocol):
 class OpenStream:
     """One that stays open. What it sends waits here while the server gives it no credit."""
 
-    __slots__ = ("_connection", "credit", "number", "reader", "rest", "waiting")
+    __slots__ = ("_connection", "credit", "number", "reader", "received_bytes", "rest", "waiting")
 
     def __init__(self, connection: Connection, number: int, reader: Reader, credit: int) -> None:
         self._connection = connection
         self.number = number
         self.reader = reader
         self.credit = credit
+        self.received_bytes: i64 = 0
+        """Since the server last got credit for this stream."""
         self.rest = b""
         """The beginning of a message whose end was not received yet."""
         self.waiting: deque[bytes] = deque()
@@ -114,6 +118,8 @@ class Connection(asyncio.Protocol):
         """By stream, calls whose stream stays open for their next request."""
         self._kept_by: dict[Call, int] = {}
         """The same the other way round."""
+        self._kept_bytes: dict[int, int] = {}
+        """Received on each of these streams since the server last got credit for it."""
         self._streams: dict[int, OpenStream] = {}
         self._short: dict[OpenStream, None] = {}
         """Streams that have something to send and no credit."""
@@ -302,7 +308,7 @@ class Connection(asyncio.Protocol):
         # uvloop's transport has the methods, but is no subclass.
         self._transport = cast(asyncio.Transport, transport)
         windows = frames.settings({frames.INITIAL_WINDOW_SIZE: frames.WINDOW_BYTES_MAX})
-        more = _window_update(frames.WINDOW_BYTES_MAX - frames.WINDOW_BYTES)
+        more = _window_update(0, frames.WINDOW_BYTES_MAX - frames.WINDOW_BYTES)
         self._transport.write(frames.PREFACE + windows + more)
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -365,8 +371,10 @@ class Connection(asyncio.Protocol):
         if self._parked:
             self._send_parked()
         if self._received_bytes >= CREDIT_RENEWED_BYTES:
-            self._out.write(_window_update(self._received_bytes))
+            self._out.write(_window_update(0, self._received_bytes))
             self._received_bytes = 0
+        if self._stream > STREAM_NUMBER_MAX:
+            self._lose(ConnectionError("the connection has used up its stream ids"))
         self._flush()
 
     def _on_kept_data(self, stream: int, call: Call, now: float) -> None:
@@ -374,16 +382,26 @@ class Connection(asyncio.Protocol):
         data = b"".join(call.parts)
         size = GRPC_PREFIX_BYTES + int.from_bytes(data[1:GRPC_PREFIX_BYTES], "big")
         if stream in self._kept and len(data) >= max(size, GRPC_PREFIX_BYTES):
+            self._kept_bytes[stream] = self._renew(stream, self._kept_bytes.get(stream, 0) + len(data))
             del self._pending[stream]
             call.parts.clear()
             call.answered(data[GRPC_PREFIX_BYTES:], now)
+
+    def _renew(self, stream: int, received_bytes: i64) -> i64:
+        """Give the server credit for a stream if it is due. Returns the bytes for which it has none yet."""
+        if received_bytes < CREDIT_RENEWED_BYTES:
+            return received_bytes
+        self._out.write(_window_update(stream, received_bytes))
+        return 0
 
     def _forget(self, stream: int) -> None:
         """It has ended."""
         if stream in self._kept:
             del self._kept_by[self._kept.pop(stream)]
+            self._kept_bytes.pop(stream, None)
 
     def _on_stream_data(self, stream: OpenStream, payload: bytes, now: float) -> None:
+        stream.received_bytes = self._renew(stream.number, stream.received_bytes + len(payload))
         try:
             stream.received(payload, now)
         except (LoadError, ValueError) as error:
@@ -393,13 +411,13 @@ class Connection(asyncio.Protocol):
         """A block that could change the table, or ends a failed call: returns its error."""
         assert flags & frames.END_HEADERS, "headers that span several frames are not understood"
         decoded = dict(self._decoder.decode(block, raw=True))
+        if not _is_steady(block):
+            self._steady_headers.clear()
         status = decoded.get(b"grpc-status", b"0")
         if status != b"0":
             return f"{decoded.get(b'grpc-message', b'').decode()} (status {status.decode()})"
         if _is_steady(block):
             self._steady_headers.add(block)
-        else:
-            self._steady_headers.clear()
         return None
 
     def _over(self, stream: int, now: float, error: str | None) -> None:
@@ -438,6 +456,9 @@ class Connection(asyncio.Protocol):
             self._credit += more
         elif stream in self._streams:
             self._streams[stream].credit += more
+        self._send_short()
+
+    def _send_short(self) -> None:
         short, self._short = self._short, {}
         for waiting in short:
             self.send_waiting(waiting)
@@ -447,8 +468,12 @@ class Connection(asyncio.Protocol):
             self._encoder.header_table_size = min(values[frames.HEADER_TABLE_SIZE], HEADER_TABLE_BYTES_MAX)
             self._heads.clear()
         self._streams_max = values.get(frames.MAX_CONCURRENT_STREAMS, self._streams_max)
-        self.stream_credit = values.get(frames.INITIAL_WINDOW_SIZE, self.stream_credit)
+        more = values.get(frames.INITIAL_WINDOW_SIZE, self.stream_credit) - self.stream_credit
+        self.stream_credit += more
+        for stream in self._streams.values():
+            stream.credit += more
         self._out.write(frames.frame(frames.SETTINGS, frames.ACK, 0, b""))
+        self._send_short()
         if not self.ready.done():
             self.ready.set_result(None)
 
@@ -459,5 +484,5 @@ def _is_steady(block: bytes) -> bool:
     return min(block) >= 0x80
 
 
-def _window_update(more: int) -> bytes:
-    return frames.frame(frames.WINDOW_UPDATE, 0, 0, more.to_bytes(4, "big"))
+def _window_update(stream: int, more: int) -> bytes:
+    return frames.frame(frames.WINDOW_UPDATE, 0, stream, more.to_bytes(4, "big"))

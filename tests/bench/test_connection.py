@@ -1,0 +1,88 @@
+"""The load generator's HTTP/2 connection over a long run, against a server made of its frames."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from unittest import mock
+
+import hpack
+import pytest
+
+from etcray.gateway.http import http2_frames as frames
+from etcray_bench.load.connection import CREDIT_RENEWED_BYTES, SHORT_MESSAGE_BYTES_MAX, Call, Connection
+
+MESSAGE = b"\0" + SHORT_MESSAGE_BYTES_MAX.to_bytes(4, "big") + bytes(SHORT_MESSAGE_BYTES_MAX)
+"""Fills one frame."""
+
+
+class Socket:
+    def __init__(self) -> None:
+        self.written = bytearray()
+        self.connection = Connection("store:2379")
+        self.connection.connection_made(mock.Mock(write=self.written.extend))
+        self.connection.data_received(frames.settings({}))
+
+
+class Outcomes(Call):
+    def __init__(self) -> None:
+        super().__init__()
+        self.errors = []
+
+    def answered(self, _message: bytes, _now: float) -> None:
+        self.errors.append(None)
+
+    def failed(self, error: str, _now: float) -> None:
+        self.errors.append(error)
+
+    def received(self, _message: bytes, _now: float) -> None:
+        pass
+
+
+@pytest.fixture
+def socket() -> Iterator[Socket]:
+    async def connect() -> Socket:
+        return Socket()
+
+    with asyncio.Runner() as runner:
+        yield runner.run(connect())
+
+
+@pytest.mark.parametrize("kind", ["watch", "keep-alive"])
+def test_a_stream_that_stays_open_gets_new_credit(socket: Socket, kind: str) -> None:
+    connection, call = socket.connection, Outcomes()
+    if kind == "watch":
+        connection.open("/watch", call)
+    for _ in range(CREDIT_RENEWED_BYTES // len(MESSAGE)):
+        if kind == "keep-alive":
+            connection.begin_next(call, "/keep-alive", b"")
+        connection.data_received(frames.frame(frames.DATA, 0, 1, MESSAGE))
+    assert frames.frame(frames.WINDOW_UPDATE, 0, 1, CREDIT_RENEWED_BYTES.to_bytes(4, "big")) in socket.written
+
+
+def test_settings_widen_the_streams_that_are_open(socket: Socket) -> None:
+    socket.connection.data_received(frames.frame(frames.WINDOW_UPDATE, 0, 0, (1 << 20).to_bytes(4, "big")))
+    stream = socket.connection.open("/watch", Outcomes())
+    for _ in range(10):
+        stream.send(bytes(10_000))
+    assert len(stream.waiting) == 4
+    socket.connection.data_received(frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 20}))
+    assert not stream.waiting
+
+
+def test_an_error_is_not_taken_for_the_success_that_had_its_place_in_the_table(socket: Socket) -> None:
+    encoder, call = hpack.Encoder(), Outcomes()
+    for number, status in enumerate(["0", "0", "14", "14"]):
+        socket.connection.begin(call, "/put", b"")
+        block = encoder.encode([("grpc-status", status)])
+        flags = frames.END_HEADERS | frames.END_STREAM
+        socket.connection.data_received(frames.frame(frames.HEADERS, flags, 2 * number + 1, block))
+    assert call.errors == [None, None, " (status 14)", " (status 14)"]
+
+
+def test_a_connection_ends_before_its_stream_ids_do(socket: Socket) -> None:
+    socket.connection._stream = frames.STREAM_MAX - 1000
+    socket.connection.data_received(b"")
+    socket.connection._transport.abort.assert_called_once()
+    socket.connection.connection_lost(None)
+    assert "stream ids" in str(socket.connection.lost.exception())
