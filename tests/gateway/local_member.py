@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import Sequence
 
 from etcray.member import api
@@ -11,6 +12,7 @@ from etcray.member.event_ring import NO_EVENTS, EventRing, columns_of
 from etcray.member.history import read_history
 from etcray.member.reconfiguration import LeaderView, objection
 from etcray.member.renewals import renewal_errors
+from etcray.member.token_table import TokenTable
 from etcray.member.waiters import run
 from etcray_storage import commands
 from etcray_storage.commands import ReadKind
@@ -95,6 +97,7 @@ class LocalMember:
         )
         self.events = EventRing(self.machine.revision, self.machine.compact_revision)
         self.past = LocalPast(self.machine, self._tables)
+        self.tokens = TokenTable()
         self.term = Term(7)
         self.silent = False
         self.leaderless = False
@@ -179,6 +182,10 @@ class LocalMember:
         """Nothing ends here by itself, so there is nothing to renew: only `expire` ends leases."""
         await self._arrive()
         asked = api.decode_keep_alive_request(request)
+        if asked.tokens:
+            valid = self.tokens.exchange(asked.tokens, time.monotonic())
+            about = (self.leader, self.term, MEMBER_ID)
+            return api.encode(api.KeepAliveReply(api.Outcome.ANSWERED, *about, 0, [], [], valid))
         leases = asked.leases
         self.renewals.append(leases)
         outcome = self._refusal() or api.Outcome.ANSWERED

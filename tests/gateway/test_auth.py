@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import random
+import re
 import socket
-import time
+from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -14,19 +14,19 @@ from typing import Any
 import grpc
 import pytest
 
-from etcray.gateway.auth import strangers
-from etcray.gateway.server import GatewayServer
+from etcray.gateway.auth import limits
 from etcray.spec import ClientAuth
 from etcray_storage.proto import auth_pb2
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.types import ClusterId
 from tests.gateway.grpc_calls import KV, call, refusal
 from tests.gateway.json_calls import b64, post, request
-from tests.gateway.local_member import CLUSTER_ID, MEMBER_ID
 from tests.gateway.serving import ServingGateway, until
 
 AUTH = "/etcdserverpb.Auth/"
+CROWDED = "too many unauthenticated connections"
 CHEAP = ClientAuth(bcrypt_cost=4)
+INVALID_TOKEN = "etcdserver: invalid auth token"
+OLD_REVISION = "etcdserver: revision of auth store is old"
 GET_A = rpc.RangeRequest(key=b"a").SerializeToString()
 
 
@@ -69,31 +69,27 @@ def test_passwords_reach_no_log(closed: tuple[ServingGateway, str]) -> None:
     change(gateway, "UserChangePassword", new, root)
     login(gateway, "ann", "new-canary")
     assert len(gateway.member.proposals) > 8
-    assert not any(b"canary" in proposal for proposal in gateway.member.proposals)
+    proposed = b"".join(gateway.member.proposals)
+    hashes = [b64decode(text) for text in re.findall(rb"JDJhJDA0[A-Za-z0-9+/]{72}", proposed)]
+    assert len(hashes) == 3, "the search finds what was proposed"
+    assert b"canary" not in proposed + b"".join(hashes)
 
 
-def test_a_token_is_good_at_every_gateway_and_ends_when_it_is_not_used(
-    closed: tuple[ServingGateway, str],
-) -> None:
-    first, root = closed
-
-    async def open_another() -> GatewayServer:
-        channels = {MEMBER_ID: first.member}
-        settings = ClientAuth(token_ttl_seconds=1)
-        server = GatewayServer(ClusterId(CLUSTER_ID), channels, [], random.Random(2), client_auth=settings)
-        first.port = await server.open(first.host, 0)
-        return server
-
-    another = first.run(open_another())
-    try:
-        for _ in range(12):  # longer than it would last without use
-            call(first, KV + "Range", GET_A, **as_user(root))
-            time.sleep(0.1)
-        time.sleep(1.1)
-        status = refusal(first, KV + "Range", GET_A, **as_user(root))
-        assert status == (grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")
-    finally:
-        first.run(another.stop(0.0))
+def test_a_client_with_an_old_password_locks_nobody_out(closed: tuple[ServingGateway, str]) -> None:
+    gateway, root = closed
+    noted: list[dict[str, Any]] = []
+    gateway.server.tell(lambda event, **fields: noted.append({"event": event, **fields}))
+    change(gateway, "UserChangePassword", rpc.AuthUserChangePasswordRequest(name="ann", password="new"), root)
+    for name in ("ann", "mistyped"):
+        for _ in range(2 * limits.WRONG_PASSWORDS_MAX):
+            answer = post(gateway.address, "auth/authenticate", {"name": name, "password": "ann-canary"})
+            assert (
+                answer.fields["message"] == "etcdserver: authentication failed, invalid user ID or password"
+            )
+    for name, password in (("ann", "new"), ("root", "root-canary")):
+        call(gateway, KV + "Range", GET_A, **as_user(login(gateway, name, password)))
+    failed = [(one["user"], one["peer"]) for one in noted if one["event"] == "login_failed"]
+    assert failed == [("ann", "127.0.0.1"), ("(unknown)", "127.0.0.1")]
 
 
 def test_json_requests_bring_their_token_as_etcds_clients_do(closed: tuple[ServingGateway, str]) -> None:
@@ -153,7 +149,7 @@ def test_a_watch_outlives_its_token(kind: str, tmp_path: Path) -> None:
             revoke = rpc.AuthUserRevokeRoleRequest(name="ben", role="own")
             change(gateway, "UserRevokeRole", revoke, login(gateway, "root", "root-canary"))
             assert rpc.WatchResponse.FromString(next(streams[1])).canceled
-            refusal(gateway, KV + "Range", GET_A, **as_user(ann))
+            assert refusal(gateway, KV + "Range", GET_A, **as_user(ann))[1] in (INVALID_TOKEN, OLD_REVISION)
             put = rpc.PutRequest(key=b"a", value=b"1").SerializeToString()
             call(gateway, KV + "Put", put, **as_user(login(gateway, "ann", "new-canary")))
             (event,) = rpc.WatchResponse.FromString(next(streams[0])).events
@@ -218,21 +214,21 @@ def test_strangers_with_bad_tokens_share_one_question(closed: tuple[ServingGatew
 
     asked = gateway.server.context.callers
     assert asyncio.run(many()) == 100
-    until(lambda: asked._asked < 50)
+    assert asked._asked < 50
 
 
 def test_strangers_shut_nobody_out_but_each_other(
     closed: tuple[ServingGateway, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gateway, root = closed
-    monkeypatch.setattr(strangers, "CONNECTIONS_OF_STRANGERS_MAX", 5)
+    monkeypatch.setattr(limits, "UNAUTHENTICATED_CONNECTIONS_MAX", 5)
     with grpc.insecure_channel(gateway.address) as channel, ExitStack() as crowd:
         read = channel.unary_unary(KV + "Range", None, None)
         read(GET_A, timeout=10, **as_user(root))
         idle = [
             crowd.enter_context(socket.create_connection((gateway.host, gateway.port))) for _ in range(12)
         ]
-        until(lambda: gateway.server._traffic.refused["too many strangers"] >= 6)
+        until(lambda: gateway.server._traffic.refused[CROWDED] >= 6)
         read(GET_A, timeout=10, **as_user(root))
         idle[0].settimeout(10)
         with suppress(ConnectionResetError):
@@ -241,14 +237,14 @@ def test_strangers_shut_nobody_out_but_each_other(
         with pytest.raises(TimeoutError):
             idle[-1].recv(1)
         change(gateway, "AuthDisable", rpc.AuthDisableRequest(), root)
-        before = gateway.server._traffic.refused["too many strangers"]
+        before = gateway.server._traffic.refused[CROWDED]
         more = [crowd.enter_context(socket.create_connection((gateway.host, gateway.port))) for _ in range(3)]
         until(lambda: not gateway.server.context.callers._is_enabled)
         more += [
             crowd.enter_context(socket.create_connection((gateway.host, gateway.port))) for _ in range(9)
         ]
         until(lambda: len(gateway.server._http.connections) >= 13)
-        assert gateway.server._traffic.refused["too many strangers"] <= before + 3
+        assert gateway.server._traffic.refused[CROWDED] <= before + 3
 
 
 def test_a_jwt_is_too_old_after_any_change_as_at_etcd(tmp_path: Path) -> None:

@@ -11,8 +11,9 @@ import typer.main
 from etcray.cli.main import app
 from etcray.cli.up_options import Logins
 from etcray.errors import OptionsError
-from etcray.launching.client_auth import ClientAuthOptions, chosen, settings
-from etcray.spec import DEFAULT_AUTH, ClientAuth
+from etcray.launching.client_auth import ClientAuthOptions, chosen, notes, settings
+from etcray.spec import DEFAULT_AUTH, ClientAuth, ClusterSpec
+from etcray_storage.types import ClusterId
 
 
 def parse(*arguments: str) -> ClientAuthOptions:
@@ -53,11 +54,20 @@ def test_a_start_that_says_nothing_leaves_it_as_it_was(
 
 
 @pytest.mark.parametrize(
+    "kind", ["simple", f"jwt,sign-method=HS256,priv-key={__file__},ttl=1m"], ids=["simple", "jwt"]
+)
+def test_an_unknown_token_option_is_ignored_with_a_warning(kind: str) -> None:
+    auth = chosen(DEFAULT_AUTH, ClientAuthOptions(auth_token=f"{kind},colour=red"))
+    spec = ClusterSpec(name="a", token="", cluster_id=ClusterId(1), members=(), gateways=(), client_auth=auth)
+    assert [*notes(spec)] == ["warning: ignoring unknown option 'colour' of --auth-token"]
+
+
+@pytest.mark.parametrize(
     ("said", "complaint"),
     [
         (ClientAuthOptions(bcrypt_cost=3), "--bcrypt-cost is between 4 and 31, not 3"),
         (ClientAuthOptions(auth_token_ttl=0), "above 0, not 0"),
-        (ClientAuthOptions(auth_token="jwt"), "sign-method is one of"),
+        (ClientAuthOptions(auth_token="jwt"), "sign-method must be one of"),
         (ClientAuthOptions(cors="private,example.com"), "not 'example.com'"),
         (ClientAuthOptions(auth_token="jwt,sign-method=RS256,pub-key=away"), "away: No such file"),
     ],

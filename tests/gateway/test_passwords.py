@@ -1,4 +1,4 @@
-"""Passwords: what they cost, and what strangers may ask of them."""
+"""Passwords: what they cost, and how guesses are limited."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ import re
 import threading
 import time
 from base64 import b64decode
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 import pytest
 
-from etcray.gateway.auth import strangers
+from etcray.gateway.auth import limits
 from etcray.gateway.auth.passwords import Passwords, check_length
 from etcray_storage.commands import Credentials
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, EtcdError
@@ -108,41 +108,142 @@ def test_a_new_password_is_not_held_up_by_others_on_the_machine(monkeypatch: pyt
     assert priorities == [os.getpriority(os.PRIO_PROCESS, 0)]
 
 
-def test_whoever_guesses_has_to_wait_and_users_who_are_known_do_not() -> None:
+@pytest.fixture
+def delays(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """How long each delayed login was to wait. None really does, and the clock of `run` stands still."""
+    waited: list[float] = []
+    sleep = asyncio.sleep
+    monkeypatch.setattr(asyncio, "sleep", lambda seconds: waited.append(seconds) or sleep(0))
+    return waited
+
+
+async def guess(passwords: Passwords, known: Credentials, attempts: Iterable[tuple[str, str]]) -> int:
+    """Try a new password for each user and address. Returns how many were checked before one was rejected."""
+    for number, (user, address) in enumerate(attempts):
+        try:
+            assert not await passwords.is_right(user, f"guess {number}", known, address)
+        except EtcdError as error:
+            assert error.message == REQUEST_TOO_MANY_REQUESTS.message  # noqa: PT017
+            return number
+    raise AssertionError("guesses are not limited")
+
+
+def test_an_old_password_counts_as_one_guess(checks: list[Any], delays: list[float]) -> None:
+    async def work(passwords: Passwords) -> None:
+        known = await user_of(passwords, "new")
+        for _ in range(1000):
+            assert not await passwords.is_right("ann", "old", known, "here")
+        assert await passwords.is_right("ann", "new", known, "here")
+        assert (len(checks), delays) == (2, [])
+        assert await passwords.is_right("ann", "old", await user_of(passwords, "old", 2), "here")
+
+    run(work)
+
+
+def test_guesses_are_delayed_then_rejected_and_others_are_unaffected(delays: list[float]) -> None:
     now = [100.0]
 
     async def work(passwords: Passwords) -> None:
         known = await user_of(passwords, "right")
+        assert await guess(passwords, known, [("ann", "cellar")] * 100) == 30
+        assert delays == [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]
+        delays.clear()
+        assert await passwords.is_right("root", "right", known, "cellar")
         assert await passwords.is_right("ann", "right", known, "home")
-        for number in range(strangers.WRONG_PASSWORDS_MAX):
-            assert not await passwords.is_right("ann", str(number), known, "cellar")
-        with pytest.raises(EtcdError, match=re.escape(REQUEST_TOO_MANY_REQUESTS.message)):
-            await passwords.is_right("ann", "one more", known, "cellar")
-        with pytest.raises(EtcdError):
-            passwords.check_stranger("bob", "cellar")
-        passwords.check_stranger("ann", "cellar")  # who was in may be right
-        with pytest.raises(EtcdError):  # another user, from there
-            await passwords.is_right("bob", "one more", NOBODY, "cellar")
-        with pytest.raises(EtcdError):  # the same user, from elsewhere
-            await passwords.is_right("ann", "one more", known, "attic")
-        assert await passwords.is_right("ann", "right", known, "home")
-        assert not await passwords.is_right("bob", "x", NOBODY, "home")
-        now[0] += strangers.WRONG_PASSWORD_SECONDS
-        assert not await passwords.is_right("ann", "one more", known, "cellar")
+        assert delays == []
+        now[0] += 10  # a guesser who waits for its answers is this far
+        assert await passwords.is_right("ann", "right", known, "cellar")
+        assert delays == [1]
 
     run(work, lambda: now[0])
+
+
+def test_concurrent_guesses_are_limited_too(checks: list[Any], delays: list[float]) -> None:
+    async def work(passwords: Passwords) -> None:
+        known = await user_of(passwords, "right")
+        guesses = [passwords.is_right("ann", str(number), known, "cellar") for number in range(60)]
+        await asyncio.gather(*guesses, return_exceptions=True)
+        assert (len(checks), len(delays)) == (30, 10)
+
+    run(work)
+
+
+def test_a_cached_password_cannot_be_guessed_past_the_limit(delays: list[float]) -> None:
+    async def work(passwords: Passwords) -> None:
+        known = await user_of(passwords, "right")
+        assert await passwords.is_right("ann", "right", known, "home")
+        for number in range(limits.WRONG_PASSWORDS_MAX):
+            await passwords.is_right("ann", str(number), known, "cellar")
+        assert await passwords.is_right("ann", "right", known, "cellar")
+        assert delays == [1], "a quick answer would tell that it is right, and a slow one that it is wrong"
+        await guess(passwords, known, [("ann", "cellar")] * 100)
+        with pytest.raises(EtcdError, match=re.escape(REQUEST_TOO_MANY_REQUESTS.message)):
+            await passwords.is_right("ann", "right", known, "cellar")
+
+    run(work)
+
+
+@pytest.mark.usefixtures("delays")
+def test_a_full_queue_admits_cached_passwords_and_still_counts_guesses(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def work(passwords: Passwords) -> None:
+        known = await user_of(passwords, "right")
+        assert await passwords.is_right("ann", "right", known, "home")
+        monkeypatch.setattr(limits, "LOGINS_WAITING_MAX", 0)
+        assert await passwords.is_right("ann", "right", known, "attic")
+        for password in (*map(str, range(30)), "right"):
+            with pytest.raises(EtcdError):
+                await passwords.is_right("ann", password, known, "cellar")
+
+    run(work)
+
+
+@pytest.mark.parametrize("varies", ["user", "address"])
+def test_spread_guesses_are_limited_and_spare_earlier_logins(varies: str, delays: list[float]) -> None:
+    async def work(passwords: Passwords) -> None:
+        known = await user_of(passwords, "right")
+        assert await passwords.is_right("ann", "right", known, "home")
+        attempts = [(str(n), "home") if varies == "user" else ("ann", str(n)) for n in range(200)]
+        assert await guess(passwords, known, attempts) == 120
+        delays.clear()
+        assert await passwords.is_right("ann", "right", known, "home")
+        assert delays == []
+
+    run(work)
+
+
+def test_right_passwords_are_never_delayed(delays: list[float]) -> None:
+    async def work(passwords: Passwords) -> None:
+        known = await user_of(passwords, "right")
+        for number in range(100):
+            assert await passwords.is_right(f"user{number}", "right", known, "proxy")
+        assert delays == []
+
+    run(work)
+
+
+def test_delayed_logins_are_bounded(monkeypatch: pytest.MonkeyPatch, delays: list[float]) -> None:
+    monkeypatch.setattr(limits, "LOGINS_DELAYED_MAX", 3)
+
+    async def work(passwords: Passwords) -> None:
+        guesses = [passwords.is_right("ann", str(number), NOBODY, "cellar") for number in range(30)]
+        await asyncio.gather(*guesses, return_exceptions=True)
+        assert delays == [1, 2, 3]
+
+    run(work)
 
 
 def test_so_many_passwords_may_wait_of_one_address_and_in_all() -> None:
     async def work(passwords: Passwords) -> None:
         known = await user_of(passwords, "a")
-        several = range(strangers.LOGINS_OF_ADDRESS_MAX + 1)
+        several = range(limits.LOGINS_OF_ADDRESS_MAX + 1)
         answers = await asyncio.gather(
             *(passwords.is_right(f"user{number}", "a", known, "here") for number in several),
             return_exceptions=True,
         )
         assert [type(answer) for answer in answers].count(EtcdError) == 1
-        many = range(strangers.LOGINS_WAITING_MAX + 5)
+        many = range(limits.LOGINS_WAITING_MAX + 5)
         answers = await asyncio.gather(
             *(passwords.is_right(f"another{number}", "a", known, f"address{number}") for number in many),
             return_exceptions=True,
@@ -180,11 +281,11 @@ def test_a_flood_of_logins_leaves_four_fifths_of_a_core_to_those_who_are_in() ->
 
 
 def test_of_many_addresses_the_oldest_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(strangers, "NAMES_MAX", 3)
-    wrong = strangers.WrongPasswords()
-    for _ in range(strangers.WRONG_PASSWORDS_MAX):
-        wrong.note("a", 0.0)
-    assert wrong.is_too_many("a", 0.0)
-    for name in "bcd":
-        wrong.note(name, 0.0)
-    assert not wrong.is_too_many("a", 0.0)
+    monkeypatch.setattr(limits, "NAMES_MAX", 3)
+    guesses = limits.GuessLimiter()
+    for _ in range(limits.WRONG_PASSWORDS_MAX):
+        guesses.charge("ann", "a", 0.0)
+    assert guesses.delay("ann", "a", 0.0) == limits.WRONG_PASSWORD_SECONDS
+    for address in "bcd":
+        guesses.charge("ann", address, 0.0)
+    assert guesses.delay("ann", "a", 0.0) == 0

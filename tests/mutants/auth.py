@@ -6,6 +6,7 @@ from tests.mutants.mutant import Edit, Mutant
 
 _ACCESS = "tests/storage/test_access.py"
 _AUTH = "tests/storage/test_auth.py"
+_PASSWORDS = "tests/gateway/test_passwords.py"
 _HOLES = "tests/storage/test_auth_vulnerabilities.py"
 
 MUTANTS = (
@@ -76,12 +77,12 @@ MUTANTS = (
         (_HOLES + "::test_etcd_14571_rights_are_the_same_on_a_member_that_has_restarted",),
     ),
     Mutant(
-        "a token without its seal is good",
+        "a token with a wrong signature is accepted",
         "A9",
         (
             Edit(
                 "simple_tokens.read_token",
-                "if not hmac.compare_digest(seal, _seal(secret, encoded)):",
+                "if not hmac.compare_digest(signature, _sign(secret, encoded)):",
                 "if False:",
             ),
         ),
@@ -100,9 +101,39 @@ MUTANTS = (
         ("tests/tls/test_users.py::test_a_json_request_is_nobodys_whatever_certificate_brings_it",),
     ),
     Mutant(
-        "whoever guesses passwords need not wait",
+        "password guesses are not charged",
         "A14",
-        (Edit("Passwords._check", "        if not is_right:\n", "        if False:\n"),),
-        ("tests/gateway/test_passwords.py::test_whoever_guesses_has_to_wait_and_users_who_are_known_do_not",),
+        (Edit("Passwords.is_right", "self._guesses.charge(user, address, self._clock())", "pass"),),
+        (_PASSWORDS + "::test_guesses_are_delayed_then_rejected_and_others_are_unaffected",),
+    ),
+    Mutant(
+        "a cached password skips the delay",
+        "A14",
+        (Edit("Passwords.is_right", "if delay or not is_cached:", "if not is_cached:"),),
+        (_PASSWORDS + "::test_a_cached_password_cannot_be_guessed_past_the_limit",),
+    ),
+    Mutant(
+        "a token's signature is compared in its first bytes only",
+        "A9",
+        (
+            Edit(
+                "simple_tokens.read_token",
+                "compare_digest(signature, _sign(secret, encoded))",
+                "compare_digest(signature[:8], _sign(secret, encoded)[:8])",
+            ),
+        ),
+        ("tests/gateway/test_tokens.py::test_a_token_that_was_changed_or_is_another_clusters_is_none",),
+    ),
+    Mutant(
+        "a gateway that knows no secret accepts tokens signed with none",
+        "A9",
+        (Edit("simple_tokens.read_token", "if not secret or not", "if not"),),
+        ("tests/gateway/test_tokens.py::test_without_a_secret_no_token_is_good",),
+    ),
+    Mutant(
+        "an idle token never expires",
+        "A10",
+        (Edit("Callers.identify", "is_old and not await", "False and not await"),),
+        ("tests/gateway/test_token_uses.py::test_a_token_that_was_never_used_expires",),
     ),
 )

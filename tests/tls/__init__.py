@@ -1,8 +1,8 @@
-"""TLS for clients: who gets in, who does not, and what either is told.
+"""TLS for clients: which connections are accepted, and what clients and the log say about the others.
 
-`authority` makes certificates with the program openssl, in a folder of the tests; `conftest` has one that all
-share. `test_gateway` asks a gateway in this process, by etcray's clients, etcdctl, grpcio and plain sockets.
-`test_refusals` has whom it does not serve, and whom clients do not believe. `test_files` is about files that
-are no good, or change while they are in use. `test_options` has what commands take and what is stored of it,
-and `test_cluster` a real cluster whose machine makes its certificate.
+`authority` makes certificates with openssl; `conftest` has a shared CA. `test_gateway` uses an in-process
+gateway with etcray's clients, etcdctl, grpcio and plain sockets. `test_refusals` has the errors that clients
+see, `test_trust` the certificates that a gateway and etcd accept, `test_users` the common name as user.
+`test_files` and `test_reload` have files that are unusable, change or expire. `test_handshake_queue` has
+floods of handshakes, `test_options` the flags, and `test_cluster` a real cluster with --auto-tls.
 """

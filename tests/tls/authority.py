@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 HERE = "DNS:localhost,IP:127.0.0.1"
+IS_CA = "basicConstraints=critical,CA:TRUE"
 
 
 class Identity(NamedTuple):
@@ -17,20 +18,32 @@ class Identity(NamedTuple):
 
 
 def openssl(*arguments: str | Path) -> None:
-    """Raises CalledProcessError, with what it said."""
+    """Raises CalledProcessError, with its output."""
     subprocess.run(["openssl", *map(str, arguments)], check=True, capture_output=True)
 
 
-class Authority:
-    """Issues certificates, and takes them back."""
+def joined(target: Path, *files: str | Path) -> str:
+    """Concatenate PEM files."""
+    target.write_bytes(b"".join(Path(file).read_bytes() for file in files))
+    return str(target)
 
-    def __init__(self, folder: Path, name: str = "ca") -> None:
+
+class Authority:
+    """Issues and revokes certificates."""
+
+    def __init__(
+        self, folder: Path, name: str = "ca", parent: Authority | None = None, extensions: str = IS_CA
+    ) -> None:
+        """With a `parent` in the same folder it is an intermediate CA, with these `extensions`."""
         folder.mkdir(exist_ok=True)
         self._folder = folder
         self.name = name
         self.cert, self._key = folder / f"{name}.pem", folder / f"{name}.key"
-        subject = ("-subj", f"/CN={name}", "-addext", "basicConstraints=critical,CA:TRUE")
-        openssl("req", "-x509", *_new_key(self._key), "-out", self.cert, "-days", "2", *subject)
+        if parent is None:
+            subject = ("-subj", f"/CN={name}", "-addext", IS_CA)
+            openssl("req", "-x509", *_new_key(self._key), "-out", self.cert, "-days", "2", *subject)
+        else:
+            parent.issue(name, extensions=extensions)
         (folder / f"{name}.index").touch()
         (folder / f"{name}.crlnumber").write_text("01\n")
         self._settings = folder / f"{name}.cnf"
@@ -39,35 +52,39 @@ class Authority:
             "default_md=sha256\ndefault_crl_days=2\n"
         )
 
-    def issue(self, name: str, names: str = HERE, days: int = 2) -> Identity:
-        """`days` below 0: it has expired. `names` as openssl writes them."""
+    def issue(
+        self, name: str, names: str = HERE, days: int = 2, extensions: str = "", rsa_bits: int = 0
+    ) -> Identity:
+        """`days` below 0: it has expired. `names` and `extensions` in openssl's syntax."""
         cert, key, request = (self._folder / f"{name}.{kind}" for kind in ("pem", "key", "csr"))
-        openssl("req", *_new_key(key), "-out", request, "-subj", f"/CN={name}")
-        extensions = self._folder / f"{name}.ext"
-        extensions.write_text(f"subjectAltName={names}\n" if names else "basicConstraints=CA:FALSE\n")
-        ca = ("-CA", self.cert, "-CAkey", self._key, "-CAcreateserial", "-extfile", extensions)
+        openssl("req", *_new_key(key, rsa_bits), "-out", request, "-subj", f"/CN={name}")
+        file = self._folder / f"{name}.ext"
+        usual = f"subjectAltName={names}" if names else "basicConstraints=CA:FALSE"
+        file.write_text(f"{usual}\n{extensions}\n")
+        ca = ("-CA", self.cert, "-CAkey", self._key, "-CAcreateserial", "-extfile", file)
         openssl("x509", "-req", "-in", request, *ca, "-out", cert, "-days", str(days))
         return Identity(str(cert), str(key))
 
-    def revoke(self, *identities: Identity, form: str = "PEM") -> str:
-        """The list of all that were taken back."""
+    def revoke(self, *identities: Identity, form: str = "PEM", is_expired: bool = False) -> str:
+        """The list of all that were revoked so far."""
         ca = ("ca", "-config", self._settings, "-cert", self.cert, "-keyfile", self._key)
         for identity in identities:
             openssl(*ca, "-revoke", identity.cert)
         revoked = self._folder / f"{self.name}.crl"
-        openssl(*ca, "-gencrl", "-out", revoked)
+        past = ("-crl_lastupdate", "20200101000000Z", "-crl_nextupdate", "20200102000000Z")
+        openssl(*ca, "-gencrl", *(past if is_expired else ()), "-out", revoked)
         if form == "DER":
             openssl("crl", "-in", revoked, "-outform", "DER", "-out", revoked)
         return str(revoked)
 
 
 def self_signed(folder: Path, name: str) -> Identity:
-    """By nobody but itself."""
     cert, key = folder / f"{name}.pem", folder / f"{name}.key"
     subject = ("-subj", f"/CN={name}", "-addext", f"subjectAltName={HERE}")
     openssl("req", "-x509", *_new_key(key), "-out", cert, "-days", "2", *subject)
     return Identity(str(cert), str(key))
 
 
-def _new_key(path: Path) -> tuple[str | Path, ...]:
-    return ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", path)
+def _new_key(path: Path, rsa_bits: int = 0) -> tuple[str | Path, ...]:
+    kind = (f"rsa:{rsa_bits}",) if rsa_bits else ("ec", "-pkeyopt", "ec_paramgen_curve:P-256")
+    return ("-newkey", *kind, "-nodes", "-keyout", path)

@@ -17,8 +17,9 @@ from tests.tls.authority import Authority, Identity, openssl
 
 
 def test_one_sentence_says_which_file_it_is(
-    server: Identity, client: Identity, ca: str, tmp_path: Path
+    server: Identity, client: Identity, ca: str, authority: Authority, tmp_path: Path
 ) -> None:
+    weak = authority.issue("weak", rsa_bits=1024)
     text = tmp_path / "text.pem"
     text.write_text("hello\n")
     locked = tmp_path / "locked.key"
@@ -29,7 +30,9 @@ def test_one_sentence_says_which_file_it_is(
             "cannot read the certificate /no/cert: No",
         ),
         (ClientTls(cert_file=server.cert, key_file="/no/key"), "cannot read the key /no/key: No such"),
-        (ClientTls(cert_file=server.cert, key_file=client.key), "client.key does not fit the certificate"),
+        (ClientTls(cert_file=server.cert, key_file=client.key), "client.key does not match the certificate"),
+        (ClientTls(cert_file=server.cert, key_file=weak.key), "weak.key does not match the certificate"),
+        (ClientTls(cert_file=weak.cert, key_file=weak.key), "weak.pem is too weak for OpenSSL"),
         (
             ClientTls(cert_file=str(text), key_file=server.key),
             "text.pem and .* are not a certificate and",
@@ -51,7 +54,7 @@ def test_one_sentence_says_which_file_it_is(
 def test_a_client_says_so_before_it_connects(server: Identity, client: Identity) -> None:
     with pytest.raises(ValueError, match="cannot read the CA certificate /no/ca"):
         Client("127.0.0.1:1", ca="/no/ca")
-    with pytest.raises(ValueError, match="does not fit"):
+    with pytest.raises(ValueError, match="does not match"):
         Client("127.0.0.1:1", cert=client.cert, key=server.key)
     with pytest.raises(ValueError, match="go together"):
         Client("127.0.0.1:1", cert=client.cert)

@@ -93,12 +93,12 @@ def test_what_makes_no_sense_is_refused(server: Identity, client: Identity, tmp_
     cases: list[tuple[dict[str, Any], str]] = [
         ({"cert_file": server.cert}, "--cert-file: TLS needs --cert-file and --key-file, or --auto-tls"),
         ({"trusted_ca_file": "ca.pem"}, "--trusted-ca-file: TLS needs --cert-file"),
-        ({"cert_file": server.cert, "key_file": client.key}, "does not fit the certificate"),
-        ({**files, "tls_min_version": "SSL3"}, "--tls-min-version is TLS1.2 or TLS1.3, not 'SSL3'"),
+        ({"cert_file": server.cert, "key_file": client.key}, "does not match the certificate"),
+        ({**files, "tls_min_version": "SSL3"}, "--tls-min-version must be TLS1.2 or TLS1.3, not 'SSL3'"),
         ({**files, "tls_min_version": "TLS1.3", "tls_max_version": "TLS1.2"}, "is below"),
-        ({**files, "cipher_suites": "RC4"}, "--cipher-suites: 'RC4' is none of TLS_ECDHE"),
+        ({**files, "cipher_suites": "RC4"}, "--cipher-suites: 'RC4' is not one of TLS_ECDHE"),
         ({**files, "client_crl_file": "a.crl"}, "--client-crl-file needs --client-cert-auth"),
-        ({**files, "client_cert_file": "a.pem"}, "go together"),
+        ({**files, "client_cert_file": "a.pem"}, "must be given together"),
     ]
     for said, message in cases:
         with pytest.raises(OptionsError, match=message):

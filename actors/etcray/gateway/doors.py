@@ -17,14 +17,13 @@ from etcray.gateway.http.http2_streams import Stream
 from etcray.gateway.http.listener import HttpServer, Traffic
 from etcray.gateway.http.messages import Exchange, HttpRequest, HttpResponse
 from etcray.gateway.http.request_head import RequestHead
+from etcray.gateway.http.tls_reload import ServerTls
 from etcray.gateway.json.gateway import JsonGateway
 from etcray.gateway.metrics.pages import PATH as METRICS
 from etcray.gateway.metrics.pages import MetricsPages
 from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.services.context import ServiceContext
 from etcray.gateway.services.maintenance import MaintenanceService
-from etcray.spec import ClientTls
-from etcray.tls_files import TlsFileError
 from etcray_storage.errors import ListenError
 from etcray_storage.types import MemberId
 
@@ -78,7 +77,7 @@ class Doors:
         context: ServiceContext,
         metrics: MetricsPages,
         traffic: Traffic,
-        tls: ClientTls | None = None,
+        tls: ServerTls | None = None,
     ) -> None:
         self._router = router
         self._context = context
@@ -102,7 +101,7 @@ class Doors:
                 try:
                     server = HttpServer(door, self._traffic, self._tls)
                     self._open[member] = server, await server.listen(self.host, 0)
-                except (ListenError, TlsFileError):
+                except ListenError:
                     return None
             return self._open[member][1]
 

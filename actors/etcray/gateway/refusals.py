@@ -1,4 +1,4 @@
-"""Says in the gateway's log how many clients it refused, and why, from what is counted anyway."""
+"""Logs how many clients a gateway refused, and why, from its counters; and the state of its TLS files."""
 
 from __future__ import annotations
 
@@ -10,17 +10,18 @@ from typing import Final
 from etcray.event_log import Note
 from etcray.gateway.grpc.tally import Tally
 from etcray.gateway.http.listener import Traffic
+from etcray.gateway.http.tls_reload import ServerTls
 from etcray_storage.errors import Code
 
 REFUSALS_SECONDS: Final = 10.0
-"""After the first refusals those of so long are told together."""
+"""After a log line, further refusals are summed up over this time."""
 
 REFUSING: Final = (Code.RESOURCE_EXHAUSTED, Code.UNAVAILABLE)
 """Too many requests, or no space; no leader, or no answer in time. Other errors are the client's own."""
 
 
 class Refusals:
-    """What it was at the last look, to compare with."""
+    """Remembers the counters as they were last logged."""
 
     def __init__(
         self,
@@ -28,7 +29,9 @@ class Refusals:
         traffic: Traffic,
         note: Note,
         clock: Callable[[], float] = time.monotonic,
+        tls: ServerTls | None = None,
     ) -> None:
+        self._tls = tls
         self._tallies = tallies
         self._traffic = traffic
         self._note = note
@@ -38,12 +41,16 @@ class Refusals:
 
     def look(self) -> None:
         """Cheap, to be called often."""
+        if self._tls is not None:
+            self._tls.look(self._note)
         now = self._clock()
         if now < self._not_before:
             return
         refused = self._count()
         for (method, reason), times in (refused - self._told).items():
-            self._note("refused", method=method, reason=reason, times=times)
+            peers = self._traffic.refused_peers.pop(reason, None)
+            known = {"peer": ",".join(peers)} if peers else {}
+            self._note("refused", method=method, reason=reason, **known, times=times)
             self._not_before = now + REFUSALS_SECONDS
         self._told = refused
 

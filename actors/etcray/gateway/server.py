@@ -18,6 +18,7 @@ from etcray.gateway.grpc.router import PlainHandler, Router
 from etcray.gateway.health_checks import HealthChecks, add_health, tell_version
 from etcray.gateway.http.listener import HttpServer, Traffic
 from etcray.gateway.http.origins import Origins
+from etcray.gateway.http.tls_reload import ServerTls
 from etcray.gateway.json.gateway import JsonGateway
 from etcray.gateway.metrics.pages import MetricsPages
 from etcray.gateway.operations.feed import Feed
@@ -65,6 +66,7 @@ class GatewayServer:
         listener: Listener | None = None,
     ) -> None:
         """`listener`: hears of all requests. Raises TlsFileError, and OptionsError for a key of tokens."""
+        self._tls = None if client_tls is None else ServerTls(client_tls)
         self.dispatcher = Dispatcher(channels, rng, tuning, timing)
         tokens = web_tokens(client_auth.token)
         callers = Callers(self.dispatcher, client_auth.token_ttl_seconds, tokens)
@@ -112,15 +114,15 @@ class GatewayServer:
         routes.add("GET", "/watchers", WatchersApi(self.context, self.watches.hub).handle)
         routes.add("GET", "/cluster", cluster.show)
         routes.add("POST", "/cluster/changes", cluster.change)
-        self.doors = Doors(self._router, self.context, self.metrics, traffic, client_tls)
+        self.doors = Doors(self._router, self.context, self.metrics, traffic, self._tls)
         self.members = ClusterService(self.context, self.doors)
         self.members.register(self._router)
         MaintenanceService(self.context).register(self._router)
         HealthService().register(self._router)
         self._passwords = Passwords(client_auth.bcrypt_cost)
         AuthService(self.context, self._passwords).register(self._router)
-        self._http = HttpServer(self._router, traffic, client_tls)
-        self._http_also = HttpServer(self._router, traffic, client_tls)
+        self._http = HttpServer(self._router, traffic, self._tls)
+        self._http_also = HttpServer(self._router, traffic, self._tls)
 
     async def open(self, host: str, port: int) -> int:
         """Bind and serve. Returns the port; raises `ListenError`."""
@@ -135,8 +137,8 @@ class GatewayServer:
 
     def tell(self, note: Note) -> Refusals:
         """Note what people may ask about later. The caller has the refusals `look` often."""
-        self.dispatcher.note = note
-        return Refusals(self._router.tallies, self._traffic, note)
+        self.dispatcher.note = self._passwords.note = note
+        return Refusals(self._router.tallies, self._traffic, note, tls=self._tls)
 
     async def stop(self, grace_seconds: float) -> None:
         """Let running requests finish within the grace time, then end the rest."""

@@ -1,35 +1,36 @@
-"""What a person says of passwords, tokens and the pages that may ask, in etcd's words."""
+"""The options for tokens, password hashing and CORS, by the names of etcd's flags."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from etcray.errors import OptionsError
-from etcray.gateway.auth.json_web_tokens import web_tokens
+from etcray.gateway.auth.json_web_tokens import ignored_options, web_tokens
 from etcray.gateway.http.origins import is_origin
 from etcray.quantities import settled
-from etcray.spec import ClientAuth
+from etcray.spec import ClientAuth, ClusterSpec
 
 BCRYPT_COSTS: Final = range(4, 32)
 
 
 class ClientAuthOptions(NamedTuple):
-    """By the names of etcd's flags. None, or an empty text: as stored."""
+    """Named after etcd's flags. None or an empty string keeps the stored value."""
 
     auth_token: str | None = None
     auth_token_ttl: int | None = None
     """In seconds."""
     bcrypt_cost: int | None = None
     cors: str | None = None
-    """Origins with commas."""
+    """Comma-separated origins."""
 
 
 NO_AUTH_OPTIONS: Final = ClientAuthOptions()
 
 
 def chosen(stored: ClientAuth, options: ClientAuthOptions) -> ClientAuth:
-    """What holds from now on. Raises OptionsError, also for keys that are of no use on this machine."""
+    """The stored settings, updated by the options. Raises OptionsError, also for unusable key files."""
     auth = settled(
         stored,
         token=_with_absolute_paths(options.auth_token) if options.auth_token else None,
@@ -38,7 +39,7 @@ def chosen(stored: ClientAuth, options: ClientAuthOptions) -> ClientAuth:
         cors=options.cors or None,
     )
     if auth.token_ttl_seconds <= 0:
-        raise OptionsError(f"--auth-token-ttl is a number of seconds above 0, not {auth.token_ttl_seconds}")
+        raise OptionsError(f"--auth-token-ttl must be above 0, not {auth.token_ttl_seconds}")
     if auth.bcrypt_cost not in BCRYPT_COSTS:
         least, most = BCRYPT_COSTS[0], BCRYPT_COSTS[-1]
         raise OptionsError(f"--bcrypt-cost is between {least} and {most}, not {auth.bcrypt_cost}")
@@ -49,6 +50,12 @@ def chosen(stored: ClientAuth, options: ClientAuthOptions) -> ClientAuth:
                 f"--cors takes origins such as https://HOST:PORT, private and *, not {origin!r}"
             )
     return auth
+
+
+def notes(spec: ClusterSpec) -> Iterator[str]:
+    """Warnings to print at the start."""
+    for name in ignored_options(spec.client_auth.token):
+        yield f"warning: ignoring unknown option {name!r} of --auth-token"
 
 
 def _with_absolute_paths(setting: str) -> str:

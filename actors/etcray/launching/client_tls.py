@@ -1,8 +1,9 @@
-"""What a person says about TLS with clients, in etcd's words."""
+"""The options for TLS with clients, by the names of etcd's flags."""
 
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -11,7 +12,14 @@ import msgspec
 
 from etcray import authority
 from etcray.errors import OptionsError
-from etcray.gateway.http.tls_context import SUITES, SUITES_ALWAYS, VERSIONS, server_context
+from etcray.gateway.http.tls_context import (
+    SUITES,
+    SUITES_ALWAYS,
+    VERSIONS,
+    expiry_warnings,
+    read_files,
+    server_context,
+)
 from etcray.quantities import OFF, settled
 from etcray.spec import Authority, ClientTls, ClusterSpec, GatewayPlan, GatewaySpec
 from etcray.status import ClusterStatus
@@ -22,10 +30,10 @@ MADE: Final = (".tls/cert.pem", ".tls/key.pem")
 
 
 class ClientTlsOptions(NamedTuple):
-    """By the names of etcd's flags. None, or an empty text: as stored. OFF: without."""
+    """Named after etcd's flags. None or an empty string keeps the stored value; OFF removes it."""
 
     cert_file: str | None = None
-    """OFF ends TLS."""
+    """OFF disables TLS."""
     key_file: str | None = None
     trusted_ca_file: str | None = None
     client_cert_auth: bool | None = None
@@ -43,8 +51,8 @@ NOTHING_SAID: Final = ClientTlsOptions()
 
 
 def chosen(stored: ClientTls | None, options: ClientTlsOptions, directory: Path) -> ClientTls | None:
-    """What holds from now on: what is not said stays as it is stored, so that no start opens a door by
-    leaving something out. Raises OptionsError, also for files that are of no use on this machine."""
+    """The stored settings, updated by the options: omitting a flag never disables TLS. Raises OptionsError,
+    also for unusable files."""
     if options.cert_file == OFF:
         return None
     if stored is not None and stored.is_made and options.auto_tls is False:
@@ -84,21 +92,23 @@ def chosen(stored: ClientTls | None, options: ClientTlsOptions, directory: Path)
 def _check(tls: ClientTls) -> None:
     for flag, version in (("min", tls.min_version), ("max", tls.max_version)):
         if version and version not in VERSIONS:
-            raise OptionsError(f"--tls-{flag}-version is {' or '.join(VERSIONS)}, not {version!r}")
+            raise OptionsError(f"--tls-{flag}-version must be {' or '.join(VERSIONS)}, not {version!r}")
     if tls.max_version and tls.max_version < tls.min_version:
-        raise OptionsError(f"--tls-max-version {tls.max_version} is below the least, {tls.min_version}")
+        raise OptionsError(
+            f"--tls-max-version {tls.max_version} is below --tls-min-version {tls.min_version}"
+        )
     for suite in tls.cipher_suites:
         if suite not in SUITES and suite not in SUITES_ALWAYS:
-            raise OptionsError(f"--cipher-suites: {suite!r} is none of {', '.join(SUITES)}")
+            raise OptionsError(f"--cipher-suites: {suite!r} is not one of {', '.join(SUITES)}")
     if not tls.asks_for_certificates:
         for flag, value in (
             ("client-crl-file", tls.crl_file),
             ("client-cert-allowed-hostname", tls.allowed_hostnames),
         ):
             if value:
-                raise OptionsError(f"--{flag} needs --client-cert-auth: clients show no certificate without")
+                raise OptionsError(f"--{flag} needs --client-cert-auth or --trusted-ca-file")
     if bool(tls.client_cert_file) != bool(tls.client_key_file):
-        raise OptionsError("--client-cert-file and --client-key-file go together")
+        raise OptionsError("--client-cert-file and --client-key-file must be given together")
     if not tls.is_made:
         try:
             server_context(tls)
@@ -118,7 +128,7 @@ def _listed(said: str | Sequence[str] | None) -> tuple[str, ...] | None:
 
 
 def check_listen(listen: str | None, tls: ClientTls | None) -> None:
-    """Raises OptionsError if it says https:// and nobody can speak that."""
+    """Raises OptionsError for an https:// address without TLS."""
     if tls is None and listen is not None and listen.startswith("https://"):
         raise OptionsError(f"to listen at {listen}, give --cert-file and --key-file, or --auto-tls")
 
@@ -129,7 +139,7 @@ def check_listen(listen: str | None, tls: ClientTls | None) -> None:
 def secured(
     gateways: tuple[GatewaySpec, ...], plan: GatewayPlan | None, tls: ClientTls | None
 ) -> tuple[tuple[GatewaySpec, ...], GatewayPlan | None]:
-    """The same, with what clients are told of TLS."""
+    """The same gateways and plan, advertising https:// if TLS is on."""
     if tls is None:
         return gateways, plan
     closed = tuple(msgspec.structs.replace(gateway, is_secure=True) for gateway in gateways)
@@ -137,7 +147,7 @@ def secured(
 
 
 def authority_for(spec: ClusterSpec) -> Authority | None:
-    """That of the cluster, as soon as it has to do with TLS. Raises OptionsError."""
+    """The cluster's own CA, created when TLS is first enabled. Raises OptionsError."""
     if spec.client_tls is None or spec.authority is not None or not authority.can_make():
         return spec.authority
     try:
@@ -147,12 +157,19 @@ def authority_for(spec: ClusterSpec) -> Authority | None:
 
 
 def notes(spec: ClusterSpec) -> Iterator[str]:
-    """What a person should know who relies on it."""
+    """Warnings to print at the start."""
+    tls = spec.client_tls
+    if tls is not None and not tls.is_made:
+        try:
+            warnings = expiry_warnings(tls, read_files(tls), time.time())
+        except TlsFileError as error:
+            warnings = [str(error)]
+        yield from (f"warning: {warning}" for warning in warnings)
     machines = {member.pin.address for member in spec.members if member.pin is not None}
     if spec.client_tls is not None and spec.authority is None and len(machines) > 1:
         yield (
-            "clients speak TLS; what members say to each other is authenticated, but not encrypted: for "
-            "that, install the program openssl here and start again"
+            "warning: traffic between members is authenticated but not encrypted; to encrypt it, install "
+            "openssl on this machine and restart"
         )
 
 

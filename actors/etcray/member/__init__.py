@@ -41,7 +41,8 @@ renew, `reports` and `alarms` what members say of themselves and what comes of i
 differs), `compactor` when old revisions go; the leader sees to both by `own_commands`. `snapshots` brings a
 lagging member back, `lessor` and `leases` end leases, `event_ring`, `history` and `watching` have events for
 watchers, `row_feed` all revisions for the history actor, `backups` makes files of etcd's, `counts` copies
-what was counted, `api` says what may be asked, `actor` is the Ray shell, `serving` the one of streams.
+what was counted, `token_table` knows which auth tokens are in use, `api` says what may be asked, `actor` is
+the Ray shell, `serving` the one of streams.
 
 What it leaves out
 ------------------

@@ -79,6 +79,8 @@ class KeepAliveRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     leases: list[int]
     by: list[By | None] = []
     """Who renews each of them. Empty: nobody said who."""
+    tokens: dict[bytes, float] = {}
+    """In place of leases, to any member: auth tokens by their ID, and how many seconds each stays valid."""
 
 
 class KeepAliveReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -92,6 +94,8 @@ class KeepAliveReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     errors: list[int] = []
     """For each lease 0, or the number of the `EtcdError` that keeps its client from renewing it. Empty: all
     are 0."""
+    tokens: dict[bytes, float] = {}
+    """Those of the request's tokens that are valid, with their remaining seconds."""
 
 
 class WatchPoll(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -39,6 +39,7 @@ from etcray.member.driver import Driver, ReadWaiter
 from etcray.member.leases import LeaseKeeper, Renewed
 from etcray.member.reconfiguration import LeaderView, objection, unwrap
 from etcray.member.renewals import renewal_errors
+from etcray.member.token_table import TokenTable
 from etcray.member.waiters import Steps, Wait
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.ready import Role
@@ -107,6 +108,7 @@ class Calls:
         self._clock = clock
         self._time_ms = time_ms
         self._election_seconds = election_seconds
+        self._tokens = TokenTable()
         self.failed_proposals = 0
         """Those that were refused for their number, and those that lost their leader."""
 
@@ -262,8 +264,12 @@ class Calls:
     # --- leases -------------------------------------------------------------------------------
 
     def keep_alive(self, encoded_request: bytes) -> Steps[KeepAliveReply]:
-        """Renew leases, once a majority has confirmed that this member leads."""
+        """Renew leases, once a majority has confirmed that this member leads. Auth tokens need no leader."""
         request = decode_keep_alive_request(encoded_request)
+        if request.tokens:
+            state = self._driver.soft_state
+            valid = self._tokens.exchange(request.tokens, time.monotonic())
+            return KeepAliveReply(Outcome.ANSWERED, state.leader, state.term, self._member, 0, [], [], valid)
         try:
             waiter = self._driver.read_index()
         except NotLeaderError as e:

@@ -1,20 +1,19 @@
-"""Who is it? Passwords, tokens and certificates, at the door.
+"""Authentication at the gateway: passwords, tokens and certificates.
 
 What it promises
 ----------------
-A gateway finds out who a client is, and nothing more. Whether he may is decided by the state machine, in the
-order of the log, and so is whether that matters at all: what is found here travels with each request, as a
-`ByUser`. A gateway that knows less than it could costs its clients time, and never lets anybody in.
+A gateway only identifies the user of a request. The result travels with the request as a `ByUser`. The state
+machine decides, in log order, whether authentication is enabled and whether the user has permission. So a
+gateway with stale knowledge may delay a client, but never grants access.
 
-How a client shows who he is
-----------------------------
-- A token, which he got for his password. `simple_tokens` are sealed with a secret of the cluster, so that
-  each gateway can check those of all others without a question; `json_web_tokens` with a key from a file.
-- A certificate, with --client-cert-auth: its common name is the user. Not by way of JSON, because a proxy may
-  stand between, whose certificate it would be.
+How clients authenticate
+------------------------
+- By a token, which they get for a password. `simple_tokens` are signed with a secret of the cluster, and
+  `json_web_tokens` with a key from a file; every gateway can verify both.
+- By a certificate, with --client-cert-auth: its common name is the user. Not for JSON requests, because the
+  certificate may be that of a proxy.
 
-`callers` remembers tokens that were checked, and asks for the secret when one does not fit. `passwords` are
-compared in threads of their own, with the lowest claim to a core, because that is slow on purpose.
-
-`strangers` has the limits for those who have not said who they are.
+`callers` caches verified tokens, and `token_uses` keeps a simple token valid at all gateways while it is in
+use at one. `passwords` runs bcrypt in low-priority threads. `limits` has the limits on unauthenticated
+clients, among them the rate limit on password guesses.
 """

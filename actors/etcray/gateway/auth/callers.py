@@ -1,10 +1,13 @@
 # etcray: compiled
-"""Who calls, by the token that came along, or by the certificate of the connection.
+"""Identifies the user of a call by its token.
 
-A token that was found good is remembered, and a call costs one look at a table, or none: calls with the same
-header fields share what is known of them. One that does not fit the secret that this gateway knows may be of
-a newer one, so the cluster is asked. One that is no good is no reason to refuse the call: whether tokens
-matter is for the state machine to say, and it is told of the refusal.
+Verified tokens are cached, and calls with the same header fields share the cache entry. A simple token whose
+signature does not match may be signed with a newer secret, so the cluster is asked for that. An invalid token
+does not fail the call here: the state machine is told, and decides whether authentication is enabled at all.
+
+A simple token stays valid at every gateway for its TTL after its last use. Uses are reported (`token_uses`)
+at most once in a reporting interval, so each report, and the token's own time of issue, covers the TTL plus
+one interval. An idle token therefore expires up to one interval late, and never early.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from mypy_extensions import mypyc_attr
 
 from etcray.gateway.auth import simple_tokens
 from etcray.gateway.auth.json_web_tokens import JsonWebTokens
+from etcray.gateway.auth.token_uses import TokenUses
 from etcray.gateway.dispatch.dispatcher import OWN_PARTS, Dispatcher
 from etcray.gateway.dispatch.proposals import Reply
 from etcray.gateway.grpc.calls import Call
@@ -25,31 +29,35 @@ from etcray_storage.commands import By, Credentials, ReadKind, decode_credential
 from etcray_storage.errors import INVALID_AUTH_TOKEN, EtcdError
 
 TOKENS_MAX: Final = 100_000
-"""Checked tokens that one gateway remembers. Of more, those that came first are checked anew."""
+"""Verified tokens that one gateway caches. Above it, the oldest have to be verified again."""
 TOKEN_SECONDS: Final = 300
-"""A simple token that is not used for so long ends, unless `--auth-token-ttl` says something else."""
+"""The default of `--auth-token-ttl`."""
+REPORT_SECONDS_MAX: Final = 5.0
+"""The reporting interval is a tenth of the TTL, and at most this."""
 REFUSED_SECONDS: Final = 1.0
-"""Calls with the same header fields share a refusal for so long: a token may be good from some time on."""
+"""Calls with the same header fields share a rejection for so long only: a JWT may become valid later."""
 _REFUSED: Final[By] = ("", 0, 0, INVALID_AUTH_TOKEN.number)
 _BEARER: Final = "Bearer "
 
 
 @final
 class CheckedToken:
-    """A token that was checked."""
+    """A cache entry. Times are those of `time.monotonic`."""
 
-    __slots__ = ("by", "ends_at", "idle_seconds")
+    __slots__ = ("by", "ends_at", "id", "report_at")
 
-    def __init__(self, by: By, ends_at: float, idle_seconds: float) -> None:
+    def __init__(self, by: By, ends_at: float, token_id: bytes = b"", report_at: float = 0.0) -> None:
         self.by = by
         self.ends_at = ends_at
-        self.idle_seconds = idle_seconds
-        """Each use puts the end off by so much; 0: none does."""
+        self.id = token_id
+        """Of a simple token. Empty: use does not extend it."""
+        self.report_at = report_at
+        """The first use from then on is reported."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Callers:
-    """Those of one gateway."""
+    """The tokens of one gateway."""
 
     def __init__(
         self,
@@ -57,20 +65,22 @@ class Callers:
         idle_seconds: float = TOKEN_SECONDS,
         web_tokens: JsonWebTokens | None = None,
     ) -> None:
-        """`web_tokens`: in place of simple ones."""
+        """`web_tokens`: in place of simple tokens."""
         self._dispatcher = dispatcher
         self._idle_seconds = idle_seconds
+        self._report_seconds = min(idle_seconds / 10, REPORT_SECONDS_MAX)
         self._web_tokens = web_tokens
+        self._uses = TokenUses(dispatcher)
         self._sessions: dict[str, CheckedToken] = {}
         self._secret = b""
         self._is_enabled = False
-        """Users and roles count, as far as this gateway has heard."""
+        """Whether authentication was enabled when the cluster was last asked."""
         self._asked = 0
         self._answered = 0
         self._asking = asyncio.Lock()
 
     def knows(self, call: Call) -> bool:
-        """Whether `call.by` says who it is. If not, `identify` the call."""
+        """Whether `call.by` is set from the cache. If not, `identify` the call."""
         credential = call.credential
         if credential is None:
             return True
@@ -86,22 +96,38 @@ class Callers:
             call.session = None
             self._sessions.pop(_text(credential), None)
             return False
-        if session.idle_seconds:
-            session.ends_at = now + session.idle_seconds
+        self._extend(session, now)
         call.by = session.by
         return True
 
+    def use(self, session: object) -> None:
+        """Count a message on an open stream as a use of its token, unless that has expired. `session` is
+        `call.session` as it was when the stream opened."""
+        if isinstance(session, CheckedToken):
+            now = time.monotonic()
+            if now < session.ends_at:
+                self._extend(session, now)
+
+    def _extend(self, session: CheckedToken, now: float) -> None:
+        if len(session.id):
+            session.ends_at = now + self._idle_seconds
+            if now >= session.report_at:
+                session.report_at = now + self._report_seconds
+                self._uses.report(session.id, self._idle_seconds + self._report_seconds)
+
     async def identify(self, call: Call) -> None:
-        """Raises EtcdError if the cluster has to be asked, and does not answer."""
+        """Raises EtcdError if the cluster has to be asked and does not answer."""
         assert call.credential is not None, "a call without a token"
         token = _text(call.credential)
         session = self._read(token)
         if session is None and self._web_tokens is None:
             await self._learn()
             session = self._read(token)
-        if session is None:
-            call.session, call.by = CheckedToken(_REFUSED, time.monotonic() + REFUSED_SECONDS, 0), _REFUSED
+        is_old = session is not None and len(session.id) > 0 and time.monotonic() >= session.ends_at
+        if session is None or (is_old and not await self._uses.is_in_use(session.id)):
+            call.session, call.by = CheckedToken(_REFUSED, time.monotonic() + REFUSED_SECONDS), _REFUSED
             return
+        self._extend(session, time.monotonic())
         self._sessions.pop(token, None)
         self._sessions[token] = session
         if len(self._sessions) > TOKENS_MAX:
@@ -110,19 +136,22 @@ class Callers:
         call.peer.is_known = True
 
     def _read(self, token: str) -> CheckedToken | None:
+        """What the token itself says. A simple one may have outlived its `ends_at` by being used."""
         if self._web_tokens is not None:
             found = self._web_tokens.read(token)
             if found is None or not is_user(found[0]):
                 return None
-            return CheckedToken((found[0], 0, found[1], 0), time.monotonic() + found[2], 0)
+            return CheckedToken((found[0], 0, found[1], 0), time.monotonic() + found[2])
         claim = simple_tokens.read_token(self._secret, token)
-        if claim is None or time.time() - claim.made_at >= self._idle_seconds:
+        if claim is None:
             return None
-        ends_at = time.monotonic() + self._idle_seconds
-        return CheckedToken((claim.user, claim.credentials, 0, 0), ends_at, self._idle_seconds)
+        age = max(0.0, time.time() - claim.made_at)
+        report_at = time.monotonic() - age + self._report_seconds
+        by = (claim.user, claim.credentials, 0, 0)
+        return CheckedToken(by, report_at + self._idle_seconds, simple_tokens.token_id(token), report_at)
 
     async def _learn(self) -> None:
-        """Know the secret that holds now, or a newer one. Who come together ask together."""
+        """Fetch the current secret. Concurrent callers share one read."""
         wanted = self._asked + 1
         async with self._asking:
             if self._answered < wanted:
@@ -131,7 +160,7 @@ class Callers:
                 self._answered = self._asked
 
     async def ask(self, user: str) -> tuple[Credentials, Reply]:
-        """What the cluster knows of a user, and of tokens."""
+        """Read a user's password hash and the cluster's token secret."""
         reply = await self._dispatcher.read(
             ReadKind.CREDENTIALS, user.encode(), OWN_PARTS, serializable=False
         )
@@ -141,7 +170,7 @@ class Callers:
         return known, reply
 
     def are_needed(self) -> bool:
-        """Whether strangers may be sent away. What is known of that may be old, so it is asked for, too."""
+        """Whether authentication is enabled. The answer may be stale; the call refreshes it for the next."""
         if not self._asking.locked():
             self._dispatcher.start(self._look())
         return self._is_enabled
@@ -151,7 +180,7 @@ class Callers:
             await self._learn()
 
     def token_for(self, user: str, known: Credentials) -> str | None:
-        """A new one. None if this gateway cannot make any."""
+        """A new token. None if this gateway can only verify tokens."""
         if self._web_tokens is not None:
             return self._web_tokens.make(user, known.auth_revision)
         claim = simple_tokens.Claim(user, known.credentials, time.time())
@@ -163,5 +192,5 @@ def _text(credential: bytes) -> str:
 
 
 def is_user(name: str) -> bool:
-    """Whether somebody from outside may have this name: the cluster's own parts have one, too."""
+    """Whether a client may have this name. Names with a zero byte are reserved for etcray's own actors."""
     return "\0" not in name

@@ -1,107 +1,200 @@
-"""JWTs with etcd's claims: `username`, `revision` and `exp`.
+"""JSON Web Tokens (JWT), accepted by etcd's rules.
 
-Their revision is that of users and roles when they were made. Any later change makes them too old, which the
-state machine finds out.
+Four claims count: `username`, `revision`, and the optional `exp` and `nbf`. All others, and all header fields
+but `alg`, are ignored. PyJWT is used for keys and signatures only, because its `decode` also validates claims
+that etcd ignores.
+
+`revision` is the auth revision when the token was issued. The state machine rejects the token after any later
+change of users or roles.
 """
 
 from __future__ import annotations
 
+import math
+import re
 import time
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from etcray.errors import OptionsError
-from etcray.quantities import parse_seconds
 
 TTL_SECONDS: Final = 300
-"""Unless `ttl` says something else."""
+"""The default of `ttl`."""
 METHODS: Final = (
     *("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
     *("ES256", "ES384", "ES512", "EdDSA", "HS256", "HS384", "HS512"),
 )
+_REVISION_MAX: Final = (1 << 63) - 1
 _OPTIONS: Final = ("sign-method", "pub-key", "priv-key", "ttl")
 _FORM: Final = "jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE[,ttl=10m]"
+_TOKEN: Final = re.compile(r"([\w-]+)\.([\w-]+)\.([\w-]+)", re.ASCII)
+_UNIT_SECONDS: Final = {
+    "ns": 1e-9,
+    "us": 1e-6,
+    "\u00b5s": 1e-6,
+    "\u03bcs": 1e-6,
+    "ms": 1e-3,
+    "s": 1,
+    "m": 60,
+    "h": 3_600,
+    "d": 86_400,
+    "w": 604_800,  # not in Go
+}
+_DURATION_PART: Final = rf"(\d{{1,20}}(?:\.\d*)?|\.\d+)({'|'.join(_UNIT_SECONDS)})"
+
+
+class _Header(msgspec.Struct):
+    alg: str
+
+
+class _Claims(msgspec.Struct):
+    """As in etcd, a time of 0 is the same as none."""
+
+    username: str
+    revision: float
+    exp: float = 0
+    nbf: float = 0
 
 
 def web_tokens(setting: str) -> JsonWebTokens | None:
-    """None for simple ones. Raises OptionsError."""
+    """The provider for `--auth-token`; None for simple tokens. Raises OptionsError."""
     kind = setting.partition(",")[0]
     if kind == "jwt":
         return JsonWebTokens(setting)
-    if setting != "simple":
-        raise OptionsError(f"--auth-token is simple, or {_FORM}, not {setting!r}")
+    if kind != "simple":
+        raise OptionsError(f"--auth-token must be simple or {_FORM}, not {setting!r}")
+    _options(setting)
     return None
 
 
+def ignored_options(setting: str) -> list[str]:
+    """The options of a valid `--auth-token` that have no effect. etcd starts with them, too."""
+    known = _OPTIONS if setting.startswith("jwt") else ()
+    return [name for name in _options(setting) if name not in known]
+
+
 class JsonWebTokens:
-    """As `--auth-token jwt,...` wants them."""
+    """Issues and verifies tokens as `--auth-token jwt,...` specifies."""
 
     def __init__(self, setting: str) -> None:
         """Raises OptionsError."""
-        options = _read(setting)
+        options = _options(setting)
         self._method = options.get("sign-method", "")
         if self._method not in METHODS:
-            raise OptionsError(f"--auth-token: sign-method is one of {', '.join(METHODS)}: {_FORM}")
-        self._ttl_seconds = parse_seconds(options["ttl"]) if options.get("ttl") else TTL_SECONDS
-        self._jwt = _library()
-        private, public = (_content(options.get(name, "")) for name in ("priv-key", "pub-key"))
-        is_shared = self._method.startswith("HS")
-        if not (private or (public and not is_shared)):
-            needs = "priv-key" if is_shared else "pub-key or priv-key"
-            raise OptionsError(f"--auth-token: {self._method} needs {needs}: {_FORM}")
+            raise OptionsError(f"--auth-token: sign-method must be one of {', '.join(METHODS)}: {_FORM}")
+        self._ttl_seconds = _parse_ttl(options["ttl"]) if options.get("ttl") else TTL_SECONDS
+        self._algorithm = _library().get_algorithm_by_name(self._method)
+        private, public = options.get("priv-key", ""), options.get("pub-key", "")
         self._private: Any = None
-        """None: these can be checked here, and are made elsewhere."""
+        """None: tokens are verified here and issued elsewhere."""
+        self._public: Any = None
+        if self._method.startswith("HS"):
+            self._private = self._public = _content(private)  # any bytes, as in etcd
+            if not self._private:
+                raise OptionsError(f"--auth-token: {self._method} needs a priv-key that is not empty")
+            return
+        if not (private or public):
+            raise OptionsError(f"--auth-token: {self._method} needs pub-key or priv-key: {_FORM}")
+        if public:
+            self._public = _public_half(self._load_key(public))
+        if private:
+            self._private = self._load_key(private)
+            if not hasattr(self._private, "sign"):
+                raise OptionsError(f"--auth-token: priv-key {private} is not a private key")
+            if public and self._public != self._private.public_key():
+                raise OptionsError(f"--auth-token: pub-key {public} does not match priv-key {private}")
+            self._public = self._private.public_key()
+
+    def _load_key(self, path: str) -> Any:
+        """A private key, a public key, or the public key of a certificate. Raises OptionsError."""
+        from cryptography import x509
+        from cryptography.exceptions import UnsupportedAlgorithm
+        from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+        content = _content(path)
         try:
-            algorithm = self._jwt.get_algorithm_by_name(self._method)
-            if is_shared:
-                self._private = self._public = algorithm.prepare_key(private)
-            else:
-                self._private = algorithm.prepare_key(private) if private else None
-                own = None if self._private is None else self._private.public_key()
-                self._public = algorithm.prepare_key(public) if public else own
-        except (ValueError, TypeError, AttributeError, self._jwt.PyJWTError) as error:
-            raise OptionsError(f"--auth-token: a key is none for {self._method}: {error}") from error
-        if self._private is not None and self._read(self._make("", 1)) is None:
-            raise OptionsError("--auth-token: pub-key is not the one of priv-key")
+            if content.partition(b"-----BEGIN ")[2].startswith(b"CERTIFICATE-----"):
+                key = x509.load_pem_x509_certificate(content).public_key()
+                content = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+            return self._algorithm.prepare_key(content)
+        except (ValueError, TypeError, UnsupportedAlgorithm, _library().PyJWTError) as error:
+            raise OptionsError(f"--auth-token: {path} is not a key for {self._method}: {error}") from error
 
     def make(self, user: str, auth_revision: int) -> str | None:
         """None if there is no private key."""
-        return None if self._private is None else self._make(user, auth_revision)
-
-    def _make(self, user: str, auth_revision: int) -> str:
-        claims = {"username": user, "revision": auth_revision, "exp": int(time.time()) + self._ttl_seconds}
-        token: str = self._jwt.encode(claims, self._private, algorithm=self._method)
-        return token
+        if self._private is None:
+            return None
+        header = {"alg": self._method, "typ": "JWT"}
+        claims = {"username": user, "revision": auth_revision, "exp": int(time.time() + self._ttl_seconds)}
+        signed = b".".join(_encode(msgspec.json.encode(part)) for part in (header, claims))
+        return (signed + b"." + _encode(self._algorithm.sign(signed, self._private))).decode()
 
     def read(self, token: str) -> tuple[str, int, float] | None:
-        """The user, the revision, and for how many seconds it holds. None if it is no good."""
-        claims = self._read(token)
-        if claims is None:
+        """The user, the auth revision, and the seconds until it expires. None if it is not valid now."""
+        parts = _TOKEN.fullmatch(token)
+        if parts is None:
             return None
-        user, revision, end = (claims.get(name) for name in ("username", "revision", "exp"))
-        if not isinstance(user, str) or isinstance(revision, bool) or not isinstance(revision, int | float):
-            return None
-        if not 0 < revision < 1 << 63 or revision != int(revision):
-            return None
-        # Without an end it holds for as long as its revision, as at etcd.
-        return user, int(revision), float("inf") if end is None else float(end) - time.time()
-
-    def _read(self, token: str) -> dict[str, Any] | None:
         try:
-            claims: dict[str, Any] = self._jwt.decode(token, self._public, algorithms=[self._method])
-        except self._jwt.PyJWTError:
+            if not self._is_signed(token[: parts.end(2)].encode(), _decode(parts[3])):
+                return None
+            header = msgspec.json.decode(_decode(parts[1]), type=_Header)
+            claims = msgspec.json.decode(_decode(parts[2]), type=_Claims)
+        except (ValueError, RecursionError, msgspec.DecodeError):
             return None
-        return claims
+        now, ends_at = time.time(), claims.exp or math.inf
+        if header.alg != self._method or claims.revision < 1 or not int(claims.nbf) <= now < ends_at:
+            return None
+        return claims.username, min(int(claims.revision), _REVISION_MAX), ends_at - now
+
+    def _is_signed(self, signed: bytes, signature: bytes) -> bool:
+        if not self._method.startswith("PS"):
+            return bool(self._algorithm.verify(signed, self._public, signature))
+        from cryptography.exceptions import InvalidSignature
+        from cryptography.hazmat.primitives.asymmetric.padding import MGF1, PSS
+
+        digest = self._algorithm.hash_alg()
+        try:  # etcd accepts a salt of any length, PyJWT of one only
+            self._public.verify(signature, signed, PSS(MGF1(digest), PSS.AUTO), digest)
+        except InvalidSignature:
+            return False
+        return True
 
 
-def _read(setting: str) -> dict[str, str]:
+def _encode(data: bytes) -> bytes:
+    return urlsafe_b64encode(data).rstrip(b"=")
+
+
+def _decode(text: str) -> bytes:
+    return urlsafe_b64decode(text + "=" * (-len(text) % 4))
+
+
+def _public_half(key: Any) -> Any:
+    return key.public_key() if hasattr(key, "sign") else key
+
+
+def _options(setting: str) -> dict[str, str]:
     options: dict[str, str] = {}
     for part in setting.split(",")[1:]:
         name, equals, value = part.partition("=")
-        if not equals or name in options or name not in _OPTIONS:
-            raise OptionsError(f"--auth-token: {part!r} is no option, or is there twice: {_FORM}")
+        if not equals:
+            raise OptionsError(f"--auth-token: {part!r} is not of the form NAME=VALUE: {_FORM}")
+        if name in options:
+            raise OptionsError(f"--auth-token: {name} is given twice")
         options[name] = value
     return options
+
+
+def _parse_ttl(text: str) -> float:
+    """A Go duration. Raises OptionsError."""
+    duration = text.strip().lower()
+    if re.fullmatch(rf"\+?(?:{_DURATION_PART})+", duration):
+        seconds = sum(float(n) * _UNIT_SECONDS[unit] for n, unit in re.findall(_DURATION_PART, duration))
+        if seconds > 0:
+            return seconds
+    raise OptionsError(f"--auth-token: ttl must be a duration above 0, such as 90s or 1h30m, not {text!r}")
 
 
 def _library() -> Any:

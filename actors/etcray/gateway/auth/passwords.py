@@ -1,10 +1,15 @@
-"""bcrypt, in threads that everybody else comes before.
+"""Hashes and checks passwords with bcrypt.
 
-A check takes tens of milliseconds of a core, on purpose. Its threads have a low priority, so that on a busy
-machine many logins take little from those who are in. A password that was right is remembered by a digest,
-with a key that only this process has: a user's next logins cost nothing, also if a thousand clients come, or
-if the first one did not wait for the answer. New passwords are those of administrators, and have no such
-threads: on a busy machine they would not be done in time.
+A check takes tens of milliseconds of CPU by design. It runs in low-priority threads, so that a flood of
+logins takes little from authenticated clients. New passwords are hashed at normal priority: they come from
+administrators, and would time out on a busy machine.
+
+Results are cached by a keyed digest of user, password and password version. So a thousand clients of one user
+cost one check, and a client that keeps retrying an old password counts as one guess.
+
+Guesses are rate-limited by `limits.GuessLimiter`. The cache must not bypass it: if a cached right password
+were answered at once while wrong ones are rejected or delayed for free, the difference would be the answer.
+So a login that is over the limit is rejected, or waits its turn, whatever its password.
 """
 
 from __future__ import annotations
@@ -15,104 +20,129 @@ import os
 import threading
 import time
 from base64 import b64encode
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Final
 
-from etcray.gateway.auth.strangers import LOGINS_OF_ADDRESS_MAX, LOGINS_WAITING_MAX, WrongPasswords
+from etcray.event_log import Note, nothing
+from etcray.gateway.auth import limits
 from etcray_storage.commands import Credentials
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, error_by_number
 
 BYTES_MAX: Final = 72
-"""bcrypt looks at no more."""
+"""bcrypt ignores the rest."""
 THREADS: Final = 2
 NICENESS: Final = 12
-"""Of its threads: each gets a fifteenth of what others do, where there is not enough for all."""
+"""On a busy core, each thread gets a fifteenth of the share of a normal one."""
 REMEMBERED_MAX: Final = 10_000
-"""Users whose right password is known by its digest."""
+"""Cached right passwords, and cached wrong ones. Above it the oldest are dropped."""
 ETCDS_COST: Final = 10
 
 
 def check_length(password: str) -> None:
-    """Raises EtcdError for one that is too long to be kept."""
+    """Raises EtcdError for a password that is too long for bcrypt."""
     if len(password.encode()) > BYTES_MAX:
         raise EtcdError(Code.UNKNOWN, f"bcrypt: password length exceeds {BYTES_MAX} bytes")
 
 
 class Passwords:
     def __init__(self, cost: int = ETCDS_COST, clock: Callable[[], float] = time.monotonic) -> None:
+        self.note: Note = nothing
         self._cost = cost
         self._clock = clock
-        self._threads = ThreadPoolExecutor(THREADS, "passwords", initializer=_step_back)
+        self._threads = ThreadPoolExecutor(THREADS, "passwords", initializer=_lower_priority)
         self._key = os.urandom(32)
-        self._right: dict[str, bytes] = {}
-        """By user, the digest of what was right."""
+        self._right: OrderedDict[str, bytes] = OrderedDict()
+        """By user, the digest of the right password."""
+        self._wrong: OrderedDict[bytes, None] = OrderedDict()
         self._checks: dict[bytes, asyncio.Task[bool]] = {}
-        """Under way, by digest: many clients of one user begin at once."""
+        """Delayed or under way, by digest."""
         self._waiting: Counter[str] = Counter()
-        """By address."""
-        self._wrong_from, self._wrong_for = WrongPasswords(), WrongPasswords()
+        """Checks that wait for bcrypt, by address."""
+        self._guesses = limits.GuessLimiter()
         self._nobodys = b""
-        """The hash of no password, for users that do not exist: nobody is to learn that from a clock."""
+        """Compared for users that do not exist, so that the response time does not reveal them."""
 
     async def hashed(self, password: str) -> str:
-        """As requests carry it into the log. The length was checked, and who asks."""
+        """In the form that goes into the log. The caller has checked the length and the permission."""
         return b64encode(await asyncio.to_thread(self._hash, password.encode())).decode()
 
-    def check_stranger(self, user: str, address: str) -> None:
-        """Before the cluster is asked about him. Raises EtcdError if he has to wait.
-
-        Users who were in need not, because they may have the right password."""
-        if user not in self._right and self._has_to_wait(user, address):
+    def check_limit(self, user: str, address: str) -> float:
+        """The seconds that a login has to wait. Raises EtcdError if that is too long."""
+        delay = self._guesses.delay(user, address, self._clock())
+        if delay > limits.DELAY_SECONDS_MAX:
             raise error_by_number(REQUEST_TOO_MANY_REQUESTS.number)
-
-    def _has_to_wait(self, user: str, address: str) -> bool:
-        now = self._clock()
-        return self._wrong_from.is_too_many(address, now) or self._wrong_for.is_too_many(user, now)
+        return delay
 
     async def is_right(self, user: str, password: str, known: Credentials, address: str) -> bool:
-        """Raises EtcdError if too many passwords wait, or were wrong."""
+        """Raises EtcdError if too many logins wait."""
+        delay = self.check_limit(user, address)
+        is_full = self._is_full(address, delay)
+        if is_full and user not in self._right:
+            raise error_by_number(REQUEST_TOO_MANY_REQUESTS.number)
         encoded = password.encode()[:BYTES_MAX]
         text = b"%d\0%b\0%b" % (known.credentials, user.encode(), encoded)
         digest = hashlib.blake2b(text, key=self._key, digest_size=32).digest()
-        if known.has_password and self._right.get(user) == digest:
+        if digest in self._wrong:
+            return False
+        is_cached = known.has_password and self._right.get(user) == digest
+        if delay or not is_cached:
+            if digest not in self._checks:
+                self._guesses.charge(user, address, self._clock())
+                if is_full and not is_cached:  # charged, because this tells that the password is wrong
+                    raise error_by_number(REQUEST_TOO_MANY_REQUESTS.number)
+                self._start(user, encoded, digest, known, address, delay)
+            if not await asyncio.shield(self._checks[digest]):
+                return False
+        self._guesses.trust(user, address)
+        return True
+
+    def _is_full(self, address: str, delay: float) -> bool:
+        waiting = self._waiting.total()
+        if delay and len(self._checks) - waiting >= limits.LOGINS_DELAYED_MAX:
             return True
-        check = self._checks.get(digest)
-        if check is None:
-            self._admit(user, address)
-            check = asyncio.ensure_future(self._check(user, encoded, digest, known, address))
-            self._checks[digest] = check
-            check.add_done_callback(lambda _: self._checked(digest, address))
-        return await asyncio.shield(check)
+        return waiting >= limits.LOGINS_WAITING_MAX or self._waiting[address] >= limits.LOGINS_OF_ADDRESS_MAX
 
-    def _admit(self, user: str, address: str) -> None:
-        is_crowded = self._waiting.total() >= LOGINS_WAITING_MAX
-        if is_crowded or self._waiting[address] >= LOGINS_OF_ADDRESS_MAX or self._has_to_wait(user, address):
-            raise error_by_number(REQUEST_TOO_MANY_REQUESTS.number)
-        self._waiting[address] += 1
+    def _start(
+        self, user: str, password: bytes, digest: bytes, known: Credentials, address: str, delay: float
+    ) -> None:
+        """The check goes on if its client gives up, for the benefit of the next attempt."""
 
-    def _checked(self, digest: bytes, address: str) -> None:
-        del self._checks[digest]
-        self._waiting[address] -= 1
-        if not self._waiting[address]:
-            del self._waiting[address]
+        async def check() -> bool:
+            if delay:
+                await asyncio.sleep(delay)
+                self._waiting[address] += 1
+            try:
+                return await self._check(user, password, digest, known, address)
+            finally:
+                del self._checks[digest]
+                self._waiting[address] -= 1
+                if not self._waiting[address]:
+                    del self._waiting[address]
+
+        if not delay:
+            self._waiting[address] += 1
+        self._checks[digest] = asyncio.ensure_future(check())
 
     async def _check(
         self, user: str, password: bytes, digest: bytes, known: Credentials, address: str
     ) -> bool:
         loop = asyncio.get_running_loop()
-        is_right = await loop.run_in_executor(self._threads, self._compare, password, known)
-        if not is_right:
-            now = self._clock()
-            self._wrong_from.note(address, now)
-            self._wrong_for.note(user, now)
+        is_cached = known.has_password and self._right.get(user) == digest
+        if not is_cached and not await loop.run_in_executor(self._threads, self._compare, password, known):
+            self._wrong[digest] = None
+            if len(self._wrong) > REMEMBERED_MAX:
+                self._wrong.popitem(last=False)
+            # An unknown name may be a password that was typed into the wrong field.
+            self.note("login_failed", user=user if known.exists else "(unknown)", peer=address)
             return False
-        self._right.pop(user, None)
+        self._guesses.refund(user, address)
         self._right[user] = digest
+        self._right.move_to_end(user)
         if len(self._right) > REMEMBERED_MAX:
-            del self._right[next(iter(self._right))]
+            self._right.popitem(last=False)
         return True
 
     async def stop(self) -> None:
@@ -144,6 +174,6 @@ class Passwords:
         return is_right
 
 
-def _step_back() -> None:
-    with suppress(OSError, AttributeError):  # not everywhere has a thread a priority
+def _lower_priority() -> None:
+    with suppress(OSError, AttributeError):  # not every platform has thread priorities
         os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)

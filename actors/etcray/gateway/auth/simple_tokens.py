@@ -1,20 +1,22 @@
 # etcray: pure
-"""Tokens as etcd's `simple` ones look: letters, a dot, and a number. But they are sealed, so that a gateway
-needs nothing but the cluster's secret to know whose one is."""
+"""Simple tokens. They look like etcd's (letters, a dot, a number), but are signed with the cluster's secret,
+so that any gateway can verify them."""
 
 from __future__ import annotations
 
+import hashlib
 import hmac
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from typing import Final
 
 import msgspec
 
-SEAL_BYTES: Final = 16
+SIGNATURE_BYTES: Final = 16
+ID_BYTES: Final = 16
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a token says."""
+    """The content of a token."""
 
     user: str
     credentials: int
@@ -29,25 +31,33 @@ _decode: Final = msgspec.msgpack.Decoder(Claim).decode
 def make_token(secret: bytes, claim: Claim) -> str:
     assert secret, "a token without a secret"
     encoded = msgspec.msgpack.encode(claim)
-    letters = urlsafe_b64encode(_seal(secret, encoded) + encoded).rstrip(b"=").decode()
-    return f"{letters}.{claim.credentials}"
+    return _text(_sign(secret, encoded) + encoded, claim)
 
 
 def read_token(secret: bytes, token: str) -> Claim | None:
-    """None if it was not made with this secret."""
-    letters, _, number = token.partition(".")
+    """None unless `make_token` returned exactly this text for this secret."""
+    letters = token.partition(".")[0]
     if not secret or not letters.isascii():
         return None
     try:
         data = urlsafe_b64decode(letters + "=" * (-len(letters) % 4))
     except ValueError:
         return None
-    seal, encoded = data[:SEAL_BYTES], data[SEAL_BYTES:]
-    if not hmac.compare_digest(seal, _seal(secret, encoded)):
+    signature, encoded = data[:SIGNATURE_BYTES], data[SIGNATURE_BYTES:]
+    if not hmac.compare_digest(signature, _sign(secret, encoded)):
         return None
     claim = _decode(encoded)
-    return claim if number == str(claim.credentials) else None
+    return claim if token == _text(data, claim) else None  # base64 has several spellings of the same bytes
 
 
-def _seal(secret: bytes, encoded: bytes) -> bytes:
-    return hmac.digest(secret, encoded, "sha256")[:SEAL_BYTES]
+def token_id(token: str) -> bytes:
+    """Identifies a token without disclosing it."""
+    return hashlib.blake2b(token.encode(), digest_size=ID_BYTES).digest()
+
+
+def _text(data: bytes, claim: Claim) -> str:
+    return f"{urlsafe_b64encode(data).rstrip(b'=').decode()}.{claim.credentials}"
+
+
+def _sign(secret: bytes, encoded: bytes) -> bytes:
+    return hmac.digest(secret, encoded, "sha256")[:SIGNATURE_BYTES]

@@ -7,6 +7,7 @@
 - `http1` reads one request after the other. One that asks for it becomes a `websocket`.
 
 `tls` lies between a socket and its connection if clients speak TLS, as `tls_context` reads etcd's options.
+`tls_reload` reloads its files when they change, and `tls_validity` warns when they expire.
 
 `messages` are what the engines and their neighbours say to each other: the socket below, the application
 above. A `peer` is who is at the other end. A `plain_stream` is a request over HTTP/2 that the application

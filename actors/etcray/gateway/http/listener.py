@@ -9,15 +9,15 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final, cast
 
-from etcray.gateway.auth import strangers
+from etcray.gateway.auth import limits
 from etcray.gateway.http import vanished
 from etcray.gateway.http.http1 import Http1
 from etcray.gateway.http.http2 import Application, Http2, speaks_http2
 from etcray.gateway.http.messages import ConnectionProtocol
 from etcray.gateway.http.peer import Peer
-from etcray.gateway.http.tls import Line, SecureConnection
-from etcray.gateway.http.tls_context import renewed_context
-from etcray.spec import ClientTls, endpoint_of
+from etcray.gateway.http.tls import HandshakeQueue, SecureConnection
+from etcray.gateway.http.tls_reload import ServerTls
+from etcray.spec import endpoint_of
 from etcray_storage.errors import ListenError
 
 CONNECTIONS_MAX: Final = 16_384
@@ -26,6 +26,8 @@ CONNECTIONS_MAX: Final = 16_384
 
 HEAD_SECONDS_MAX: Final = 30.0
 """How long an HTTP/1.1 connection may take for a request head, or stay silent between requests."""
+REFUSED_PEERS_MAX: Final = 10
+"""Addresses in one log line about refused connections."""
 LOOKED_AT_ONCE: Final = 256
 """So many connections are looked at for vanished clients before it is the turn of others."""
 
@@ -33,26 +35,35 @@ LOOKED_AT_ONCE: Final = 256
 class Traffic:
     """What passes between a gateway and its clients, over all its ports."""
 
-    __slots__ = ("received_bytes", "refused", "sent_bytes", "strangers", "when_crowded")
+    __slots__ = ("received_bytes", "refused", "refused_peers", "sent_bytes", "strangers", "when_crowded")
 
     def __init__(self) -> None:
         self.received_bytes = 0
         self.sent_bytes = 0
         self.refused: Counter[str] = Counter()
         """Connections, by the reason."""
+        self.refused_peers: dict[str, list[str]] = {}
+        """By the reason, the first addresses since it was last logged."""
         self.strangers: dict[Connection, None] = {}
         """Those of whom nobody knew who they are when they were last looked at, the oldest first."""
         self.when_crowded: Callable[[], bool] = lambda: False
         """Says whether the oldest stranger has to go, because there are so many."""
 
+    def refuse(self, reason: str, address: str = "") -> None:
+        if address:
+            peers = self.refused_peers.setdefault(reason, [])
+            if address not in peers and len(peers) < REFUSED_PEERS_MAX:
+                peers.append(address)
+        self.refused[reason] += 1
+
     def enter(self, connection: Connection) -> None:
         self.strangers[connection] = None
-        if len(self.strangers) <= strangers.CONNECTIONS_OF_STRANGERS_MAX or not self.when_crowded():
+        if len(self.strangers) <= limits.UNAUTHENTICATED_CONNECTIONS_MAX or not self.when_crowded():
             return
         while (one := next(iter(self.strangers), None)) is not None:
             del self.strangers[one]
             if not one.peer.is_known:
-                self.refused["too many strangers"] += 1
+                self.refuse("too many unauthenticated connections")
                 one.abort()
                 return
 
@@ -210,16 +221,15 @@ class HttpServer:
     """The listening socket and its connections."""
 
     def __init__(
-        self, application: Application, traffic: Traffic | None = None, tls: ClientTls | None = None
+        self, application: Application, traffic: Traffic | None = None, tls: ServerTls | None = None
     ) -> None:
-        """`traffic` of the gateway, if it has several ports. Raises TlsFileError."""
+        """`traffic` of the gateway, if it has several ports."""
         self._application = application
         self.traffic = traffic or Traffic()
         self._tls = tls
-        self._contexts = None if tls is None else renewed_context(tls)
-        self.knows_users_by_name = tls is not None and tls.client_cert_auth
+        self.knows_users_by_name = tls is not None and tls.settings.client_cert_auth
         """As in etcd, only this option makes users of certificates."""
-        self._handshakes = Line()
+        self._handshakes = HandshakeQueue()
         self.connections: set[Connection] = set()
         self._listener: asyncio.Server | None = None
         self._all_closed = asyncio.Event()
@@ -242,11 +252,9 @@ class HttpServer:
 
     def _accept(self) -> asyncio.Protocol:
         connection = Connection(self, self._application)
-        if self._tls is None or self._contexts is None:
+        if self._tls is None:
             return connection
-        return SecureConnection(
-            connection, self._contexts, self._tls.allowed_hostnames, self._handshakes, self.refuse
-        )
+        return SecureConnection(connection, self._tls, self._handshakes, self.traffic.refuse)
 
     async def stop(self, grace_seconds: float) -> None:
         """Take no new connections, say GOAWAY, let running requests finish; then cut what is left."""
@@ -278,15 +286,11 @@ class HttpServer:
         if self._listener is None:
             return False
         if len(self.connections) >= CONNECTIONS_MAX:
-            self.refuse("too many connections")
+            self.traffic.refuse("too many connections")
             return False
         self.connections.add(connection)
         self.traffic.enter(connection)
         return True
-
-    def refuse(self, reason: str) -> None:
-        """Count it."""
-        self.traffic.refused[reason] += 1
 
     def forget(self, connection: Connection) -> None:
         self.connections.discard(connection)

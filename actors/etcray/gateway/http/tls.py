@@ -1,9 +1,8 @@
-"""TLS between a socket and its connection, which need not know of it.
+"""TLS between a socket and its connection, which is unaware of it.
 
-Python's `ssl` does the cryptography, in memory. A step of a handshake may take a millisecond, so handshakes
-stand in a `Line`: a crowd of new clients does not hold up those that are there. Threads would have to fight
-with a busy event loop for Python's lock. Whoever does not speak TLS, or shows a certificate that is not
-allowed, is told so in the words of HTTP.
+Python's `ssl` does the cryptography, in memory. A handshake step may take a millisecond, so steps wait in a
+`HandshakeQueue`: many new clients do not stall established ones. Threads would compete with a busy event loop
+for the GIL. A client that does not speak TLS, or whose host name is not allowed, gets the reason in HTTP.
 """
 
 from __future__ import annotations
@@ -12,33 +11,43 @@ import asyncio
 import ssl
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, cast
 
-from etcray.gateway.auth import strangers
+from etcray.gateway.auth import limits
 from etcray.gateway.http import http2_frames as frames
 from etcray.gateway.http.tls_context import common_name_in, is_named, names_in
-from etcray.tls_files import Renewed
+from etcray.gateway.http.tls_reload import ServerTls
 from etcray_storage.limits import KIB
 
 HANDSHAKE_SECONDS_MAX: Final = 10.0
-"""As etcd has it."""
+"""As in etcd."""
 IDLE_SHARE: Final = 0.1
-"""An event loop that works less than this has nobody who waits for it."""
+"""An event loop that is busy for less than this share of the time counts as idle."""
 READ_BYTES: Final = 16 * KIB
-"""What one record holds."""
+"""One TLS record."""
 REFUSED_SECONDS: Final = 2.0
-"""For a client that is refused, to read why."""
+"""How long a refused client has to read the reason."""
 _HANDSHAKE: Final = 0x16
-"""With this, every client that speaks TLS begins."""
+"""The first byte of every TLS connection."""
 _INADEQUATE_SECURITY: Final = 12
 NOT_TLS: Final = "TLS: client sent an HTTP request to an HTTPS server; use https://"
 NOT_ALLOWED: Final = "TLS: client certificate authentication failed; it names no host that is allowed"
 
 
-class Line:
-    """Handshakes that wait for their next step. Between two steps it is the turn of others."""
+def _reason(error: ssl.SSLError) -> str:
+    """For the log: OpenSSL's name for a failed handshake, and whose certificate is at fault."""
+    name = error.reason or type(error).__name__
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"TLS: {name}: client certificate rejected: {error.verify_message}"
+    if "_ALERT_" in name and ("CERTIFICATE" in name or name.endswith("UNKNOWN_CA")):
+        return f"TLS: {name}: the client rejected the server certificate"
+    return f"TLS: {name}"
+
+
+class HandshakeQueue:
+    """Handshakes that wait for their next step. Other work runs between two steps."""
 
     def __init__(self) -> None:
         self._waiting: deque[SecureConnection] = deque()
@@ -47,9 +56,9 @@ class Line:
         """The last step, in seconds."""
         self._ended_at = 0.0
         self._used = 0.0
-        """Of a core by this thread, at that moment."""
+        """This thread's CPU time at that moment."""
 
-    def stand(self, connection: SecureConnection) -> None:
+    def add(self, connection: SecureConnection) -> None:
         self._waiting.append(connection)
         if len(self._waiting) == 1:
             asyncio.get_running_loop().call_soon(self._turn)
@@ -70,36 +79,36 @@ class Line:
                 asyncio.get_running_loop().call_later(self._took / 2, self._turn)
 
     def _is_turn_of_others(self, passed: float) -> bool:
-        """Not if they have hardly used it since the last step."""
+        """False if the loop was nearly idle since the last step."""
         is_wanted = time.thread_time() - self._used > IDLE_SHARE * passed
-        return is_wanted and passed < strangers.HANDSHAKES_PAUSE * self._took
+        return is_wanted and passed < limits.HANDSHAKES_PAUSE * self._took
 
 
 class SecureConnection(asyncio.Protocol):
-    """To the socket a protocol; to the connection above it a transport."""
+    """An asyncio protocol for the socket, and a transport for the connection above it."""
 
     def __init__(
         self,
         connection: asyncio.Protocol,
-        contexts: Renewed,
-        allowed_hosts: Sequence[str],
-        line: Line,
-        on_refused: Callable[[str], None],
+        server: ServerTls,
+        queue: HandshakeQueue,
+        on_refused: Callable[[str, str], None],
     ) -> None:
-        """`on_refused` hears why a client is sent away: one of a few texts."""
+        """`on_refused` gets the reason, which is one of a fixed set of texts, and the client's address."""
         self._connection = connection
         self._on_refused = on_refused
-        self._contexts = contexts
-        self._allowed_hosts = allowed_hosts
+        self._server = server
+        self._allowed_hosts = server.settings.allowed_hostnames
         """Empty: any."""
-        self._line = line
+        self._queue = queue
+        self._address = ""
         self._loop = asyncio.get_running_loop()
         self._socket: asyncio.Transport | None = None
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls: ssl.SSLObject | None = None
         self._is_open = False
         """The handshake is over."""
-        self._is_in_line = False
+        self._is_queued = False
         """The next step of its handshake is to come, and until then nothing is read."""
         self._is_reading_held = False
         """The connection wants nothing more."""
@@ -112,13 +121,14 @@ class SecureConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket = cast(asyncio.Transport, transport)  # uvloop's has the methods, not the base class
+        self._address = (transport.get_extra_info("peername") or ("",))[0]
         self._timer = self._loop.call_later(HANDSHAKE_SECONDS_MAX, self.abort)
         self._connection.connection_made(cast(asyncio.Transport, self))
 
     def data_received(self, data: bytes) -> None:
         if self._is_refused:
             return
-        if self._tls is None and not self._is_in_line and data[0] != _HANDSHAKE:
+        if self._tls is None and not self._is_queued and data[0] != _HANDSHAKE:
             self._refuse(NOT_TLS, is_http2=frames.PREFACE.startswith(data[:4]))
             return
         self._incoming.write(data)
@@ -128,7 +138,7 @@ class SecureConnection(asyncio.Protocol):
             self._go_on_shaking_hands()
 
     def eof_received(self) -> bool:
-        """An end without a word of TLS is no end of a message."""
+        """An EOF without close_notify may be a truncation, so it is not passed on."""
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -146,19 +156,19 @@ class SecureConnection(asyncio.Protocol):
 
     def _go_on_shaking_hands(self) -> None:
         assert self._socket is not None, "something came from a socket that is gone"
-        self._is_in_line = True
+        self._is_queued = True
         self._socket.pause_reading()
-        self._line.stand(self)
+        self._queue.add(self)
 
     def shake_hands(self) -> None:
-        """As far as it goes with what the client has said."""
-        self._is_in_line = False
+        """Advance the handshake as far as the received bytes allow."""
+        self._is_queued = False
         if self._socket is None or self._socket.is_closing():
             return
         is_refused = False
         try:
             if self._tls is None:
-                context = self._contexts.context()
+                context = self._server.context()
                 self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
             self._tls.do_handshake()
             self._is_open = True
@@ -166,8 +176,8 @@ class SecureConnection(asyncio.Protocol):
             pass  # the client has to say more
         except ssl.SSLError as error:
             is_refused = True
-            self._on_refused(f"TLS: {error.reason or type(error).__name__}")
-        self._flush()  # also what OpenSSL tells a client whom it refuses
+            self._on_refused(_reason(error), self._address)
+        self._flush()  # including the alert for a refused client
         if is_refused:
             self._end_behind_answer()
             return
@@ -177,7 +187,7 @@ class SecureConnection(asyncio.Protocol):
             self._socket.resume_reading()
 
     def _open(self) -> None:
-        assert self._tls is not None, "hands were shaken"
+        assert self._tls is not None, "the handshake is complete"
         self._cancel_timer()
         if self._allowed_hosts:
             names = names_in(cast(dict[str, object] | None, self._tls.getpeercert()))
@@ -187,7 +197,7 @@ class SecureConnection(asyncio.Protocol):
         self._pass_on()
 
     def _refuse(self, text: str, *, is_http2: bool) -> None:
-        self._on_refused(text)
+        self._on_refused(text, self._address)
         if is_http2:
             reason = _INADEQUATE_SECURITY.to_bytes(4, "big") + text.encode()
             answer = frames.frame(frames.GOAWAY, 0, 0, bytes(4) + reason)
@@ -202,7 +212,7 @@ class SecureConnection(asyncio.Protocol):
         self._end_behind_answer()
 
     def _end_behind_answer(self) -> None:
-        """A socket that is closed with something unread in it takes away what the client has not read yet."""
+        """A lingering close: with unread input, `close` sends a reset, which discards the answer."""
         assert self._socket is not None, "an answer to nobody"
         self._is_refused = True
         self._cancel_timer()
@@ -218,8 +228,8 @@ class SecureConnection(asyncio.Protocol):
     # --- what goes through ------------------------------------------------------------------------
 
     def _pass_on(self) -> None:
-        """All that has come."""
-        assert self._tls is not None, "hands were shaken"
+        """Decrypt all that was received."""
+        assert self._tls is not None, "the handshake is complete"
         pieces: list[bytes] = []
         is_at_end = False
         try:
@@ -247,9 +257,9 @@ class SecureConnection(asyncio.Protocol):
 
     def _say_goodbye(self) -> None:
         if self._is_open and not self._has_said_goodbye:
-            assert self._tls is not None, "hands were shaken"
+            assert self._tls is not None, "the handshake is complete"
             self._has_said_goodbye = True
-            with suppress(ssl.SSLError):  # the client's goodbye is not waited for
+            with suppress(ssl.SSLError):  # do not wait for the client's close_notify
                 self._tls.unwrap()
             self._flush()
 
@@ -286,7 +296,7 @@ class SecureConnection(asyncio.Protocol):
 
     def resume_reading(self) -> None:
         self._is_reading_held = False
-        if self._socket is not None and not self._is_in_line:
+        if self._socket is not None and not self._is_queued:
             self._socket.resume_reading()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:

@@ -1,21 +1,22 @@
-"""How a gateway speaks TLS: etcd's options, as a context of Python's `ssl`."""
+"""Builds a gateway's SSL context from etcd's TLS options, and reads the names in client certificates."""
 
 from __future__ import annotations
 
+import base64
 import ssl
-import tempfile
-from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from etcray.gateway.http import tls_validity
+from etcray.gateway.http.tls_validity import CERTIFICATE, CRL, pem_blocks
 from etcray.spec import ClientTls
-from etcray.tls_files import Renewed, TlsFileError, check_readable, load_authorities, load_identity
+from etcray.tls_files import TlsFileError, load_authorities, load_identity, read_file, source
 
 ALPN: Final = ("h2", "http/1.1")
 VERSIONS: Final = {
     "TLS1.2": ssl.TLSVersion.TLSv1_2,
     "TLS1.3": ssl.TLSVersion.TLSv1_3,
 }
-"""In etcd's words."""
+"""By etcd's names."""
 
 SUITES: Final = {
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256": "ECDHE-ECDSA-AES128-GCM-SHA256",
@@ -39,20 +40,61 @@ SUITES: Final = {
 SUITES_ALWAYS: Final = frozenset(
     {"TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"}
 )
-"""Those of TLS 1.3, which are not chosen, as in Go."""
+"""Those of TLS 1.3, which cannot be disabled, as in Go."""
 
 
-def renewed_context(tls: ClientTls) -> Renewed:
-    """For all connections of a gateway. Raises TlsFileError."""
-    paths = [tls.cert_file, tls.key_file, tls.trusted_ca_file, tls.crl_file]
-    return Renewed(paths, lambda: server_context(tls))
+class Contents(NamedTuple):
+    """Of a gateway's TLS files. Empty: there is no such file."""
+
+    cert: bytes = b""
+    key: bytes = b""
+    trusted: bytes = b""
+    revoked: bytes = b""
+    """In PEM, with nothing but revocation lists."""
 
 
-def server_context(tls: ClientTls) -> ssl.SSLContext:
-    """Raises TlsFileError."""
+def parts_of(tls: ClientTls) -> list[tuple[str, ...]]:
+    """The paths of the files that only work together: own certificate and key, trusted CAs, revocations."""
+    parts = [(tls.cert_file, tls.key_file), (tls.trusted_ca_file,), (tls.crl_file,)]
+    return [tuple(path for path in part if path) for part in parts]
+
+
+def read_files(tls: ClientTls, before: Contents | None = None, part: int | None = None) -> Contents:
+    """Read all files, or one of `parts_of` with the others as `before`. Raises TlsFileError."""
+    cert, key, trusted, revoked = before or Contents()
+    if part in (None, 0):
+        cert, key = read_file(tls.cert_file, "certificate"), read_file(tls.key_file, "key")
+    if part in (None, 1) and tls.trusted_ca_file:
+        trusted = read_file(tls.trusted_ca_file, "CA certificate")
+    if part in (None, 2) and tls.crl_file:
+        revoked = _revocation_lists(tls.crl_file)
+    return Contents(cert, key, trusted, revoked)
+
+
+def _revocation_lists(path: str) -> bytes:
+    """From PEM, or from DER as etcd reads it. OpenSSL would trust certificates in the file: drop them."""
+    content = read_file(path, "revocation list")
+    blocks = pem_blocks(content, CRL) if b"-----BEGIN" in content else [base64.encodebytes(content)]
+    if len(blocks) < content.count(b"-----BEGIN X509 CRL"):
+        raise TlsFileError(f"the revocation list {path} is truncated")
+    return b"".join(b"-----BEGIN X509 CRL-----\n%b\n-----END X509 CRL-----\n" % one.strip() for one in blocks)
+
+
+def expiry_warnings(tls: ClientTls, contents: Contents, now: float) -> list[str]:
+    files = (
+        (f"the server certificate {tls.cert_file}", contents.cert, CERTIFICATE),
+        (f"the CA certificate {tls.trusted_ca_file}", contents.trusted, CERTIFICATE),
+        (f"the revocation list {tls.crl_file}", contents.revoked, CRL),
+    )
+    return [warning for file in files for warning in tls_validity.warnings(*file, now)]
+
+
+def server_context(tls: ClientTls, contents: Contents | None = None) -> ssl.SSLContext:
+    """`contents` in place of the files. Raises TlsFileError."""
+    contents = contents or read_files(tls)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.options |= ssl.OP_NO_RENEGOTIATION
-    # A session that is resumed would not ask again whether the client's certificate still holds.
+    # A resumed session would skip the verification of the client's certificate.
     context.options |= ssl.OP_NO_TICKET
     context.num_tickets = 0
     context.set_alpn_protocols(list(ALPN))
@@ -65,37 +107,26 @@ def server_context(tls: ClientTls) -> ssl.SSLContext:
             context.set_ciphers(":".join(chosen))
         else:
             context.minimum_version = ssl.TLSVersion.TLSv1_3
-    load_identity(context, tls.cert_file, tls.key_file)
+    load_identity(context, tls.cert_file, tls.key_file, (contents.cert, contents.key))
     if tls.asks_for_certificates:
         context.verify_mode = ssl.CERT_REQUIRED
+        # As in Go, every trusted certificate ends a chain, not only a self-signed one.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         if tls.trusted_ca_file:
-            load_authorities(context, tls.trusted_ca_file)
+            load_authorities(context, tls.trusted_ca_file, contents.trusted)
         else:
             context.load_default_certs(ssl.Purpose.CLIENT_AUTH)
         if tls.crl_file:
-            _load_revoked(context, tls.crl_file)
+            _load_revoked(context, tls.crl_file, contents.revoked)
     return context
 
 
-def _load_revoked(context: ssl.SSLContext, path: str) -> None:
-    """In PEM, or in DER as etcd has it. Raises TlsFileError."""
-    check_readable(path, "revocation list")
-    content = Path(path).read_bytes()
-    before = context.cert_store_stats()["crl"]
-    with tempfile.NamedTemporaryFile(prefix="etcray-crl-") as in_pem:
-        if b"-----BEGIN" not in content:
-            text = ssl.DER_cert_to_PEM_cert(content).replace("CERTIFICATE", "X509 CRL")
-            in_pem.write(text.encode())
-            in_pem.flush()
-            path_in_pem = in_pem.name
-        else:
-            path_in_pem = path
-        try:
-            context.load_verify_locations(path_in_pem)
-        except ssl.SSLError as error:
-            raise TlsFileError(f"there is no revocation list in {path}") from error
-    if context.cert_store_stats()["crl"] == before:
-        raise TlsFileError(f"there is no revocation list in {path}")
+def _load_revoked(context: ssl.SSLContext, path: str, content: bytes) -> None:
+    try:
+        with source(path, "revocation list", content) as readable:
+            context.load_verify_locations(readable)
+    except ssl.SSLError as error:
+        raise TlsFileError(f"there is no revocation list in {path}, or a damaged one") from error
     context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
 
 
@@ -107,8 +138,8 @@ def names_in(certificate: dict[str, object] | None) -> list[str]:
 
 
 def common_name_in(certificate: Any) -> str:
-    """Whom a client's certificate names. Empty: nobody. Of several names the last one counts, as in Go. The
-    cluster's own parts have names with a zero byte, which therefore counts for none."""
+    """The common name, or an empty string. Of several the last one counts, as in Go. A name with a zero byte
+    is reserved for etcray's own actors, and counts as none."""
     names = [
         value
         for fields in (certificate or {}).get("subject", ())
@@ -119,7 +150,7 @@ def common_name_in(certificate: Any) -> str:
 
 
 def is_named(host: str, names: list[str]) -> bool:
-    """Whether one of them is this host; `*.example` is any host one step below."""
+    """Whether one of them is this host; `*.example` matches exactly one more label."""
     host = host.lower().rstrip(".")
     for name in names:
         name = name.lower().rstrip(".")

@@ -10,8 +10,8 @@ import os
 from typing import Any, Final
 
 from etcray.gateway.auth.callers import is_user
+from etcray.gateway.auth.limits import LOGIN_BYTES_MAX
 from etcray.gateway.auth.passwords import Passwords, check_length
-from etcray.gateway.auth.strangers import LOGIN_BYTES_MAX
 from etcray.gateway.dispatch.proposals import Reply
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.framing import parse_message
@@ -99,7 +99,7 @@ class AuthService:
         message = parse_message(rpc.AuthenticateRequest, request)
         can_be_one = len(request) <= LOGIN_BYTES_MAX and is_user(message.name)
         name = message.name if can_be_one else ""
-        self._passwords.check_stranger(name, call.peer.address)
+        self._passwords.check_limit(name, call.peer.address)  # before it costs a read
         known, reply = await self._callers.ask(name)
         if not known.is_enabled:
             raise error_by_number(AUTH_NOT_ENABLED.number)

@@ -80,7 +80,7 @@ class LeaseService:
     def _keep_alive(self, call: Call, responses: Responses) -> Conversation:
         """One answer a request, in order. The first error ends the stream."""
         guard = self._guard if call.wants_leader else None
-        return _Renewals(self._context, responses, guard, call.by)
+        return _Renewals(self._context, responses, guard, call)
 
 
 @final
@@ -114,12 +114,13 @@ class _Renewals(Conversation):
     """The renewals of one stream."""
 
     def __init__(
-        self, context: ServiceContext, responses: Responses, guard: LeaderGuard | None, by: By | None
+        self, context: ServiceContext, responses: Responses, guard: LeaderGuard | None, call: Call
     ) -> None:
         self.context = context
         self._responses = responses
         self._guard = guard
-        self._by = by
+        self._by = call.by
+        self._session = call.session
         self._waiting: list[_Renewal] = []
         """Oldest first. A later one may be answered earlier: then it waits for the others."""
         self._is_responding = False
@@ -136,6 +137,7 @@ class _Renewals(Conversation):
         return is_full or self._has_ended or self._responses.is_behind()
 
     def take(self, request: bytes) -> None:
+        self.context.callers.use(self._session)
         renewal = _Renewal(self)
         try:
             lease = plain_lease(request) or parse_message(rpc.LeaseKeepAliveRequest, request).ID

@@ -74,7 +74,7 @@ class WatchService:
     def _watch(self, call: Call, responses: Responses) -> Conversation:
         """Ends only with the client, with an error, or with the gateway."""
         guard = self._guard if call.wants_leader else None
-        return _Watching(self._feed, self._context, responses, guard, call.by, self)
+        return _Watching(self._feed, self._context, responses, guard, call, self)
 
     def may_watch(self, by: By | None, key: bytes, range_end: bytes) -> asyncio.Future[Reply]:
         """Fails with the EtcdError that says no. Of strangers, who may watch everything or nothing, all that
@@ -143,14 +143,15 @@ class _Watching(Conversation):
         context: ServiceContext,
         responses: Responses,
         guard: LeaderGuard | None,
-        by: By | None,
+        call: Call,
         service: WatchService,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._feed = feed
         self._hub = feed.hub
         self._context = context
-        self._by = by
+        self._by = call.by
+        self._session = call.session
         self._service = service
         service.open[self] = None
         self._waiting: list[_Request] = []
@@ -178,6 +179,7 @@ class _Watching(Conversation):
         """A request of no known kind is passed over, as in etcd."""
         if self._stream.error is not None:
             return  # the client is about to hear of it
+        self._context.callers.use(self._session)
         message: rpc.WatchRequest | None = None
         key, range_end = plain_watch(request)
         if not len(key):

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from etcray.gateway.http.tls import Line
+from etcray.gateway.http.tls import HandshakeQueue
 
 STEP_SECONDS = 0.001
 
@@ -22,7 +22,7 @@ def spend(seconds: float) -> None:
 
 @pytest.mark.parametrize(("is_busy", "least", "most"), [(True, 0.05, 0.4), (False, 0.7, 1.0)])
 def test_a_flood_gets_what_others_leave_and_a_tenth(is_busy: bool, least: float, most: float) -> None:
-    line = Line()
+    queue = HandshakeQueue()
     steps = 0
 
     class Stranger:
@@ -30,14 +30,14 @@ def test_a_flood_gets_what_others_leave_and_a_tenth(is_busy: bool, least: float,
             nonlocal steps
             steps += 1
             spend(STEP_SECONDS)
-            line.stand(flood)
+            queue.add(flood)
 
     flood: Any = Stranger()
 
     async def work() -> float:
         begun, end = time.thread_time(), time.monotonic() + 0.6
         for _ in range(100):
-            line.stand(flood)
+            queue.add(flood)
         while time.monotonic() < end:
             if is_busy:
                 spend(0.0003)
