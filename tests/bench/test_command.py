@@ -13,9 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from etcray.client import Client
 from etcray_bench.etcd import EtcdCluster
 from etcray_bench.load import LoadResult, Progress, connection
 from etcray_bench.load.show import NOT_COMPILED, progress_text
+from tests.gateway.serving import ServingGateway
 
 SHORT = ("--seconds", "1", "--warmup", "0.1", "--keys", "100", "--clients", "8")
 
@@ -42,10 +44,22 @@ def etcray(entered: Path, *arguments: str, columns: int = 120) -> subprocess.Com
     )
 
 
+def version_of(etcd: EtcdCluster) -> str:
+    with Client(etcd.endpoints[0]) as client:
+        return client.status().version
+
+
 def test_the_table_has_percentiles_and_says_what_was_checked(entered: Path, etcd: EtcdCluster) -> None:
     done = etcray(entered, "bench", "mixed", "--rate", "200", "--endpoints", etcd.endpoints[0], *SHORT)
     assert (done.returncode, done.stderr) == (0, "")
-    for text in ("operations/s", "open loop", "service time", "p99.9", "checked: 100 keys", "server 3.5.1"):
+    for text in (
+        "operations/s",
+        "open loop",
+        "service time",
+        "p99.9",
+        "checked: 100 keys",
+        f"server {version_of(etcd)}",
+    ):
         assert text in done.stdout
     assert (NOT_COMPILED in done.stdout) == connection.__file__.endswith(".py")
 
@@ -54,7 +68,7 @@ def test_json_is_the_whole_result_and_csv_a_line_for_each_operation(entered: Pat
     done = etcray(entered, "bench", "put", "--json", "--endpoints", etcd.endpoints[0], *SHORT)
     content = json.loads(done.stdout)
     assert content["operations_per_second"] > 0
-    assert content["environment"]["server"] == "3.5.1"
+    assert content["environment"]["server"] == version_of(etcd)
     assert content.keys() >= set(LoadResult.__struct_fields__)
     done = etcray(entered, "bench", "ycsb-a", "--csv", "--endpoints", etcd.endpoints[0], *SHORT)
     rows = list(csv.DictReader(io.StringIO(done.stdout)))
@@ -81,12 +95,18 @@ def test_errors_are_one_message_and_an_exit_code(
     assert "Traceback" not in done.stderr
 
 
-def test_without_histograms_it_says_what_to_install(entered: Path, tmp_path: Path) -> None:
+def test_bench_and_experiments_need_no_extra(entered: Path, gateway: ServingGateway, tmp_path: Path) -> None:
     without = shutil.copytree(entered, tmp_path / "without")
-    (without / "hdrh.py").write_text("raise ImportError")
-    done = etcray(without, "bench", "put")
-    assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr == "Error: latencies need hdrhistogram: pip install 'etcray[bench]'\n"
+    for module in ("hdrh", "matplotlib", "grpc", "numpy", "pandas", "jwt", "cryptography"):
+        (without / f"{module}.py").write_text("raise ModuleNotFoundError(name=__name__)")
+    for arguments, expected in (
+        (("bench", "list"), "ycsb-a"),
+        (("experiment", "list"), "versus-etcd"),
+        (("bench", "put", "--endpoints", gateway.address, *SHORT), "p99.9"),
+    ):
+        done = etcray(without, *arguments)
+        assert (done.returncode, done.stderr) == (0, "")
+        assert expected in done.stdout
 
 
 def test_what_listens_and_is_no_store_is_told(entered: Path) -> None:
@@ -111,7 +131,7 @@ def test_other_commands_import_nothing_of_it(entered: Path) -> None:
         "from etcray.cli.main import main\n"
         "try: main()\n"
         "except SystemExit: pass\n"
-        "print([name for name in sys.modules if name.startswith(('etcray_bench', 'hdrh'))])\n"
+        "print([name for name in sys.modules if name.startswith('etcray_bench')])\n"
     )
     path = os.pathsep.join([str(entered), *(part for part in sys.path if part)])
     done = subprocess.run(

@@ -10,12 +10,14 @@ import time
 from collections import Counter
 
 import pytest
+from hdrh.histogram import HdrHistogram
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcray_bench.load.arrivals import Alarm, Schedule
 from etcray_bench.load.clients import Client
 from etcray_bench.load.errors import CheckFailedError
+from etcray_bench.load.histogram import VALUE_MAX, Histogram
 from etcray_bench.load.keys import KeySpace, Values, Zipfian, chooser, scattered
 from etcray_bench.load.latency import Latency
 from etcray_bench.load.options import Load
@@ -44,6 +46,22 @@ def test_percentiles_are_those_of_the_exact_ranks(latencies: list[float]) -> Non
         assert least * (1 - 2.5e-3) - 1.1e-3 <= value <= most * (1 + 2.5e-3) + 1.1e-3
     assert found.max_ms == pytest.approx(ranked[-1] * 1e3, rel=2.5e-3, abs=1.1e-3)
     assert found.count == len(ranked)
+
+
+@settings(max_examples=25)
+@given(st.dictionaries(st.integers(1, 5_000) | st.integers(1, VALUE_MAX), st.integers(1, 10**9), max_size=40))
+def test_histograms_are_exchanged_with_the_reference_implementation(counts: dict[int, int]) -> None:
+    ours, theirs = Histogram(), HdrHistogram(1, VALUE_MAX, 3)
+    for value, times in counts.items():
+        ours.record(value, times)
+        theirs.record_value(value, times)
+    read_by_us, read_by_them = Histogram(), HdrHistogram(1, VALUE_MAX, 3)
+    read_by_us.add_encoded(theirs.encode().decode())
+    read_by_them.decode_and_add(ours.encode())
+    assert read_by_them.encode() == theirs.encode()
+    assert ours.count == read_by_us.count == theirs.get_total_count()
+    for percentile in (1, 50, 99.9, 100):
+        assert ours.at(percentile) == read_by_us.at(percentile) == theirs.get_value_at_percentile(percentile)
 
 
 def test_microseconds_are_exact_up_to_a_limit_and_near_above_it() -> None:

@@ -6,25 +6,15 @@ import subprocess
 import sys
 from pathlib import Path
 
-STORAGE = Path(__file__).parents[2] / "storage"
-PROTO = STORAGE / "etcray_storage" / "proto"
+ROOT = Path(__file__).parents[2]
+PACKAGE = Path("etcray_storage", "proto")
 
 
 def test_generated_messages_match_their_proto_files(tmp_path: Path) -> None:
-    sources = sorted(str(path.relative_to(STORAGE)) for path in PROTO.glob("*.proto"))
-    command = ["-m", "grpc_tools.protoc", "-I", ".", f"--python_out={tmp_path}", f"--pyi_out={tmp_path}"]
-    subprocess.run([sys.executable, *command, *sources], cwd=STORAGE, check=True)
-    for path in sorted((tmp_path / "etcray_storage" / "proto").iterdir()):
-        checked_in = (PROTO / path.name).read_text()
-        assert _without_version(path.read_text()) == _without_version(checked_in), f"{path.name} is stale"
-
-
-def _without_version(text: str) -> str:
-    """The compiler's own version is in the file; any compatible one may have made it."""
-    lines = text.splitlines()
-    return "\n".join(
-        line
-        for line in lines
-        if "Protobuf Python Version" not in line
-        and line.strip() not in {"7,", "35,", "36,", "0,", "1,", "2,", "3,"}
-    )
+    subprocess.run([sys.executable, ROOT / ".build" / "protobufs.py", tmp_path], check=True)
+    generated = sorted((tmp_path / PACKAGE).iterdir())
+    assert generated
+    for path in generated:
+        checked_in = (ROOT / "storage" / PACKAGE / path.name).read_text()
+        assert path.read_text() == checked_in, f"{path.name} is stale: run .build/protobufs.py"
+        assert "runtime_version" not in checked_in, "it would refuse the lowest protobuf that pip allows"

@@ -34,7 +34,7 @@ raises `CheckFailedError`. With `tolerate_failures`, a write without an answer m
     workloads            which operations in which shares; kubernetes: what an API server does
     watching             watchers of all that is written; watch_idle: the memory of those that wait
     arrivals, driver     when operations begin; closed loop, open loop, lost connections
-    recorder, tally      what is noted in the run; latency: histograms of it
+    recorder, tally      what is noted in the run; latency, histogram: its distribution
     ledger, check        what must be in the store, and whether it is
     preparation          what is done before and after: empty, preload, revoke
     run, processes       one load from beginning to end, in one process or several

@@ -8,20 +8,12 @@ elsewhere.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, Final, Self
+from typing import Self
 
 import msgspec
 
-from etcray_bench.load.errors import LoadError
+from etcray_bench.load.histogram import Histogram
 from etcray_bench.load.tally import Counts
-
-try:
-    from hdrh.histogram import HdrHistogram
-except ImportError as error:
-    raise LoadError("latencies need hdrhistogram: pip install 'etcray[bench]'") from error
-
-MICROSECONDS_MAX: Final = 3_600_000_000
-DIGITS: Final = 3
 
 
 class Latency(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,10 +33,10 @@ class Latency(msgspec.Struct, frozen=True, kw_only=True):
     def of(cls, counts: Counts) -> Self:
         histogram, total = merged(), 0
         for microseconds, times in counts.items():
-            histogram.record_value(min(max(1, microseconds), MICROSECONDS_MAX), times)
+            histogram.record(microseconds, times)
             total += microseconds * times
-        count = int(histogram.get_total_count())
-        p50, p90, p99, p999 = _at(histogram, (50.0, 90.0, 99.0, 99.9))
+        count = histogram.count
+        p50, p90, p99, p999, most = _at(histogram, (50.0, 90.0, 99.0, 99.9, 100.0))
         return cls(
             count=count,
             mean_ms=total / 1e3 / max(1, count),
@@ -52,8 +44,8 @@ class Latency(msgspec.Struct, frozen=True, kw_only=True):
             p90_ms=p90,
             p99_ms=p99,
             p999_ms=p999,
-            max_ms=histogram.get_max_value() / 1e3 if count else 0.0,
-            histogram=histogram.encode().decode(),
+            max_ms=most,
+            histogram=histogram.encode(),
         )
 
     def percentiles_ms(self, percentiles: Sequence[float]) -> list[float]:
@@ -61,17 +53,14 @@ class Latency(msgspec.Struct, frozen=True, kw_only=True):
         return _at(merged([self.histogram] if self.count else []), percentiles)
 
 
-def merged(encoded: Iterable[str] = ()) -> Any:
+def merged(encoded: Iterable[str] = ()) -> Histogram:
     """One histogram of all that is in these."""
-    histogram = HdrHistogram(1, MICROSECONDS_MAX, DIGITS)
+    histogram = Histogram()
     for one in encoded:
-        histogram.decode_and_add(one)
+        histogram.add_encoded(one)
     return histogram
 
 
-def _at(histogram: Any, percentiles: Sequence[float]) -> list[float]:
-    """In milliseconds, in one pass."""
-    if not histogram.get_total_count():
-        return [0.0 for _ in percentiles]
-    found = histogram.get_percentile_to_value_dict(list(percentiles))
-    return [found[percentile] / 1e3 for percentile in percentiles]
+def _at(histogram: Histogram, percentiles: Sequence[float]) -> list[float]:
+    """In milliseconds."""
+    return [histogram.at(percentile) / 1e3 for percentile in percentiles]

@@ -33,7 +33,7 @@ STATUS_SECONDS_MAX: Final = 5.0
 
 NOT_COMPILED: Final = (
     "the load generator is not compiled, and may be what limits the rate: "
-    "ETCRAY_COMPILE_BENCH=1 pip install '.[bench]'"
+    "ETCRAY_COMPILE_BENCH=1 pip install ."
 )
 
 Format = Literal["table", "json", "csv"]

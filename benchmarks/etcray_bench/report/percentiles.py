@@ -17,12 +17,7 @@ def curve(samples: Iterable[Sample]) -> list[tuple[float, float]]:
     """(share, milliseconds) over all samples together, from the median on, as far as there are enough
     requests for the share to mean something. Empty if none has a histogram."""
     total = merged(base64.b64encode(one.histogram).decode() for one in samples if one.histogram is not None)
-    count = total.get_total_count()
-    return [
-        (share, total.get_value_at_percentile(share * 100) / 1e3)
-        for share in shares()
-        if count * (1 - share) >= 1
-    ]
+    return [(share, total.at(share * 100) / 1e3) for share in shares() if total.count * (1 - share) >= 1]
 
 
 def shares() -> Sequence[float]:
