@@ -28,10 +28,10 @@ How a cluster is made and kept
     transport     the messages between these actors
     client, cli   the Python client, the command `etcray`; `sql` has results of queries for both
 
-`cluster` is the class that programs use, with its `errors`. `spec` says what a cluster is made of, `tuning`
-what may be turned, `status` and `alarm_reports` how it is, `event_log`, `log_files` and `log_places` what
-happened to it. `quantities` reads what people write, `terminal` shows what strangers wrote, `tls_files` reads
-certificates and `authority` makes them, `tick_clock` measures patience, `process_usage` what a process takes.
+`cluster` is the class that programs use, with `cluster_membership` and its `errors`. `spec` describes a
+cluster, `tuning` its tunable values, `status` and `alarm_reports` its state, `event_log`, `log_files` and
+`log_places` its logs. `quantities` parses sizes and durations, `terminal` escapes untrusted text, `tls_files`
+reads certificates, `authority` issues them, `tick_clock` skips process pauses, `process_usage` measures CPU.
 
 Without an address, and in a program that is not connected to any Ray, a launch starts one of its own: on
 the loopback interface, with an authentication token, in a temporary directory. It ends with its last

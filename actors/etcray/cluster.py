@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 import msgspec
 
-from etcray.errors import ClusterNotFoundError, MembershipError, NotReadyError, naming_parameters
+from etcray.cluster_membership import CHANGE_SECONDS, Membership, Teller, silent
+from etcray.errors import ClusterNotFoundError, NotReadyError, naming_parameters
 from etcray.launching import launch as launching
 from etcray.launching import ray_connection, ray_runtime, run_file
 from etcray.launching.backing_up import back_up
@@ -26,10 +27,8 @@ from etcray.launching.ray_runtime import STATUS_SECONDS
 from etcray.launching.readiness import Waiting
 from etcray.launching.restarting import restart
 from etcray.launching.restoring import BackupMoment
-from etcray.status import ClusterStatus, MemberReport, decode_status, nearest_first
-from etcray.supervisor import goals
+from etcray.status import ClusterStatus, decode_status, nearest_first
 from etcray.tick_clock import TickClock
-from etcray_storage.errors import BAD_LEADER_TRANSFEREE
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
@@ -37,35 +36,16 @@ if TYPE_CHECKING:
     from etcray.client.sql import Parameters, SqlResult
     from etcray.history.api import BackupReply
 
+__all__ = ["Cluster", "Teller"]
+
 HISTORY_START_SECONDS: Final = 30.0
 """A query waits so long for the history, which may still be starting when a launch returns."""
 
 LOOK_SECONDS: Final = 0.5
 """How long whoever waits for a cluster to be ready sees and hears nothing else."""
 
-CHANGE_SECONDS: Final = 120.0
-"""A change of the membership that is not done by then is reported. It includes a new member's catching up."""
 
-Teller = Callable[[str], None]
-"""Hears of each step that takes time."""
-
-
-def _silent(_step: str) -> None:
-    """For whoever does not want to hear."""
-
-
-def free_name(status: Callable[[], ClusterStatus], seconds: float) -> str:
-    """A name for a new member. The supervisor of a cluster that has just become ready may not have looked
-    at its members yet. Raises MembershipError if it does not within so many seconds."""
-    deadline = time.monotonic() + seconds
-    while not (name := status().next_name):
-        if time.monotonic() > deadline:
-            raise MembershipError("the supervisor does not know its members yet: is there a leader?")
-        time.sleep(0.1)
-    return name
-
-
-class Cluster:
+class Cluster(Membership):
     """Made by `launch` or `connect`. Safe to share between threads.
 
     As a context manager it is stopped at the end if this program launched it, and only let go of if
@@ -78,7 +58,7 @@ class Cluster:
         """For `launch` and `connect`."""
         self.name = name
         self._supervisor = supervisor
-        self._session: Final = session
+        self._session = session
         self._launched = launched
         self._asked: Any = None
         """The call of a `look` that had no answer in time."""
@@ -332,113 +312,11 @@ class Cluster:
             self._launched.record = record
             run_file.write(record)
 
-    # --- members ------------------------------------------------------------------------------
-
-    def resize(
-        self, voters: int, *, timeout: float = CHANGE_SECONDS, tell: Teller = _silent
-    ) -> ClusterStatus:
-        """Have so many voters (1, 3, 5 or 7): members are added as learners and promoted once they have
-        caught up, or removed, one after the other, while the cluster serves.
-
-        As all changes here: waits until it is done; `tell` hears what is being done; asking again for
-        what was begun goes on with it. Raises MembershipError with the reason if it cannot be, or is not
-        done within `timeout` seconds."""
-        goals.check_voters(voters)
-        return self._reach(goals.Resize(voters), timeout, tell)
-
-    def add_member(
-        self,
-        name: str | None = None,
-        *,
-        learner: bool = False,
-        timeout: float = CHANGE_SECONDS,
-        tell: Teller = _silent,
-    ) -> MemberReport:
-        """Add a member and start it. It becomes a voter once it has caught up, unless it is to stay a
-        learner. The name must be new in the life of the cluster; None chooses one."""
-        name = self._new_name(name, timeout)
-        status = self._reach(goals.Add(name, learner), timeout, tell)
-        return next(member for member in status.members if member.name == name)
-
-    def remove_member(
-        self, member: str | int, *, timeout: float = CHANGE_SECONDS, tell: Teller = _silent
-    ) -> ClusterStatus:
-        """Remove a member, by its name or id. A leader hands its leadership over first. The member's
-        directory is set aside; its id and its name never come back."""
-        return self._reach(goals.Remove(goals.find_member(self.status(), member).id), timeout, tell)
-
-    def replace_member(
-        self,
-        member: str | int,
-        name: str | None = None,
-        *,
-        timeout: float = CHANGE_SECONDS,
-        tell: Teller = _silent,
-    ) -> ClusterStatus:
-        """Add a member, named as by `add_member`, and remove that voter once the new one votes."""
-        goal = goals.Replace(goals.find_member(self.status(), member).id, self._new_name(name, timeout))
-        return self._reach(goal, timeout, tell)
-
-    def promote_member(
-        self, member: str | int, *, timeout: float = CHANGE_SECONDS, tell: Teller = _silent
-    ) -> ClusterStatus:
-        """Make a learner a voter, as soon as it has caught up."""
-        found = goals.find_member(self.status(), member)
-        if not found.learner:
-            raise MembershipError(f"{found.name} is no learner, it votes already")
-        return self._reach(goals.Promote(found.id), timeout, tell)
-
-    def update_member(
-        self, member: str | int, peer_urls: Sequence[str], *, timeout: float = CHANGE_SECONDS
-    ) -> ClusterStatus:
-        """Other peer URLs in the member list. Members of etcray find each other through Ray, so these are
-        for clients to see only."""
-        return self._reach(
-            goals.Update(goals.find_member(self.status(), member).id, tuple(peer_urls)), timeout, _silent
-        )
-
-    def move_leader(
-        self, member: str | int, *, timeout: float = CHANGE_SECONDS, tell: Teller = _silent
-    ) -> ClusterStatus:
-        """Have that voter lead."""
-        try:
-            found = goals.find_member(self.status(), member)
-        except MembershipError as error:
-            raise MembershipError(f"{BAD_LEADER_TRANSFEREE.message}: {error}") from error
-        return self._reach(goals.Lead(found.id), timeout, tell)
-
-    def _new_name(self, name: str | None, timeout: float) -> str:
-        name = name or free_name(self.status, timeout)
-        goals.check_new_name(self.status(), name)
-        return name
-
-    def restart(self, *, timeout: float = CHANGE_SECONDS, tell: Teller = _silent) -> None:
+    def restart(self, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent) -> None:
         """End and begin every process, one after the other, while clients go on: so a version that was
         installed meanwhile takes over. Each has `timeout` seconds; see `etcray.launching.restarting`."""
         with ray_connection.calls(self._session):
             restart(self, timeout, tell)
-
-    def _reach(self, goal: goals.Goal, timeout: float, tell: Teller) -> ClusterStatus:
-        with ray_connection.calls(self._session) as ray:
-            reference = self._supervisor.reach.remote(goals.encode_goal(goal), timeout)
-            deadline = time.monotonic() + timeout + STATUS_SECONDS
-            told = ""
-            done: list[Any] = []
-            while not done and time.monotonic() < deadline:
-                done, _ = ray.wait([reference], timeout=0.3)
-                doing = self.status().membership
-                if doing and doing != told:
-                    tell(doing)
-                    told = doing
-            if not done:
-                raise NotReadyError(f"no answer from the supervisor of {self.name!r} for {timeout:.0f} s")
-            try:
-                refusal: str = ray.get(reference)
-            except ray.exceptions.RayError as error:
-                raise ClusterNotFoundError(f"the cluster {self.name!r} does not run any more") from error
-            if refusal:
-                raise MembershipError(refusal)
-        return self.status()
 
     # --- end ----------------------------------------------------------------------------------
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcray.cluster import free_name
+from etcray.cluster_membership import free_name
 from etcray.errors import MembershipError
 from etcray.status import ClusterStatus, SupervisorReport
 from etcray_storage.types import ClusterId, MemberId
