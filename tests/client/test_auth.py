@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import pickle
 import time
@@ -256,4 +257,11 @@ def test_a_copy_of_a_client_need_not_log_in(ann: Client, monkeypatch: pytest.Mon
     if isinstance(copy, Client):
         with copy:
             assert copy.get("ann/1") is not None
+    else:
+
+        async def get() -> Any:
+            async with copy:
+                return await copy.get("ann/1")
+
+        assert asyncio.run(get()) is not None
     assert not logins
