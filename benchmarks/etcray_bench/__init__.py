@@ -1,38 +1,36 @@
-"""The laboratory: how fast etcray is, and why, measured so that the answer can be trusted.
+"""Benchmarks and experiments: the load generator, and the tools that store and report its results.
 
-    etcray bench put --clients 64                       # one load on whatever speaks etcd's API
-    etcray experiment list                              # questions that can be asked of real clusters
-    etcray experiment run clients --quick               # ask one
-    etcray experiment versus-etcd                       # a real etcd and etcray, side by side
-    etcray experiment report etcray-results.duckdb      # a page with plots
+    etcray bench put --clients 64                       # one load on any server that speaks etcd's API
+    etcray experiment list                              # the available experiments
+    etcray experiment run clients --quick               # run one
+    etcray experiment versus-etcd                       # compare a real etcd with etcray
+    etcray experiment report etcray-results.duckdb      # an HTML page with plots
     etcray experiment compare before.duckdb after.duckdb
 
-What a figure means
--------------------
-- Both sides of a comparison run on one machine at one time, are driven by one generator, and are measured
-  in turns. Absolute figures of different days cannot be compared, ratios of one run can.
-- After each load the store is checked against what the clients were told. Speed without the data being
-  there is no result: a failed check is a failed point.
-- Nothing counts before the warm-up is over.
-- CPU seconds are those of the processes of each role within the measured time; a log entry is a batch in
-  etcray and a request in etcd. Work that a process does in the background (flushing, compacting) is in the
-  figure, the kernel's work for nobody in particular is not.
-- Reads of etcd go to the member to which a client is connected, and clients are spread over all members;
-  etcray's clients are spread over its gateways.
-- A median is of whole repetitions, and is shown with its lowest and highest. What a busy machine did to a
-  point is in its load average, which is kept with it.
+Method
+------
+- Both sides of a comparison run on one machine at the same time, are driven by one generator, and are
+  measured alternately. Compare ratios within a run, not absolute figures from different days.
+- After each load the store is verified against the responses that clients got. A failed check fails the
+  point.
+- The warm-up is not measured.
+- CPU time is that of each role's processes during the measurement. It includes their background work
+  (flushing, compaction) and excludes kernel work that is not charged to a process. A log entry is a batch in
+  etcray and a request in etcd.
+- etcd's clients are spread over its members, which serve their reads; etcray's are spread over its gateways.
+- Medians are over whole repetitions, and are shown with the minimum and maximum. The load average is stored
+  with each point, to show interference.
 
-What it leaves out
-------------------
-Experiments with TLS, a network with latency (unless the Ray cluster has one), and watchers that are slow. On
-one machine, three members share cores and a disk, so figures say who uses less, not what three machines
-would do.
+Out of scope
+------------
+Experiments with TLS, added network latency, and slow watchers. On one machine three members share the cores
+and the disk, so figures show relative cost, not what three machines would achieve.
 
-    load           the load generator, see its own page
+    load           the load generator
     etcd           a real etcd on this machine
-    processes      CPU seconds and memory
-    systems        clusters for experiments, etcray's and etcd's behind one face
-    experiments    one module per question, and how a sweep goes
-    results        the DuckDB file that all of it is written to
-    report         pages, comparisons, tables, from that file alone
+    processes      CPU time and memory
+    systems        etcray and etcd clusters for experiments, behind one interface
+    experiments    the experiments, and how a parameter sweep runs
+    results        the DuckDB results file
+    report         pages, comparisons and tables, made from that file alone
 """

@@ -19,11 +19,10 @@ app = Commands(
 )
 
 EPILOG: Final = (
-    "Workloads: put, range, serializable-range, mixed, txn, txn-mixed, compare-and-put, create, "
-    "delete, stm, lease-grant, lease-keep-alive, lease, watch, ycsb-a to ycsb-f, kubernetes; "
-    "`etcray bench list` says what each does. "
-    "What is below --prefix is deleted first. After the run every key is compared with what was "
-    "acknowledged; a difference is an error."
+    "Workloads: put, range, serializable-range, mixed, txn, txn-mixed, compare-and-put, create, delete, "
+    "stm, lease-grant, lease-keep-alive, lease, watch, ycsb-a to ycsb-f, kubernetes; `etcray bench list` "
+    "describes them. All keys under --prefix are deleted first. After the run every key is compared with "
+    "what was acknowledged; a difference is an error."
 )
 
 
@@ -31,18 +30,18 @@ EPILOG: Final = (
 class Wanted(Options):
     """What to ask, how often, of which keys; and how to show it."""
 
-    clients: int = typer.Option(64, help="Operations under way; with --rate: at most.")
+    clients: int = typer.Option(64, help="Concurrent operations; with --rate, the maximum.")
     rate: float | None = typer.Option(
         None,
-        help="Open loop: so many operations begin in a second. Latency runs from when they should.",
+        help="Open loop: operations started per second. Latency is measured from the scheduled start.",
         show_default=False,
     )
-    arrivals: Literal["poisson", "fixed"] = typer.Option("poisson", help="Of an open loop.")
-    seconds: float = typer.Option(10.0, help="Measured time.")
-    warmup: float = typer.Option(2.0, help="Seconds before that.")
+    arrivals: Literal["poisson", "fixed"] = typer.Option("poisson", help="Arrival pattern of an open loop.")
+    seconds: float = typer.Option(10.0, help="Duration of the measurement, in seconds.")
+    warmup: float = typer.Option(2.0, help="Warm-up before the measurement, in seconds.")
     connections: int = typer.Option(8, help="HTTP/2 connections, spread over the endpoints.")
-    processes: int = typer.Option(1, help="Generator processes.")
-    keys: int = typer.Option(10_000, help="In the store.")
+    processes: int = typer.Option(1, help="Number of load generator processes.")
+    keys: int = typer.Option(10_000, help="Number of keys.")
     preload: bool | None = typer.Option(
         None,
         "--preload/--no-preload",
@@ -50,42 +49,51 @@ class Wanted(Options):
         show_default=False,
     )
     distribution: Literal["sequential", "uniform", "zipfian", "latest"] | None = typer.Option(
-        None, help="Of keys. Default: YCSB's, else uniform.", show_default=False
+        None, help="Key distribution. Default: as YCSB defines it, otherwise uniform.", show_default=False
     )
-    zipfian_theta: float = typer.Option(0.99, help="The nearer to 1, the less even.")
-    key_size: int | None = typer.Option(None, help="Bytes. Default: prefix and 8 digits.", show_default=False)
+    zipfian_theta: float = typer.Option(
+        0.99, help="Skew of the zipfian distribution; closer to 1 is more skewed."
+    )
+    key_size: int | None = typer.Option(
+        None, help="Key size in bytes. Default: the prefix plus 8 digits.", show_default=False
+    )
     value_size: int | None = typer.Option(
-        None, help="Bytes. Default: 256; kubernetes 1024 to 4096.", show_default=False
+        None, help="Value size in bytes. Default: 256; for kubernetes, 1024 to 4096.", show_default=False
     )
     value_size_max: int | None = typer.Option(
-        None, help="Sizes are spread from --value-size to this.", show_default=False
+        None, help="Vary value sizes between --value-size and this size.", show_default=False
     )
-    keys_per_range: int = typer.Option(1, help="Of range and serializable-range.")
-    read_ratio: float = typer.Option(0.5, help="Of mixed and txn-mixed, 0 to 1.")
-    lease_ttl: int = typer.Option(600, help="Seconds.")
-    watchers: int = typer.Option(0, help="Of watch and kubernetes.")
-    watchers_per_stream: int = typer.Option(1, help="Of watch.")
-    prefix: str = typer.Option("bench/", help="Of all keys; what is there is deleted.")
-    seed: int = typer.Option(1, help="Of keys, shares and arrivals.")
+    keys_per_range: int = typer.Option(1, help="Keys per read, for range and serializable-range.")
+    read_ratio: float = typer.Option(0.5, help="Share of reads (0 to 1), for mixed and txn-mixed.")
+    lease_ttl: int = typer.Option(600, help="Lease TTL in seconds.")
+    watchers: int = typer.Option(0, help="Number of watchers, for watch and kubernetes.")
+    watchers_per_stream: int = typer.Option(1, help="Watchers per stream, for watch.")
+    prefix: str = typer.Option("bench/", help="Prefix of all keys. Existing keys under it are deleted.")
+    seed: int = typer.Option(1, help="Random seed for keys, operation mix and arrivals.")
     tolerate_failures: bool = typer.Option(
-        False, "--tolerate-failures", help="Connect again, go on; unanswered writes may have happened."
+        False,
+        "--tolerate-failures",
+        help="Reconnect and continue after failures; unanswered writes may have happened.",
     )
-    request_timeout: float = typer.Option(10.0, help="Seconds; then a request has failed.")
-    json: bool = typer.Option(False, "--json", help="Print JSON and nothing else.")
-    csv: bool = typer.Option(False, "--csv", help="Print CSV, a line for each operation.")
+    request_timeout: float = typer.Option(10.0, help="Request timeout in seconds.")
+    json: bool = typer.Option(False, "--json", help="Print only JSON.")
+    csv: bool = typer.Option(False, "--csv", help="Print CSV, one line per operation type.")
 
 
 @app.command(epilog=EPILOG)
 def bench(
     workload: Annotated[
-        str, typer.Argument(metavar="WORKLOAD", help="See below; list shows them.", show_default=False)
+        str,
+        typer.Argument(
+            metavar="WORKLOAD", help="Workload name, or list to describe them all.", show_default=False
+        ),
     ],
     endpoints: Endpoints = DEFAULT_ENDPOINTS,
     *,
     wanted: Wanted,
     login: Login,
 ) -> None:
-    """Put a load on etcray, or on any etcd, and say how fast and how quick it was."""
+    """Run a load against etcray or any etcd, and report throughput and latency."""
     from etcray_bench.load import access, show
 
     access.keep(login.for_client)

@@ -62,7 +62,7 @@ def invent(client: Client) -> None:
         (overwrite, "nobody wrote"),
         (rewrite, "was last written at revision"),
         (put_back, "nobody wrote"),
-        (invent, "nobody wrote"),
+        (invent, "never written"),
     ],
 )
 @pytest.mark.parametrize("workload", ["put", "mixed"])

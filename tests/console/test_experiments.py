@@ -28,7 +28,7 @@ def test_two_runs_of_a_report_are_compared_as_the_laboratory_does(page: Page, tm
     page.click("nav a", "Experiments")
     page.wait("!!document.querySelector('input[type=file]')")
     page.choose_files("input[type=file]", results)
-    page.wait_for_text("results.duckdb has the results themselves")
+    page.wait_for_text("results.duckdb is a results database, not a report")
     page.choose_files("input[type=file]", report)
     page.wait_for_text("How does the rate")
     page.wait("[...document.images].length === 4 && [...document.images].every(one => one.naturalWidth > 0)")

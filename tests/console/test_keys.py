@@ -66,7 +66,7 @@ def test_an_edit_is_compared_and_never_overwrites_another_one(page: Page, client
     assert page.text(".difference .old") == "two"
     client.put("/edited", "one\nfour")
     page.click("dialog button", "Save")
-    page.wait_for_text("Somebody else has changed the key meanwhile")
+    page.wait_for_text("The key was modified concurrently")
     assert page.text(".difference .old") == "four"
     assert client.get("/edited").text == "one\nfour"
     page.click("dialog button", "Save")

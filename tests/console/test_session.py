@@ -46,7 +46,7 @@ def test_a_user_logs_in_and_sees_what_he_may(browser: Browser, address: str, tmp
         client.put("/jobs/18/state", "new")
     page.wait_for_text("18/", ".tree")
     page.run("location.hash = '#/sql'")
-    page.wait_for_text("They are for users who may read /etcray/console/queries/", ".saved")
+    page.wait_for_text("Saved queries require read permission on /etcray/console/queries/", ".saved")
     page.reload()
     page.wait_for_text("/jobs/", ".tree")
     page.click("button", "Log out")

@@ -76,7 +76,7 @@ def test_throughput_is_drawn_with_the_ideal_line_and_its_title_says_what_was_fou
         lambda each: [sample(rates[int(each["gateways"])] * x) for x in (0.9, 1, 1.1)],
     )
     page = page_of(path)
-    plot = page.plot("From gateways 1 to 4: 3.00 times the requests per second; ideal is 4.00")
+    plot = page.plot("3.00 times the requests per second as gateways goes from 1 to 4; ideal is 4.00")
     measured, ideal = heights(by_id(plot, "line-0")["line-0"]), heights(by_id(plot, "ideal-0")["ideal-0"])
     assert len(measured) == len(ideal) == 3
     # 1000, 2000, 3000 and 1000, 2000, 4000 on one axis.
@@ -111,7 +111,7 @@ def test_percentiles_are_those_of_the_histograms(path: Path) -> None:
 
     variables: list[Variables] = [{"durability": name, "clients": 64} for name in ("synced", "written")]
     write_run(path, "durability", variables, lambda each: slow if each["durability"] == "synced" else quick)
-    plot = page_of(path).plot("99 of 100 within")
+    plot = page_of(path).plot("p99 from")
     assert "(written)" in plot.attrib["aria-label"]
     assert {"50 %", "90 %", "99 %", "99.9 %"} <= set(texts(plot))
     tops = [min(heights(by_id(plot, name)[name])) for name in ("line-0", "line-1")]

@@ -101,7 +101,7 @@ def test_files_that_are_something_else_are_refused(path: Path, tmp_path: Path) -
     other = tmp_path / "other.duckdb"
     with duckdb.connect(str(other)) as connection:
         connection.execute("CREATE TABLE mine (a INTEGER)")
-    with pytest.raises(ResultsError, match="not one of results"):
+    with pytest.raises(ResultsError, match="not a results file"):
         ResultsWriter.begin(other, plan("clients", {"clients": (1,)}), ENVIRONMENT)
     with duckdb.connect(str(other)) as connection:
         assert connection.execute("SHOW TABLES").fetchall() == [("mine",)]

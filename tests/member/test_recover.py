@@ -157,7 +157,7 @@ def test_nothing_is_recovered_from_nothing(tmp_path: Path) -> None:
     recovery = Recovery(tmp_path / "test", "test")
     with pytest.raises(ClusterRunningError):
         Recovery(tmp_path / "test", "test")
-    with pytest.raises(DataDirectoryError, match="none is there"):
+    with pytest.raises(DataDirectoryError, match="none was found"):
         recovery.look()
     recovery.close()
 

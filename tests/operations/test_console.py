@@ -37,7 +37,7 @@ def test_what_happens_is_seen(page: Page, cluster: ServedCluster, tmp_path: Path
     page.wait_for_text("<b>a slow disk</b>", ".events")
     with Client(cluster.address) as client:
         client.put("k", "v")
-    page.wait_for_text("put, from arrival to answer")
+    page.wait_for_text("put, end to end")
 
 
 def test_a_member_is_replaced_once_the_reader_knows_what_it_means(

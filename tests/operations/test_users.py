@@ -71,13 +71,13 @@ def test_a_reader_logs_in_and_sees_what_the_role_may_see(browser: Browser, guard
         page.type(user, "dialog input[name=user]")
         page.type(PASSWORD, "dialog input[type=password]")
         page.click("dialog button", "Log in")
-        page.wait_for_text("How long things take")
+        page.wait_for_text("Latency by stage")
         if has_more:
             page.wait_for_text("secret", ".events")
             page.click("button", "Add a member")
             page.wait_for_text("is added as a learner")
         else:
-            page.wait_for_text("are for users with the role root")
+            page.wait_for_text("require the role root")
             assert "Add a member" not in page.text("body")
         assert not page.errors
         page.close()

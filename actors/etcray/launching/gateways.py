@@ -42,7 +42,9 @@ def parse_listen(listen: str | None, gateways: int) -> tuple[str, int]:
     host, colon, port_text = listen.removeprefix("https://").rpartition(":")
     is_bare_ipv6 = ":" in host and not (host.startswith("[") and host.endswith("]"))
     if not colon or not port_text.isdecimal() or is_bare_ipv6:
-        raise OptionsError(f"--listen is HOST:PORT, as 127.0.0.1:2379 or [::1]:2379, not {listen!r}")
+        raise OptionsError(
+            f"--listen must be HOST:PORT, such as 127.0.0.1:2379 or [::1]:2379, not {listen!r}"
+        )
     port = int(port_text)
     if port + gateways - 1 > 65535:
         raise OptionsError(f"--listen {listen}: {gateways} gateways need ports up to {port + gateways - 1}")
@@ -62,7 +64,9 @@ def parse_client_urls(urls: str | Sequence[str] | None) -> tuple[str, ...]:
     for endpoint in told:
         host, _, port = endpoint.removeprefix("https://").rpartition(":")
         if not host or not port.isdecimal() or not 0 < int(port) <= 65535:
-            raise OptionsError(f"--advertise-client-urls is http://HOST:PORT, with commas, not {endpoint!r}")
+            raise OptionsError(
+                f"--advertise-client-urls must be comma-separated http://HOST:PORT URLs, not {endpoint!r}"
+            )
         if is_every_address(host.strip("[]")):
             raise OptionsError(f"--advertise-client-urls: nobody can dial {endpoint}, name an address")
     return told
@@ -94,7 +98,7 @@ def plan_gateways(
     if here is None or (host and not is_every_address(host)):
         return compose_gateways(count or 1, host or LOOPBACK, port, here, urls), None
     if not machines:
-        raise OptionsError("--gateways-on: no living Ray node is, or has, any of that")
+        raise OptionsError("--gateways-on matches no live Ray node")
     port = port or free_ports(1, host or here.address)[0]
     plan = GatewayPlan(host=host, port=port, limit=count or GATEWAYS_MAX, client_urls=urls)
     return gateways_on(plan, machines, ()), plan

@@ -43,17 +43,17 @@ def check(options: LaunchOptions) -> None:
     }
     for name, limit in limits.items():
         if isinstance(limit, int) and limit <= 0:
-            raise OptionsError(f"--{name} is above 0, or {OFF} to keep everything")
+            raise OptionsError(f"--{name} must be above 0, or {OFF} to keep everything")
         if limit is not None and not options.history:
-            raise OptionsError(f"--{name} makes no sense with --no-history")
+            raise OptionsError(f"--{name} cannot be used with --no-history")
     _check_audit(options)
     every_seconds = options.backups.every_seconds
     if every_seconds is not None and every_seconds < EVERY_SECONDS_MIN:
-        raise OptionsError(f"--backup-every is {EVERY_SECONDS_MIN}s or more, not {every_seconds}s")
+        raise OptionsError(f"--backup-every must be at least {EVERY_SECONDS_MIN}s, not {every_seconds}s")
     if options.backups.directory not in (None, OFF) and not options.history:
         raise OptionsError(
-            "--backup-dir makes no sense with --no-history: backups are made of the history. `etcdctl "
-            "snapshot save` saves what a cluster holds now"
+            "--backup-dir cannot be used with --no-history: backups are copies of the history. Use "
+            "`etcdctl snapshot save` to save the current state"
         )
 
 

@@ -38,7 +38,7 @@ def choose_node(pin: NodePin, nodes: Sequence[dict[str, Any]], place: int) -> st
     exact = exact or ([] if pin.is_exact else here)
     if not exact:
         named = f", named {pin.node_name}" if pin.node_name else ""
-        raise LookupError(f"no living Ray node on {pin.hostname} ({pin.address}{named}), where it belongs")
+        raise LookupError(f"no live Ray node on {pin.hostname} ({pin.address}{named}), where its data is")
     ids = sorted(str(node["NodeID"]) for node in exact)
     return ids[place % len(ids)]
 
@@ -99,7 +99,7 @@ def choose_homes(
     """Where so many more members live. Raises LookupError if no node may have any."""
     able = suited(nodes, placement.members_on)
     if not able:
-        raise LookupError(f"no living Ray node is, or has, {' or '.join(placement.members_on)}")
+        raise LookupError(f"no live Ray node matches {' or '.join(placement.members_on)}")
     zones = {pin_of(node): str(node.get("Labels", {}).get(placement.zone_label, "")) for node in nodes}
     return spread([pin_of(node) for node in able], taken, count, zones)
 
@@ -138,7 +138,7 @@ def place_members(
     except LookupError as error:
         raise OptionsError(f"--members-on: {error}") from error
     if first_is_here and pins[0] != pin_of(nodes[0]):
-        raise OptionsError("--from-snapshot begins on this machine, which is not one of --members-on")
+        raise OptionsError("--from-snapshot restores on this machine, which --members-on excludes")
     members = zip(new.members, pins, strict=True)
     return msgspec.structs.replace(
         new, members=tuple(msgspec.structs.replace(member, pin=pin) for member, pin in members)
@@ -156,6 +156,6 @@ def check_directory(member: MemberSpec) -> None:
         raise refusal(path, error) from error
     if not is_there:
         raise QuarantinedError(
-            f"the data of {member.name} in {path} is gone. It must not start empty: restore the directory, "
-            "or replace the member"
+            f"the data of {member.name} in {path} is missing. It must not start empty: restore the "
+            "directory, or replace the member"
         )

@@ -70,11 +70,12 @@ class Recovery:
         chosen = recover.choose(list(survivors))
         if chosen is None:
             reasons = (
-                "; ".join(f"{survivor.name}: {survivor.problem}" for survivor in survivors) or "none is there"
+                "; ".join(f"{survivor.name}: {survivor.problem}" for survivor in survivors)
+                or "none was found"
             )
             raise DataDirectoryError(
-                f"no member's directory in {self._directory} can be used ({reasons}). Bring one here from "
-                "another machine, or restore one from a copy"
+                f"no member directory in {self._directory} can be used ({reasons}). Copy one here from "
+                "another machine, or restore a backup"
             )
         return Prospect(spec, survivors, chosen, recover.loss_of(chosen, list(survivors)))
 

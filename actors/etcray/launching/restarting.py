@@ -41,7 +41,7 @@ def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None]) -> No
         if member.id == now.leader and len(members) > 1:
             others = [one for one in now.members if one.id != member.id and not one.learner]
             if others:
-                tell(f"{member.name} hands over to {others[0].name}")
+                tell(f"{member.name} transfers leadership to {others[0].name}")
                 cluster.move_leader(others[0].id)
         _replace(cluster, member, member_actor_name(cluster.name, member.name), seconds, tell)
     for gateway in status.gateways:
@@ -84,7 +84,7 @@ def _end(
 ) -> None:
     handle = ray_runtime.find_actor(actor)
     if handle is None:
-        raise NotReadyError(f"{who} does not run: see `etcray status --name {cluster.name}`")
+        raise NotReadyError(f"{who} is not running: see `etcray status --name {cluster.name}`")
     tell(f"restarting {who}")
     if not is_kept_by_ray:  # it stops cleanly: a gateway answers what it has, and sends its clients to others
         ray_runtime.wait_for([handle.stop.remote()], STOP_SECONDS)
@@ -104,5 +104,5 @@ def _wait(
             return status
         time.sleep(LOOK_SECONDS)
     raise NotReadyError(
-        f"{who} does not serve again after {seconds:.0f} s: `etcray status` and `etcray logs` say why"
+        f"{who} is not serving again after {seconds:.0f} s: see `etcray status` and `etcray logs`"
     )

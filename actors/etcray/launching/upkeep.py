@@ -27,9 +27,9 @@ def chosen(stored: Upkeep, quota: Limit, mode: str | None, retention: str | None
     """Raises OptionsError."""
     upkeep = settled(stored, quota_bytes=quota)
     if 0 < upkeep.quota_bytes < QUOTA_BYTES_MIN:
-        raise OptionsError(f"--quota-backend-bytes is at least {QUOTA_BYTES_MIN // MIB}M, or off")
+        raise OptionsError(f"--quota-backend-bytes must be at least {QUOTA_BYTES_MIN // MIB}M, or off")
     if mode not in (None, PERIODIC, REVISION):
-        raise OptionsError(f"--auto-compaction-mode is {PERIODIC} or {REVISION}, not {mode!r}")
+        raise OptionsError(f"--auto-compaction-mode must be {PERIODIC} or {REVISION}, not {mode!r}")
     if retention is None:
         if mode is not None:
             raise OptionsError("--auto-compaction-mode needs --auto-compaction-retention")
@@ -49,14 +49,16 @@ def prefix_quotas(stored: tuple[tuple[str, int], ...], said: Sequence[str]) -> t
             continue
         prefix, equals, size = one.rpartition("=")
         if not equals or not prefix:
-            raise OptionsError(f"--quota-prefix is PREFIX=SIZE, as /jobs/=500M, not {one!r}")
+            raise OptionsError(f"--quota-prefix must be PREFIX=SIZE, such as /jobs/=500M, not {one!r}")
         quotas.pop(prefix, None)
         if size != OFF:
             quotas[prefix] = parse_bytes(size)
             if not quotas[prefix]:
-                raise OptionsError(f"--quota-prefix {one} would refuse every key: write a size, or off")
+                raise OptionsError(f"--quota-prefix {one} would reject every put: use a size above 0, or off")
     if len(quotas) > PREFIX_QUOTAS_MAX:
-        raise OptionsError(f"--quota-prefix: {PREFIX_QUOTAS_MAX} prefixes may have one, not {len(quotas)}")
+        raise OptionsError(
+            f"--quota-prefix: at most {PREFIX_QUOTAS_MAX} prefixes may have a quota, not {len(quotas)}"
+        )
     return tuple(sorted(quotas.items()))
 
 
@@ -67,7 +69,7 @@ def parse_span(text: str) -> int:
         return int(text) * 3600
     if re.fullmatch(r"(\d+[hms])+", text) is None:
         raise OptionsError(
-            f"--auto-compaction-retention is a number of hours, or a span as 1h30m, not {text!r}; with "
-            f"--auto-compaction-mode {REVISION} it is a number of revisions"
+            "--auto-compaction-retention must be a number of hours or a duration such as 1h30m, not "
+            f"{text!r}; with --auto-compaction-mode {REVISION} it is a number of revisions"
         )
     return sum(int(count) * _UNITS[unit] for count, unit in re.findall(r"(\d+)([hms])", text))

@@ -1,4 +1,4 @@
-"""Questions about a real consensus system, each answered by one command.
+"""Experiments on real clusters, each run by one command.
 
     etcray experiment list
     etcray experiment run clients --quick
@@ -6,31 +6,30 @@
     etcray experiment report mine.duckdb -o mine.html
     etcray experiment versus-etcd --markdown
 
-An experiment is a question, the variables that it depends on, and what to do at one point. Its declaration
-says nothing about starting clusters, repeating, storing or drawing: `sweep` does the first three,
-`etcray_bench.report` the last.
+An experiment declares a question, its variables, and how to measure one point. `sweep` starts the clusters,
+repeats the measurements and stores them; `etcray_bench.report` plots them.
 
-How a sweep goes
+How a sweep runs
 ----------------
-- The points are all combinations of the variables' values. The variables are in an order: those that need
-  another cluster come first, so that as many points as possible share one (equal `SystemSpec`s do).
-- The values of a variable that is `in_turns` (a transport, a system) are compared with each other, so they
-  run side by side: all their clusters are up, and each repetition goes through all of them before the next
-  one begins. A slow minute of the machine then hits all of them.
-- After each point (or group of points in turns) everything about it is written to the results file. A sweep
-  that was interrupted goes on when the same command is given again; nothing is measured twice.
-- A point that fails is stored with its error, its clusters are stopped, and the sweep goes on.
-- The store is checked after each load, so that a figure is never about data that is not there.
+- The points are all combinations of the variables' values. Variables that need a different cluster vary
+  slowest, so that points with equal `SystemSpec`s share a cluster.
+- The values of an `in_turns` variable (a transport, a system) are compared with each other, so they are
+  interleaved: all their clusters run, and each repetition visits all of them. Interference from the machine
+  then affects them equally.
+- Each point (or interleaved group) is written to the results file when it is complete. An interrupted sweep
+  resumes when the same command is run again; nothing is measured twice.
+- A failed point is stored with its error, its clusters are stopped, and the sweep continues.
+- The store is verified after each load.
 
-How to add one
---------------
-Write a subclass of `Experiment`. Most need only `variables` and `plots`, and stand in `loads`; one that
-measures something else than a load overrides `measure`, and has a module of its own, which `registry` names.
+Adding an experiment
+--------------------
+Write a subclass of `Experiment`. Most need only `variables` and `plots`, and belong in `loads`. One that
+measures something other than a load overrides `measure`, and gets its own module, listed in `registry`.
 
-    experiment    what an experiment is
+    experiment    the base class
     sweep         points, repetitions, resuming
-    progress      what is shown meanwhile
+    progress      progress output
     measuring     one load on one system, as a sample
     registry      all experiments by name
-    loads         questions that need nothing but a load; the others have a module each
+    loads         experiments that need only a load; the others have a module each
 """

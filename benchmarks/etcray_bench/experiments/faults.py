@@ -67,18 +67,18 @@ class Fault:
 
 class Failover(Experiment):
     name = "failover"
-    question = "For how long are writes not served after SIGKILL of the leader's process?"
+    question = "How long do writes pause after the leader's process is killed with SIGKILL?"
     variables = (
         Variable("system", ("etcray", "etcd"), in_turns=True),
         Variable("writers", (8,), quick=(4,)),
     )
     plots = (
         Plot("timeline", lines=("system",)),
-        Plot("distribution", lines=("system",), y="pause_ms", y_label="pause of writes, ms"),
+        Plot("distribution", lines=("system",), y="pause_ms", y_label="write pause, ms"),
     )
     repetitions = 50
     quick_repetitions = 2
-    caption = "Each repetition is one kill; the pause is the longest time in which no writer was answered."
+    caption = "Each repetition is one kill; the pause is the longest interval without an acknowledged write."
 
     def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
         return measure_failover(system, settings, tell, writers=int(point["writers"]))
@@ -127,7 +127,7 @@ class SlowMember(Experiment):
             x="delay_ms",
             lines=("role", "clients"),
             y="share_while_slow",
-            y_label="throughput while it is slow, of that before",
+            y_label="throughput during the fault, relative to before",
             ideal="flat",
         ),
     )
@@ -174,9 +174,7 @@ class SlowDisk(SlowMember):
         Variable("delay_ms", (0.0, 5.0, 20.0, 100.0), quick=(20.0,)),
         Variable("clients", (64,), quick=(16,)),
     )
-    caption = (
-        "One slow follower need not matter: the other two are a majority. A slow leader may not, either."
-    )
+    caption = "One slow member, leader or follower, need not matter: the other two form a quorum."
 
     def _slow(self, system: System, role: str, delay_ms: float) -> None:
         system.slow(role, disk_ms=delay_ms, peer_ms=0.0)
@@ -185,7 +183,7 @@ class SlowDisk(SlowMember):
 class SlowPeer(SlowMember):
     name = "slow-peer"
     what = "answers"
-    question = "What happens to puts while one follower answers the leader late?"
+    question = "What happens to puts while one follower responds slowly?"
     variables = (
         Variable("role", ("follower",)),
         Variable("delay_ms", (0.0, 5.0, 20.0, 100.0), quick=(20.0,)),

@@ -49,7 +49,7 @@ def count_rows(client: Client) -> int:
 
 class HistoryQueries(Experiment):
     name = "history-queries"
-    question = "What do queries of the history cost the clients that write?"
+    question = "How much do SQL queries slow down writes?"
     variables = (
         Variable("queries", tuple(QUERIES), quick=("none", "ordinary"), in_turns=True),
         Variable("changes", (1_000_000,), quick=(2_000,)),
@@ -103,19 +103,21 @@ def asking(endpoints: Sequence[str], queries: Sequence[str]) -> Generator[Counte
 
 class HistoryLag(Experiment):
     name = "history-lag"
-    question = "How far is the history behind the commits, at a steady rate of puts?"
+    question = "How far does the history lag the commits, at a steady rate of puts?"
     variables = (Variable("puts_per_second", (1_000, 5_000), quick=(1_000,)),)
     plots = (
-        Plot("scaling", x="puts_per_second", y="lag_ms_p50", y_label="p50 of the lag, ms"),
-        Plot("scaling", x="puts_per_second", y="lag_ms_p99", y_label="p99 of the lag, ms"),
+        Plot("scaling", x="puts_per_second", y="lag_ms_p50", y_label="p50 lag, ms"),
+        Plot("scaling", x="puts_per_second", y="lag_ms_p99", y_label="p99 lag, ms"),
     )
-    caption = "The age of the oldest commit that a query with --stale does not see. Puts come 125 at once."
+    caption = (
+        "The age of the oldest commit that a query with --stale does not see. Puts are sent in bursts of 125."
+    )
 
     def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
         with Client(list(system.endpoints), timeout=TIMEOUT_SECONDS) as client:
             client.put("lag/first", "put")
             count_rows(client)  # whatever it still had to read is not lag
-        tell("writing and asking")
+        tell("writing and querying")
         started_at = now()
         rate, lags = measure_lag(system.endpoints, int(point["puts_per_second"]), settings.seconds)
         ranked = sorted(lags)
@@ -169,7 +171,7 @@ def measure_lag(endpoints: Sequence[str], puts_per_second: int, seconds: float) 
 
 class HistoryRebuild(Experiment):
     name = "history-rebuild"
-    question = "How long is there no history after its process was killed, with its files and without them?"
+    question = "How long is the history unavailable after its process is killed, with and without its files?"
     variables = (
         Variable("changes", (1_000_000,), quick=(2_000,)),
         Variable("files", ("kept", "lost"), in_turns=True),
@@ -177,7 +179,7 @@ class HistoryRebuild(Experiment):
     plots = (
         Plot("bars", x="changes", lines=("files",), y="away_seconds", y_label="seconds without a history"),
     )
-    caption = "Until a query is answered that sees everything. Lost files are read again from the members."
+    caption = "Time until a query returns all revisions. Lost files are rebuilt from the members."
 
     def spec(self, point: PointValues) -> SystemSpec:
         return SystemSpec(purpose=Changes(int(point["changes"])).purpose)
@@ -191,7 +193,7 @@ class HistoryRebuild(Experiment):
             held = count_rows(client)
             history = system.status()["history"]
             size = float(history["size_bytes"])
-            tell("waiting for it to be back")
+            tell("waiting for the history to restart")
             away = lose(client, history, held, files_too=point["files"] == "lost")
         return Sample(
             system=system.name,
@@ -226,5 +228,5 @@ def lose(client: Client, history: dict[str, Any], held: int, *, files_too: bool)
             time.sleep(RETRY_SECONDS)
     away = time.perf_counter() - begun
     if found != held:
-        raise CheckFailedError(f"the history had {held} rows, and has {found} after it was back")
+        raise CheckFailedError(f"the history had {held} rows, and has {found} after its restart")
     return away

@@ -26,7 +26,7 @@ class Keys(Experiment):
         Plot("scaling", x="keys", lines=("workload", "clients"), ideal="flat"),
         Plot("scaling", x="keys", lines=("workload", "clients"), y="latency_ms_p99"),
     )
-    caption = "The load's own keys are few and come besides; values have 256 bytes."
+    caption = "The load uses a few additional keys; values have 256 bytes."
 
     def spec(self, point: PointValues) -> SystemSpec:
         return SystemSpec(preload_keys=int(point["keys"]))
@@ -52,7 +52,7 @@ class Memory(Experiment):
         ),
     )
     repetitions = 1
-    caption = "Measured right after the keys were written, so what writing them needs is in it."
+    caption = "Measured right after the keys were written, so it includes write buffers."
 
     def spec(self, point: PointValues) -> SystemSpec:
         return SystemSpec(system=str(point["system"]), preload_keys=int(point["keys"]))

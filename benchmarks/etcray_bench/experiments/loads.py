@@ -40,16 +40,14 @@ class Members(Experiment):
     """More members survive more failures. What do they cost?"""
 
     name = "members"
-    question = "How many puts does a cluster of 1, 3, 5 or 7 members take, and how long does one take?"
+    question = "What are put throughput and latency with 1, 3, 5 or 7 members?"
     variables = (Variable("members", (1, 3, 5, 7), quick=(1, 3)), CLIENTS)
     plots = (
         Plot("scaling", x="members", lines=("clients",), ideal="flat"),
         Plot("scaling", x="members", lines=("clients",), y="latency_ms_p50"),
         Plot("scaling", x="members", lines=("clients",), y="latency_ms_p99"),
     )
-    caption = (
-        "Every member stores everything: more members cannot be faster, and the ideal is not to be slower."
-    )
+    caption = "Every member stores everything, so more members cannot be faster; the ideal is no slowdown."
 
 
 class Gateways(Experiment):
@@ -67,7 +65,7 @@ class Gateways(Experiment):
         Plot("scaling", x="gateways", lines=("workload", "clients"), y="latency_ms_p99"),
     )
     caption = (
-        "The ideal needs as many cores; on a machine that is busy with one gateway it cannot be reached."
+        "Ideal scaling needs a core per gateway; it cannot be reached if one gateway saturates the machine."
     )
 
 
@@ -75,7 +73,9 @@ class Reads(Experiment):
     """A linearizable read asks a majority whether the leader still leads; a serializable one asks nobody."""
 
     name = "reads"
-    question = "What does it cost a read to be linearizable, in clusters of different sizes?"
+    question = (
+        "What does a linearizable read cost, compared with a serializable one, at different cluster sizes?"
+    )
     variables = (
         Variable("members", (1, 3, 5), quick=(3,)),
         Variable("workload", ("range", "serializable-range")),
@@ -92,7 +92,7 @@ class Mixes(Experiment):
     """Loads like those of real users."""
 
     name = "mixes"
-    question = "How fast are the mixes of YCSB, and one like that of Kubernetes?"
+    question = "How fast are the YCSB workloads, and a Kubernetes-like one?"
     variables = (
         Variable(
             "workload",
@@ -111,7 +111,7 @@ class ValueSize(Experiment):
     """Is a store bound by requests or by bytes?"""
 
     name = "value-size"
-    question = "From which size of the value on does a put cost more because of its bytes?"
+    question = "How does the value size affect the cost of a put?"
     variables = (
         Variable("value_bytes", (32, 256, 1024, 4096, 16384, 65536), quick=(32, 4096)),
         Variable("clients", (64,)),
@@ -140,7 +140,7 @@ class Batching(Experiment):
     """A gateway sends what has gathered as one batch. How large may it be, and how many on their way?"""
 
     name = "batching"
-    question = "What do batches gain, and how many requests should a gateway put into one?"
+    question = "How much does batching gain, and what is the best batch size for a gateway?"
     variables = (
         Variable("batch_requests", (1, 16, 128, 2048), quick=(16, 2048)),
         Variable("batches_in_flight", (1, 4), quick=(4,)),
@@ -160,14 +160,15 @@ class Durability(Experiment):
     """An acknowledged write is synced on a majority. This is what that costs."""
 
     name = "durability"
-    question = "What would be gained if a write were acknowledged before the disks have synced it?"
+    question = "How much faster are writes that are acknowledged without fsync?"
     variables = (Variable("durability", ("synced", "written"), in_turns=True), CLIENTS)
     plots = (
         Plot("bars", x="clients", lines=("durability",)),
         Plot("percentiles", lines=("durability",)),
     )
     caption = (
-        "`written` loses acknowledged writes if a majority of the machines lose power: never for real data."
+        "`written` loses acknowledged writes if a majority of the machines lose power: do not use it for "
+        "data that matters."
     )
 
 
@@ -175,7 +176,7 @@ class Learners(Experiment):
     """A learner gets everything and decides nothing."""
 
     name = "learners"
-    question = "What do learners, which get every entry but have no vote, cost the others?"
+    question = "How much do learners (non-voting members) slow down writes?"
     variables = (Variable("learners", (0, 1, 2), quick=(0, 1)), CLIENTS)
     plots = (
         Plot("scaling", x="learners", lines=("clients",), ideal="flat"),
@@ -187,7 +188,7 @@ class HistoryActor(Experiment):
     """The history follows every revision, in a process of its own. Do the members' clients notice?"""
 
     name = "history"
-    question = "What does it cost the puts that a history actor follows them?"
+    question = "How much does the history actor slow down puts?"
     variables = (Variable("history", (True, False), in_turns=True), CLIENTS)
     plots = (
         Plot("bars", x="clients", lines=("history",)),
@@ -199,7 +200,7 @@ class Watchers(Experiment):
     """Every event goes to everybody who watches."""
 
     name = "watchers"
-    question = "How many events a second reach their watchers, and how soon, from 1 to 1,000 watchers?"
+    question = "What are event throughput and latency with 1 to 1,000 watchers?"
     variables: ClassVar[tuple[Variable, ...]] = (
         Variable("watchers", (1, 10, 100, 1000), quick=(10, 100)),
         Variable("writers", (1, 16), quick=(1,)),
@@ -211,7 +212,10 @@ class Watchers(Experiment):
         Plot("scaling", x="watchers", lines=("writers",), y="latency_ms_p50"),
         Plot("percentiles", lines=("watchers", "writers")),
     )
-    caption = "A writer's next put waits until all watchers have the last one: nobody can fall behind."
+    caption = (
+        "A writer's next put waits until all watchers have received the previous one, so no watcher falls "
+        "behind."
+    )
 
     def load(self, point: PointValues) -> dict[str, Any]:
         watchers, writers = int(point["watchers"]), int(point["writers"])

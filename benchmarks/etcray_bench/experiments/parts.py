@@ -118,22 +118,22 @@ def measure(name: str, puts: int, seconds: float, directory: Path) -> dict[str, 
 
 class Parts(Experiment):
     name = "parts"
-    question = "What do a sync, an append to the log and an apply cost by themselves?"
+    question = "What do an fsync, a log append and an apply cost in isolation?"
     variables = (
         Variable("part", tuple(PARTS), quick=("log append",)),
         Variable("puts", (1, 64, 256), quick=(1,)),
     )
     plots = (
         Plot("bars", x="part", lines=("puts",), y="cpu_us", y_label="us of CPU"),
-        Plot("bars", x="part", lines=("puts",), y="latency_us", y_label="us until it is done"),
+        Plot("bars", x="part", lines=("puts",), y="latency_us", y_label="us of wall time"),
     )
     seconds = 3.0
     quick_seconds = 1.0
     measures_alone = True
     caption = (
-        "Sync: 4 KiB to a file. Log append: an entry with the batch, durable. Apply: the same to memory, and "
-        "its rows to the tables with those of others. What gateway and members take of the CPU for a put is "
-        "in the tables of `etcray experiment versus-etcd`."
+        "Sync: 4 KiB written to a file with fsync. Log append: one durable entry that holds the batch. "
+        "Apply: that entry applied in memory, including its share of a table flush. For the CPU time of "
+        "gateway and members per put, see `etcray experiment versus-etcd`."
     )
 
     def makes_sense(self, point: PointValues) -> bool:

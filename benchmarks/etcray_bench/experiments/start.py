@@ -45,7 +45,10 @@ input()
 
 class Start(Experiment):
     name = "start"
-    question = "How long does `etcray up` take until the first acknowledged put, and how much of it is Ray's?"
+    question = (
+        "How long does `etcray up` take until the first acknowledged put, and how much of that is Ray's "
+        "start-up?"
+    )
     variables = (
         Variable("keys", (0, 1_000_000), quick=(0,)),
         Variable("system", (ETCRAY, ETCD, BARE_RAY), in_turns=True),
@@ -54,8 +57,8 @@ class Start(Experiment):
     repetitions = 5
     measures_alone = True
     caption = (
-        "etcd: three processes, started at once. Bare Ray: a Python that calls ray.init() and starts six "
-        "empty actors. No Ray runs before."
+        "etcd: three processes, started at once. Bare Ray: a Python program that calls ray.init() and "
+        "starts six empty actors. Ray is not running beforehand."
     )
 
     def __init__(self) -> None:
@@ -117,7 +120,7 @@ class Foreground:
         """Empty while it runs."""
         if self._process is None or self._process.poll() is None:
             return ""
-        return (self._log.read_text().strip().splitlines() or ["it said nothing"])[-1]
+        return (self._log.read_text().strip().splitlines() or ["no output"])[-1]
 
     def stop(self, *, orderly: bool) -> None:
         """Then whatever is left of its session."""
@@ -168,7 +171,7 @@ def seconds_to_start(startable: EtcdCluster | Foreground, keys: int = 0) -> floa
         while not is_ready(startable):
             reason = startable.last_words() if isinstance(startable, Foreground) else ""
             if reason or time.perf_counter() > begun + START_SECONDS_MAX:
-                raise SystemFailedError(f"it did not get ready: {reason or 'it took too long'}")
+                raise SystemFailedError(f"it did not become ready: {reason or 'timed out'}")
             time.sleep(0.01)
         seconds = time.perf_counter() - begun
         if keys:

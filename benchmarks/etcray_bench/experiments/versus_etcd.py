@@ -60,7 +60,7 @@ class VersusEtcd(Experiment):
         Plot("percentiles", lines=("system",)),
     )
     quick_repetitions = 2
-    caption = "Values of 256 bytes. Both clusters are up all the time, and are loaded in turns."
+    caption = "Values of 256 bytes. Both clusters run throughout, and are loaded alternately."
 
     def repetitions_of(self, point: PointValues, settings: Settings) -> int:
         """A median of pauses needs more of them than one of rates."""
@@ -86,7 +86,7 @@ class VersusEtcd(Experiment):
             return measure_creations(system, parse_load(WATCH_CREATIONS)[1], settings)
         sample = super().measure(system, point, settings, tell)
         if system.name == ETCRAY and not settings.quick and _has_written_much(sample):
-            tell("waiting until the tables are written")  # which would take the processor from etcd's turn
+            tell("waiting for the tables to be flushed")  # which would take the processor from etcd's turn
             time.sleep(FLUSH_INTERVAL_SECONDS)
         return sample
 
@@ -98,7 +98,7 @@ class VersusEtcd(Experiment):
         unknown = [name for name in chosen if name not in (*LOADS, *LONG_LOADS)]
         if unknown or not chosen:
             known = ", ".join((*LOADS, *LONG_LOADS))
-            raise LaboratoryError(f"there is no load {', '.join(unknown) or 'given'}; there are {known}")
+            raise LaboratoryError(f"unknown load {', '.join(unknown) or '(none given)'}; choose from {known}")
         return chosen
 
 

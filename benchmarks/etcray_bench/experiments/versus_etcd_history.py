@@ -102,7 +102,7 @@ QUESTIONS: Final = {
 
 class VersusEtcdHistory(Experiment):
     name = "versus-etcd-history"
-    question = "How long do questions about the past take, in SQL and through etcd's API?"
+    question = "How long do queries about past revisions take, in SQL and through etcd's API?"
     variables = (
         Variable("changes", (1_000_000,), quick=(5_000,)),
         Variable("question", tuple(QUESTIONS)),
@@ -110,7 +110,8 @@ class VersusEtcdHistory(Experiment):
     )
     plots = (Plot("bars", x="question", lines=("system",), y="answer_ms", y_label="ms until the answer"),)
     caption = (
-        "etcd's API has no such questions: all but the prefix are counted in a Python client from a watch."
+        "etcd's API has no aggregate queries: all but the prefix query are computed in a Python client "
+        "from a watch."
     )
 
     def __init__(self) -> None:

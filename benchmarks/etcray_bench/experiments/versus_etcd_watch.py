@@ -25,7 +25,7 @@ SERVING_ROLES: Final = ("gateway", "leader", "followers")
 
 class VersusEtcdWatch(Watchers):
     name = "versus-etcd-watch"
-    question = "How many events a second do etcray and etcd deliver to many watchers, and how soon?"
+    question = "What are the event throughput and latency of etcray and etcd with many watchers?"
     variables = (
         Variable("watchers", (100, 1_000), quick=(50,)),
         Variable("writers", (1, 16), quick=(1,)),
@@ -40,7 +40,7 @@ class VersusEtcdWatch(Watchers):
 
 class IdleWatchers(Experiment):
     name = "idle-watchers"
-    question = "How much memory does a watcher need that nothing happens to?"
+    question = "How much memory does an idle watcher need?"
     variables = (
         Variable("watchers", (100_000,), quick=(1_000,)),
         SYSTEM,
@@ -51,11 +51,11 @@ class IdleWatchers(Experiment):
             x="watchers",
             lines=("system",),
             y="bytes_per_watcher",
-            y_label="bytes of private memory for each",
+            y_label="bytes of private memory per watcher",
         ),
     )
     repetitions = 1
-    caption = "Each has a key of its own; measured on processes that are fresh."
+    caption = "Each watcher has its own key; measured on freshly started processes."
 
     def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
         system.look()

@@ -1,46 +1,44 @@
-"""The load generator: drives anything that speaks the etcd v3 API, and checks what it wrote.
+"""The load generator: drives any server that speaks the etcd v3 API, and verifies what it wrote.
 
     from etcray_bench.load import Load, run_load
     result = run_load(Load(endpoints=("127.0.0.1:2379",), workload="put", clients=64))
 
-The generator must not be what is measured: it runs on the same few cores as the servers. `connection` writes
-prepared bytes with a stream number filled in; `messages` prepares whole requests, with places for keys,
-stamps and revisions; `single_key` makes no objects for puts and gets of one key. HPACK is used as real
-clients use it. Every result names the generator's own share.
+The generator shares its cores with the servers, so it must be cheap. `connection` writes prepared bytes with
+the stream ID filled in; `messages` prepares whole requests, with slots for keys, stamps and revisions;
+`single_key` allocates no objects for single-key puts and gets. HPACK is used as real clients use it. Every
+result reports the generator's own CPU use.
 
-What a figure means
--------------------
-- Closed loop: N logical clients, each with one operation under way. The rate and the latency belong
-  together.
-- Open loop (`rate`): operations are meant to begin at moments of a schedule that knows nothing of the
-  store. Latency runs from that moment, so that a pause is in every operation that it delayed (coordinated
-  omission). What still waits for a client at the end counts with its wait.
-- An operation may be several requests: its latency is that of all. Nothing counts before the warm-up is
-  over.
+Method
+------
+- Closed loop: N logical clients, each with one operation in flight. Read throughput and latency together.
+- Open loop (`rate`): operations start on a fixed schedule, and latency is measured from the scheduled time,
+  which avoids coordinated omission. Operations still queued at the end count with their waiting time.
+- An operation may consist of several requests; its latency covers all of them. The warm-up is not measured.
 
-What is checked
----------------
-Every value begins with a stamp: key, writer, and the writer's sequence number. The `ledger` knows from the
-answers' revisions who wrote each key last, and how often. During the run every value that is read must be
-one that was written, and a linearizable read not older than what was acknowledged before it began. After
-the run every key, version and lease is compared, and watchers got every change once, in order: a difference
-raises `CheckFailedError`. With `tolerate_failures`, a write without an answer may have happened or not.
+Verification
+------------
+Every value begins with a stamp: key, writer, and the writer's sequence number. From the revisions in the
+responses, the `ledger` knows who wrote each key last, and how often. During the run, every value read must
+have been written, and a linearizable read must not be older than what was acknowledged before it began.
+After the run every key, version and lease is compared, and watchers must have received every change once, in
+order. A difference raises `CheckFailedError`. With `tolerate_failures`, an unanswered write may or may not
+have happened.
 
-    options              what a load is; all that can vary
-    connection           HTTP/2 as cheap as it gets; access: where to, with certificates and a user
-    keys, messages       which key comes next, values, and requests as prepared bytes
-    clients              a logical client, and the kinds of operations that it does
-    single_key           puts and gets of one key; operations: all others, as generators
-    workloads            which operations in which shares; kubernetes: what an API server does
-    watching             watchers of all that is written; watch_idle: the memory of those that wait
-    arrivals, driver     when operations begin; closed loop, open loop, lost connections
-    recorder, tally      what is noted in the run; latency, histogram: its distribution
-    ledger, check        what must be in the store, and whether it is
-    preparation          what is done before and after: empty, preload, revoke
-    run, processes       one load from beginning to end, in one process or several
-    result, show         what came out, and how the command prints it
+    options              the parameters of a load
+    connection           a minimal HTTP/2 client; access: endpoints, TLS and authentication
+    keys, messages       key distributions, values, and requests as prepared bytes
+    clients              a logical client, and its kinds of operations
+    single_key           single-key puts and gets; operations: all others, as generators
+    workloads            operation mixes; kubernetes: an API server's mix
+    watching             watchers of all writes; watch_idle: memory use of idle watchers
+    arrivals, driver     scheduling: closed loop, open loop, lost connections
+    recorder, tally      recorded measurements; latency, histogram: their distribution
+    ledger, check        the expected contents of the store, and their verification
+    preparation          setup and teardown: delete, preload, revoke
+    run, processes       one whole load, in one process or several
+    result, show         the result, and how the command prints it
 
-What it leaves out: tokens that run out, watchers that are slow or begin in the past.
+Out of scope: expiring tokens, and watchers that are slow or start at a past revision.
 """
 
 from etcray_bench.load.check import Checked

@@ -56,7 +56,7 @@ def check_keys(client: Client, space: KeySpace, values: Values, ledger: Ledger) 
         for pair in page:
             key = space.number(pair.key)
             if key >= len(found):
-                raise CheckFailedError(f"the key {pair.key!r} is in the store, and nobody wrote it")
+                raise CheckFailedError(f"the key {pair.key!r} is in the store but was never written")
             check_pair(ledger, key, pair, values.stamp_of(key, pair.value))
             found[key] = 1
             puts += ledger.puts[key]

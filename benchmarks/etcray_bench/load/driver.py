@@ -72,7 +72,7 @@ class LogicalClient(Client):
         except CheckFailedError as error:
             driver.break_off(error)
         except (ValueError, IndexError) as error:  # An answer that is no such message, or lacks a part.
-            driver.break_off(CheckFailedError(f"an answer to {operation.name} makes no sense: {error}"))
+            driver.break_off(CheckFailedError(f"invalid response to {operation.name}: {error}"))
         else:
             if is_done:
                 recorder.completed(operation.name, self.intended, self.sent, now)
@@ -201,9 +201,7 @@ class Driver:
             elif len(self._backlog) < BACKLOG_MAX:
                 self._backlog.append(schedule.next)
             else:
-                self.break_off(
-                    LoadError(f"{BACKLOG_MAX} operations wait for a client: --rate is far too high")
-                )
+                self.break_off(LoadError(f"{BACKLOG_MAX} operations are queued: --rate is far too high"))
                 return
             schedule.step()
         if not self._stopping:

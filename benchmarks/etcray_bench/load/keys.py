@@ -48,7 +48,7 @@ class KeySpace:
         digits = key[self._start :]
         if key.startswith(self.prefix) and len(digits) == self.digits and digits.isdigit():
             return int(digits)
-        raise CheckFailedError(f"the key {key!r} is in the store, and nobody wrote it")
+        raise CheckFailedError(f"the key {key!r} is in the store but was never written")
 
     @property
     def end(self) -> bytes:

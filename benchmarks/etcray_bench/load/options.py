@@ -14,26 +14,26 @@ Arrivals = Literal["poisson", "fixed"]
 
 WORKLOADS: Final = {
     "put": "writes of one key",
-    "range": "linearizable reads of one key, or of --keys-per-range neighbours",
-    "serializable-range": "the same, answered by any member from what it has",
-    "mixed": "reads of one key and writes, --read-ratio of them reads",
+    "range": "linearizable reads of one key, or of --keys-per-range adjacent keys",
+    "serializable-range": "serializable reads, served by any member from its local state",
+    "mixed": "single-key reads and writes, mixed by --read-ratio",
     "txn": "transactions that compare, put and get; they always succeed",
-    "txn-mixed": "transactions with one read or one write, --read-ratio of them reads",
-    "compare-and-put": "writes that succeed if the key is as last seen; lost races are counted",
-    "create": "a transaction for each new key: put if there is none of that name",
-    "delete": "a transaction for each key: delete if it is as last seen",
-    "stm": "a read, then a write if nobody else wrote the key meanwhile, until it succeeds",
-    "lease-grant": "grants of leases",
-    "lease-keep-alive": "renewals of one lease for each client, on a stream of its own",
-    "lease": "grant a lease, attach a key, renew it, revoke it, and again",
-    "watch": "each put goes to --watchers watchers; the next follows when all have it",
+    "txn-mixed": "transactions with one read or one write, mixed by --read-ratio",
+    "compare-and-put": "compare-and-swap writes; conflicts are counted",
+    "create": "one transaction per new key: put if the key does not exist",
+    "delete": "one transaction per key: delete if the key is unchanged",
+    "stm": "read, then write if the key is unchanged; retried until it succeeds",
+    "lease-grant": "lease grants",
+    "lease-keep-alive": "keep-alives of one lease per client, each on its own stream",
+    "lease": "grant a lease, attach a key, renew the lease, revoke it; repeated",
+    "watch": "each put goes to --watchers watchers; the next put starts when all have received it",
     "ycsb-a": "50 % reads, 50 % updates, zipfian",
     "ycsb-b": "95 % reads, 5 % updates, zipfian",
     "ycsb-c": "reads, zipfian",
-    "ycsb-d": "95 % reads of what is new, 5 % inserts",
+    "ycsb-d": "95 % reads of recent keys, 5 % inserts",
     "ycsb-e": "95 % scans of up to 100 keys, 5 % inserts",
     "ycsb-f": "50 % reads, 50 % read-modify-write, zipfian",
-    "kubernetes": "what an API server does: lists in pages, gets, guarded updates, events, watches",
+    "kubernetes": "like a Kubernetes API server: paginated lists, gets, guarded updates, events, watches",
 }
 """By name, what each does."""
 
@@ -118,41 +118,45 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
             if not least <= getattr(self, name) <= most:
                 found.append(f"{_option(name)} is from {least} to {most}, not {getattr(self, name)}")
         if self.seconds <= 0 or self.warmup_seconds < 0 or self.request_seconds_max <= 0:
-            found.append("seconds are above 0 (those of the warm-up may be 0)")
+            found.append("durations must be above 0 (the warm-up may be 0)")
         if self.rate is not None and not 0 < self.rate <= 1_000_000:
-            found.append(f"--rate is above 0 and up to a million operations a second, not {self.rate}")
+            found.append(
+                f"--rate must be above 0 and at most a million operations per second, not {self.rate}"
+            )
         if not 0 <= self.read_ratio <= 1:
-            found.append(f"--read-ratio is from 0 to 1, not {self.read_ratio}")
+            found.append(f"--read-ratio must be from 0 to 1, not {self.read_ratio}")
         if not 0 < self.zipfian_theta < 1:
-            found.append(f"--zipfian-theta is between 0 and 1, not {self.zipfian_theta}")
+            found.append(f"--zipfian-theta must be between 0 and 1, not {self.zipfian_theta}")
         if not self.prefix:
-            found.append("--prefix must not be empty: all that is below it is deleted")
+            found.append("--prefix must not be empty: all keys under it are deleted")
         if self.processes > self.clients:
             found.append(f"{self.processes} processes need a client each, but there are {self.clients}")
         least, most = self.value_sizes
         if not STAMP_BYTES <= least <= most <= VALUE_BYTES_MAX:
-            found.append(f"value sizes are {STAMP_BYTES} to {VALUE_BYTES_MAX}, not {least} to {most}")
+            found.append(
+                f"value sizes must be from {STAMP_BYTES} to {VALUE_BYTES_MAX}, not {least} to {most}"
+            )
         if self.key_bytes is not None and self.key_bytes < len(self.prefix.encode()) + NUMBER_DIGITS_MIN:
-            found.append(f"--key-size needs room for the prefix and {NUMBER_DIGITS_MIN} digits")
+            found.append(f"--key-size must fit the prefix and {NUMBER_DIGITS_MIN} digits")
         for endpoint in self.endpoints:
             host, _, port = endpoint.rpartition(":")
             if not host or not port.isdigit():
-                found.append(f"an endpoint is HOST:PORT, not {endpoint!r}")
+                found.append(f"an endpoint must be HOST:PORT, not {endpoint!r}")
         return found + self._contradictions()
 
     def _contradictions(self) -> list[str]:
         found = []
         if self.rate is not None and self.workload in _CLOSED_ONLY:
-            found.append(f"{self.workload} is a closed loop, without --rate")
+            found.append(f"{self.workload} is a closed loop and does not take --rate")
         if self.workload == "watch":
             if not self.watchers:
                 found.append("watch needs --watchers")
             if self.processes > 1:
                 found.append("watch runs in one process: every delivery is checked against every put")
             if self.tolerate_failures:
-                found.append("watch cannot go on after failures: no watcher may miss an event")
+                found.append("watch does not support --tolerate-failures: no watcher may miss an event")
         elif self.watchers and not self.is_watched:
-            found.append(f"{self.workload} has no watchers; watch and kubernetes have")
+            found.append(f"{self.workload} has no watchers; only watch and kubernetes do")
         if self.distribution == "latest" and self.workload != "ycsb-d":
             found.append("latest is for ycsb-d, which inserts")
         return found

@@ -88,4 +88,4 @@ async def _do_all(
     finally:
         driver.close()
     if driver.recorder.failures:
-        raise LoadError(f"a request before or after the load failed: {next(iter(driver.recorder.failures))}")
+        raise LoadError(f"a setup or verification request failed: {next(iter(driver.recorder.failures))}")

@@ -132,7 +132,7 @@ class PartRun:
             driver.stop()
             await self._hold("drain", DRAIN_SECONDS_MAX, until=driver.drained)
             if not driver.drained.done():
-                raise LoadError(f"operations were still under way {DRAIN_SECONDS_MAX} s after the end")
+                raise LoadError(f"operations were still pending {DRAIN_SECONDS_MAX} s after the end")
             if watchers is not None:
                 await watchers.finish()
         finally:

@@ -154,7 +154,7 @@ def cells(row: Row) -> tuple[str, ...]:
 
 def table(comparison: Comparison) -> Table:
     """Changes first, and of those the largest."""
-    title = "after by before: medians, and the lowest and highest ratio of single repetitions"
+    title = "ratio after / before: medians, and the lowest and highest ratio of single repetitions"
     return Table(title, HEADINGS, [cells(row) for row in in_order(comparison.rows)], 3)
 
 

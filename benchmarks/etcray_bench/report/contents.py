@@ -117,7 +117,7 @@ def points_of(run: Run) -> Table:
     figures = list(dict.fromkeys(name for sample in samples for name in sample.figures))
     roles = list(dict.fromkeys(role for sample in samples for role in sample.roles))
     rates = ("samples", "requests/s", "lowest", "highest", "p50 ms", "p99 ms", "p99.9 ms", "failed")
-    of_roles = [*(f"{role} us CPU each" for role in roles), *(f"{role} MiB" for role in roles)]
+    of_roles = [*(f"{role} us CPU per request" for role in roles), *(f"{role} MiB" for role in roles)]
     rows = [_cells(point, variables, figures, roles) for point in run.points if point.samples]
     headings = [*variables, *rates, *figures, *of_roles]
     return Table("all figures: medians over the repetitions", headings, rows, len(variables))

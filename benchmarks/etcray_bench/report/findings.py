@@ -41,15 +41,15 @@ def scaling(panel: Panel, plot: Plot) -> str:
     if first is last:
         return f"{number(first.middle)} {plot.y_label} at {name} {shown(first.x)}{of_line(line)}"
     ratio = last.middle / first.middle if first.middle else 0.0
-    span = f"From {name} {shown(first.x)} to {shown(last.x)}"
+    span = f"as {name} goes from {shown(first.x)} to {shown(last.x)}"
     if plot.ideal == "linear" and float(first.x) > 0:
         ideal = float(last.x) / float(first.x)
-        return f"{span}: {number(ratio)} times the {plot.y_label}; ideal is {number(ideal)}{of_line(line)}"
-    change = f"{number(first.middle)} to {number(last.middle)} {plot.y_label}"
+        return f"{number(ratio)} times the {plot.y_label} {span}; ideal is {number(ideal)}{of_line(line)}"
+    change = f"{plot.y_label}: from {number(first.middle)} to {number(last.middle)} {span}"
     if plot.ideal == "flat":
-        return f"{span}: {change}, {ratio:.0%} of it{of_line(line)}"
+        return f"{change}, which is {ratio:.0%}{of_line(line)}"
     best = best_of(line.marks, plot)
-    return f"{span}: {change}; best at {shown(best.x)}{of_line(line)}"
+    return f"{change}; best at {shown(best.x)}{of_line(line)}"
 
 
 def tradeoff(panel: Panel, plot: Plot) -> str:
@@ -76,8 +76,8 @@ def percentiles(tails: Mapping[str, tuple[float, float]]) -> str:
     worst = max(tails, key=lambda name: tails[name][1])
     if best == worst:
         of = f" ({best})" if best else ""
-        return f"Half within {number(tails[best][0])} ms, 99 of 100 within {number(tails[best][1])} ms{of}"
-    return f"99 of 100 within {number(tails[best][1])} ms ({best}) to {number(tails[worst][1])} ms ({worst})"
+        return f"p50 {number(tails[best][0])} ms, p99 {number(tails[best][1])} ms{of}"
+    return f"p99 from {number(tails[best][1])} ms ({best}) to {number(tails[worst][1])} ms ({worst})"
 
 
 def bars(panel: Panel, plot: Plot) -> str:

@@ -152,7 +152,7 @@ def latency_percentiles(panel: Panel, plot: Plot) -> Drawn | None:
     axes.set_xticks([1 / (1 - share) for share in ticks], [f"{share * 100:g} %" for share in ticks])
     axes.minorticks_off()
     axes.set_ylim(bottom=0)
-    axes.set_xlabel("share of the requests that took at most so long")
+    axes.set_xlabel("percentile of requests")
     axes.set_ylabel("latency, ms")
     return _finish(panel, axes, findings.percentiles(tails), "distribution of latencies")
 
@@ -198,7 +198,7 @@ def distribution(panel: Panel, plot: Plot) -> Drawn | None:
     axes.set_xlim(left=0)
     axes.set_ylim(0, 103)
     axes.set_xlabel(plot.y_label)
-    axes.set_ylabel("% at most so long")
+    axes.set_ylabel("% of repetitions at or below")
     return _finish(panel, axes, findings.distribution(panel, plot), f"{plot.y_label}, every repetition")
 
 

@@ -34,7 +34,7 @@ def now() -> datetime:
 def opened(path: Path, *, writing: bool = False) -> Generator[duckdb.DuckDBPyConnection]:
     """The file, for a short time; it is made if it is to be written and not there. Raises ResultsError."""
     if not writing and not path.exists():
-        raise ResultsError(f"there is no results file {path}. `etcray experiment run` makes one")
+        raise ResultsError(f"there is no results file {path}. `etcray experiment run` creates one")
     connection = _connect(path, writing)
     try:
         _check_version(connection, path, writing)
@@ -56,7 +56,7 @@ def _connect(path: Path, writing: bool) -> duckdb.DuckDBPyConnection:
                 continue
             raise ResultsError(f"{path} cannot be opened: {str(error).splitlines()[0]}") from error
         except OSError as error:
-            raise ResultsError(f"{path} cannot be made: {error.strerror}") from error
+            raise ResultsError(f"{path} cannot be created: {error.strerror}") from error
 
 
 def _check_version(connection: duckdb.DuckDBPyConnection, path: Path, writing: bool) -> None:
@@ -68,12 +68,12 @@ def _check_version(connection: duckdb.DuckDBPyConnection, path: Path, writing: b
         connection.commit()
         return
     if "schema_version" not in tables:
-        raise ResultsError(f"{path} is a DuckDB file, but not one of results. Choose another --results")
+        raise ResultsError(f"{path} is a DuckDB file, but not a results file. Choose another --results")
     (version,) = connection.execute("SELECT version FROM schema_version").fetchone() or (0,)
     if version > SCHEMA_VERSION:
         raise ResultsError(
-            f"{path} has version {version} of the schema, and this etcray knows {SCHEMA_VERSION}. "
-            "Use a newer etcray, or another --results"
+            f"{path} has schema version {version}, and this etcray reads {SCHEMA_VERSION}. Use a newer "
+            "etcray, or another --results"
         )
 
 

@@ -1,42 +1,40 @@
-"""Real clusters for experiments: started, observed, hurt and stopped, etcray's and etcd's behind one face.
+"""Real etcray and etcd clusters for experiments, behind one interface: start, observe, inject faults, stop.
 
     with EtcraySystem(SystemSpec(members=5), directory) as system:
-        system.endpoints                   where clients go
-        system.usage()                     CPU seconds and memory by role, now
-        system.kill_leader()               when it was done, by the monotonic clock
+        system.endpoints                   client endpoints
+        system.usage()                     current CPU seconds and memory by role
+        system.kill_leader()               returns the time of the kill, by the monotonic clock
 
-A `SystemSpec` says all that makes one cluster differ from another. Two points of a sweep with equal
-specs share a cluster, so what can be varied from load to load (clients, sizes of values) is not in it.
+A `SystemSpec` has everything that distinguishes one cluster from another. Points with equal specs share a
+cluster, so parameters of the load (clients, value sizes) are not part of it.
 
 How etcray runs
 ---------------
-In a process of its own (`host`), which launches the cluster through `Cluster.launch_with`, and is told
-what to do by one line of JSON after another on its standard input. Three reasons:
+A separate process (`host`) launches the cluster with `Cluster.launch_with`, and reads commands as JSON lines
+from its standard input. There are three reasons:
 
-- Ray's own threads in the process that launched it would take CPU from the load generator, and be counted
-  as the generator's.
-- However the laboratory ends, kill -9 included, the host's standard input ends with it, and the host then
-  stops the cluster. Nothing is left running by an interrupted sweep.
-- What needs Ray (asking for the status, running generators on other nodes) is in one place.
+- Ray's threads in the launching process would take CPU from the load generator, and be counted as its CPU.
+- However the experiment ends, even by kill -9, the host's standard input closes and the host stops the
+  cluster. An interrupted sweep leaves nothing running.
+- Everything that needs Ray (status, generators on other nodes) is in one place.
 
-etcd runs as plain processes that are killed at the end; the kernel kills them too if the laboratory dies.
+etcd runs as plain processes that are killed at the end, or by the kernel if the experiment's process dies.
 
 Several nodes
 -------------
-With the address of a running Ray, members and gateways are spread over its nodes as `Cluster.launch` does
-it, each load is driven by one generator per node (a Ray task), and CPU time and memory are read on the
-node where a process runs. Gateways then listen on the address of the Ray nodes. Everything else is the same.
+With the address of a running Ray cluster, members and gateways are spread over its nodes as by
+`Cluster.launch`. Each load is driven by one generator per node (a Ray task), CPU time and memory are read on
+each process's node, and gateways listen on the nodes' addresses.
 
 Faults
 ------
-A cluster with `can_be_slowed` has members (`slowed`) whose disk or whose answers to their peers can be made
-slow while they run. They are the product's members with a sleep at one place each; clusters without it do
-not have even that. Killing needs nothing special.
+In a cluster with `can_be_slowed`, a member's disk or its responses to peers can be delayed at run time.
+Such members (`slowed`) are the product's members with one added sleep each. Other clusters run unmodified.
 
-    spec      what is started
-    system    the face: what both can do
+    spec      the cluster's parameters
+    system    the common interface
     etcd_system, etcray_system, given_system
-    host      etcray's process
-    hosted    the conversation with it, both ends
-    slowed    members that can be made slow
+    host      the process that hosts etcray
+    hosted    the protocol to that process, both ends
+    slowed    members that can be slowed
 """

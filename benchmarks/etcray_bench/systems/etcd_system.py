@@ -55,7 +55,7 @@ class EtcdSystem(System):
                 continue
             if status.leader == status.member_id:
                 return number
-        raise SystemFailedError("no member of etcd says that it leads")
+        raise SystemFailedError("no etcd member reports that it is the leader")
 
     def kill_leader(self) -> float:
         number = self._leader()

@@ -70,7 +70,7 @@ class HostedProcess:
 
     def _ended(self) -> SystemFailedError:
         lines = [line for line in self._log_path.read_text(errors="replace").splitlines() if line.strip()]
-        last_words = lines[-1] if lines else "it said nothing"
+        last_words = lines[-1] if lines else "no output"
         return SystemFailedError(f"the cluster's process has ended: {last_words} (see {self._log_path})")
 
     def end_input(self, seconds_max: float) -> bool:

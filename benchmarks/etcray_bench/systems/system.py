@@ -95,7 +95,7 @@ class System(ABC):
         deadline = time.monotonic() + seconds_max
         while not self.is_whole():
             if time.monotonic() > deadline:
-                raise SystemFailedError(f"{self.name} was not whole again after {seconds_max:.0f} s")
+                raise SystemFailedError(f"{self.name} had not recovered after {seconds_max:.0f} s")
             time.sleep(0.1)
 
     @abstractmethod

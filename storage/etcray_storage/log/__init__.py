@@ -1,45 +1,42 @@
 """The durable log of one member (Raft paper, figure 2: persistent state).
 
-What it promises
-----------------
-- When `Log.append` returns, the record is on disk: the hard state (term, vote, commit) and the entries that
-  need it, together or not at all. `writer` turns this into a callback.
-- After a crash, the log holds everything that was acknowledged, and at most the one record in addition that
-  was being written.
-- If it cannot hold that promise, it does not open. A damaged, shortened or missing file is a
-  `StorageCorruptError`, never a shorter log: a member that forgot a vote would break Raft's safety without
-  a sign.
-- No space left (`StorageFullError`): memory and disk are as they were before, and a later append may
-  succeed. Any other failure (`StorageFatalError`) ends the log: after a failed sync nobody knows what is on
-  disk.
+Guarantees
+----------
+- When `Log.append` returns, the record is on disk: the hard state (term, vote, commit) and its entries,
+  atomically. `writer` turns this into a callback.
+- After a crash, the log holds everything that was acknowledged, plus at most the record being written.
+- If that cannot be guaranteed, the log does not open. A damaged, truncated or missing file raises
+  `StorageCorruptError` and never yields a shorter log: a member that forgot a vote would silently break
+  Raft's safety.
+- When the disk is full (`StorageFullError`), memory and disk are unchanged and a later append may succeed.
+  Any other failure (`StorageFatalError`) closes the log: after a failed fsync the file's contents are
+  unknown.
 
-How it works
+Design
+------
+A record becomes one row, appended to a plain file with one write and one fsync (`journal`), into
+preallocated blocks (`room`). At a size or row limit the log starts a new journal. Once the write rate drops,
+the old journal's rows move into a DuckDB file (`segment`), in one step and off the append path. The log can
+therefore be read with SQL, but no acknowledgement waits for DuckDB. Rows are immutable; a conflicting suffix
+is replaced by a row that begins within it. Compaction removes whole files. README.md in this directory
+describes the row format and how the log is reset after a snapshot.
+
+A truncated file would look like a shorter log. To detect that, rows are chained by checksums, files are
+numbered consecutively, the directory is fsynced after every creation and removal, and a small file records
+the log's high-water mark (`tip`, checked by `recovery`). The mark trails the log slightly and never leads it.
+
+An index of the entries and a cache of the newest ones are kept in memory (`positions`). `verification` scrubs
+the files in small steps to find bit rot.
+
+Threads: one appends and resets, one calls `maintain` and `compact`, any may read. Appends never wait for the
+disk accesses of the others.
+
+Out of scope
 ------------
-A record becomes one row, appended to a plain file, the journal, with one write and one sync (`journal`),
-into blocks that were written before (`room`). After so many bytes or rows the log goes on in a new journal,
-and as soon as fewer writes come, the old one's rows move into a DuckDB file, a segment, all at once and off
-the path of appends (`segment`): so the log can be read with SQL, but no acknowledgement waits for DuckDB.
-Nothing is ever changed; a conflicting suffix is replaced by a row that begins within it. To forget the
-front of the log is to remove files. README.md, beside this file, has the rows, and how a log begins again
-behind a snapshot.
-
-A file that lost its end would look like a shorter log. So rows are chained by checksums, files are numbered
-without a gap, directories are synced after every creation and removal, and a small file, the tip, says how
-far the log went (`tip`, `recovery`). It follows the log by less than a moment and never leads it.
-
-Where entries are is kept in memory (`positions`), with the newest entries themselves. What rots while
-nobody reads it is found by `verification`, in small steps.
-
-Threads: one appends (and resets), one calls `maintain` and `compact`, any may read. Appends wait for none
-of the others' disk accesses.
-
-What it leaves out
-------------------
-- Repair: a damaged log is replaced as a whole, from peers. Only a torn last row, which was never
-  acknowledged, is dropped.
-- Defence against an attacker: the checksums are CRC-32.
-- Several logs that lose power, and whose tips and ends are removed by hand before the next start.
-- When entries may be forgotten: the driver calls `compact` once the tables are flushed.
+- Repair: a damaged log is rebuilt from peers. Only a torn last row, never acknowledged, is dropped.
+- Tampering: the checksums are CRC-32.
+- A power loss on several members whose high-water marks and log ends are then removed by hand.
+- Deciding when to compact: the driver calls `compact` once the tables are flushed.
 """
 
 from etcray_storage.log.log import CompactedError, Log

@@ -1,32 +1,32 @@
-"""The console: etcray in the browser, at `/` of every gateway.
+"""The web console, served at `/` by every gateway.
 
-What it promises
-----------------
-Nothing is loaded from elsewhere, and there is no build step: the files in `static/` are what browsers get.
-Members and gateways do nothing for a page that nobody looks at. Text of users stays text.
+Guarantees
+----------
+Nothing is loaded from other sites, and there is no build step: browsers get the files in `static/`. The
+console costs nothing while no page is open. User data is always rendered as text, never as markup.
 
-How it works
+Design
+------
+`pages` serves the files, with security headers. The page gets all data from public routes: JSON under /v3/,
+watches over WebSocket, and /sql. If it needs more, add a documented route. There is no framework: `element()`
+is enough for trees, lists and forms that change in few places.
+
+    static/main.js     the router: maps the URL `#/keys?key=/a` to the area `areas/keys.js`
+    static/areas/      one module per area (tab), and a folder of that name for the parts of a large one
+    static/shared/     requests: `calls` (JSON, SQL), `store`, `watches`, `streams`, `session`
+                       rendering: `dom`, `components`, `format`, `tree`, `diff`, `chart`, `live_table`
+                       values: `bytes`, and `views` of them as JSON, YAML, hex and Kubernetes objects
+    static/style.css   colours and shared styles
+
+An area exports one function, `open(place, signal)`. It renders into the place and returns a function that is
+called with the URL's parameters, at once and whenever they change; `go` changes them. When the user leaves
+the area, the signal is aborted and the place is emptied, which cancels the calls, watches and listeners that
+got the signal. To add an area, add a line to `main.js` and one to `index.html`, with an optional style sheet.
+
+Types are in JSDoc. `.build/check_console` runs TypeScript and a linter on them.
+
+Out of scope
 ------------
-`pages` serves the files, with headers that keep other sites out. Everything else the page gets by the routes
-that everybody has: JSON under /v3/, watches over WebSocket, /sql. What is missing there becomes a documented
-route. There is no framework: a tree, a list or a form that changes in few places needs `element()` alone.
-
-    static/main.js     the frame: from the address `#/keys?key=/a` to the area `areas/keys.js`
-    static/areas/      a module for each area, and a folder of its name for the parts of a large one
-    static/shared/     asking: `calls` (JSON, SQL), `store`, `watches`, `streams`, `session`
-                       showing: `dom`, `components`, `format`, `tree`, `diff`, `chart`, `live_table`
-                       values: `bytes`, and `views` of them as JSON, YAML, hex and objects of Kubernetes
-    static/style.css   colours, and what areas share
-
-An area exports one function, `open(place, signal)`. It fills the place and returns a function that is called
-with the parameters of the address, at once and whenever they change; `go` changes them. When the reader
-leaves, the signal is aborted and the place emptied: what was given the signal (calls, watches, listeners)
-ends with it. A new area is a line in `main.js` and one in `index.html`, and may have a style sheet there.
-
-Types are in JSDoc, and TypeScript checks them: `.build/check_console` does it, with a linter.
-
-What it leaves out
-------------------
-State on the server: what a reader sees is in the address, and what a reader keeps is a key in the store.
-Saved queries are `/etcray/console/queries/NAME`.
+Server-side sessions: view state is in the URL, and saved data is in keys. Saved queries are stored as
+`/etcray/console/queries/NAME`.
 """

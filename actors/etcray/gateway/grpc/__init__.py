@@ -1,11 +1,11 @@
-"""gRPC over the streams of `etcray.gateway.http`: messages in frames, deadlines, status trailers.
+"""gRPC over the streams of `etcray.gateway.http`: message framing, deadlines and status trailers.
 
-`router` has the table of methods, and decides what a stream becomes:
+`router` has the method table, and picks one of three call types for each stream:
 
-- `unary_call`: one request, one response. Answered from a callback where the service can, and else by a task.
-- `streaming_call`: any number in both directions, handled by a coroutine in a task of its own.
-- `direct_stream`: the same without a task, for the streams that there are thousands of: watches and renewals.
+- `unary_call`: one request, one response. Answered from a callback if the service can, otherwise by a task.
+- `streaming_call`: any number of messages in both directions, handled by a coroutine in its own task.
+- `direct_stream`: the same without a task, for streams that exist in thousands: watches and keep-alives.
 
-`calls` is what they have in common: the early ends by client, server and time. `deadlines` keeps that time,
-`framing` is the wire format, `tally` counts calls for whoever watches the gateway.
+`calls` has what they share: cancellation by the client, the server or a deadline. `deadlines` keeps the
+timers, `framing` is the wire format, and `tally` counts calls for the metrics.
 """

@@ -1,6 +1,6 @@
-"""etcd's API as JSON over plain HTTP, by the conventions of grpc-gateway.
+"""etcd's API as JSON over HTTP, following the conventions of grpc-gateway.
 
-`routes` has the paths, all from one table. `gateway` makes of each request the call of
-the handler that gRPC has, so that both give the same answers and errors. `codec` turns messages into JSON and
-back: numbers of 64 bits are strings, bytes are base64, and what a client may write differently is read.
+`routes` derives the paths from one table. `gateway` calls the gRPC handler for each request, so both
+protocols give the same responses and errors. `codec` converts messages to and from JSON: 64-bit integers are
+strings, bytes are base64, and the alternative spellings that etcd accepts are accepted too.
 """

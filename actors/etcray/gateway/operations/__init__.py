@@ -1,25 +1,24 @@
-"""The cluster as a whole, over HTTP: how it is, what happened to it, and changes of its members.
+"""Cluster status, events and membership changes over HTTP.
 
     GET  /cluster                one JSON object
-    GET  /cluster?follow=true    one on each line, a line a second, until the client leaves
+    GET  /cluster?follow=true    one object per line, every second, until the client disconnects
     POST /cluster/changes        {"change": "replace", "member": "member2", "dry_run": true}
 
-The console is made of these. Numbers have their units in their names, and ids are texts in hexadecimal: they
-do not fit into the numbers of JavaScript.
+The console uses these routes. Field names include their units. IDs are hexadecimal strings, because they do
+not fit into JavaScript numbers.
 
-How it works
+Design
+------
+Nothing is polled while no client is subscribed. Otherwise one `feed` polls the supervisor, the members and
+the logs once a second for all subscribers, and keeps the recent samples, from which `rates` computes request
+rates and latencies. `overview` assembles the response. `changes` gives the supervisor a goal and reports its
+progress; with `dry_run` it returns only the plan. `pages` has the routes.
+
+While the supervisor is restarting, its last status is shown and the field `problem` says so.
+
+When authentication is enabled, any user may read the status; events and changes require the role root.
+
+Out of scope
 ------------
-Nobody is asked for anything while nobody looks. Once somebody does, one `feed` asks the supervisor, the
-members and the logs once a second for all who follow, and keeps the last seconds, from which `rates` has what
-happens in a second and how long it takes. `overview` puts the answer together. `changes` gives the
-supervisor a goal, and tells what it does; with `dry_run` only what it would do. `pages` has the routes.
-
-The supervisor is an actor like any other, which may be away for a moment. Then the last thing that it said is
-shown, and the field `problem` says so.
-
-With users, the state is for all of them, and the logs and all changes are for the role root.
-
-What it leaves out
-------------------
-Calls, their latency and their connections are those of this gateway: each counts its own.
+Aggregation across gateways: call counts, latencies and connections are those of this gateway.
 """

@@ -1,12 +1,12 @@
-"""All watches of a gateway, fed by one stream of events from the leader, however many watchers there are.
+"""All watches of a gateway, fed by one event stream from the leader, however many watchers there are.
 
-`feed` is the asyncio shell: it waits at a member for what is new. `hub` takes each batch of events, finds the
-watchers that it concerns (`index`, by key range), and puts it into the queues of their clients (`stream`).
-`responses` builds the messages from parts that are bytes already, so that one event is encoded once for all.
+`feed` is the asyncio shell: it long-polls a member for new events. `hub` takes each batch of events, finds
+the matching watchers (`index`, by key range), and queues the batch for their clients (`stream`). `responses`
+builds messages from encoded parts, so that each event is encoded once for all watchers.
 
-Who begins in the past, or did not read, is brought up by reads of history (`catch_up`) until live events can
-go on where those end. No event is left out or comes twice at that seam. Events are of applied entries only,
-so they are durable on a majority before anybody sees them.
+A watcher that starts at a past revision, or whose client was slow, is served from stored revisions
+(`catch_up`) until it can switch to live events. No event is lost or duplicated at the switch. Events come
+only from applied entries, so they are durable on a quorum before any client sees them.
 
-All but `feed` is pure: time, chance and answers are given.
+Everything but `feed` is pure: time, randomness and responses are passed in.
 """

@@ -28,7 +28,7 @@ export function open(place, signal) {
   const actors = makeActors();
   const latency = makeLatency();
   const events = makeEvents();
-  const rates = liveLines({ isTime: true, x: "time", y: "requests a second", height: 180 });
+  const rates = liveLines({ isTime: true, x: "time", y: "requests per second", height: 180 });
   /** @type {Series[]} */
   const series = [
     { name: "writes", points: [] },
@@ -76,20 +76,20 @@ export function open(place, signal) {
       state,
       notices,
       section("Members", "", actors.members, element("div", { class: "buttons changes" }, addButtons())),
-      section("Where everything runs", "", actors.nodes),
+      section("Actor placement", "", actors.nodes),
       element(
         "div",
         { class: "columns" },
-        section("Requests a second", `Of all gateways, in the last ${CHART_MINUTES} minutes at most.`, rates.chart),
-        section("How long things take", "In the last 10 seconds.", latency.table),
+        section("Requests per second", `All gateways, over up to ${CHART_MINUTES} minutes.`, rates.chart),
+        section("Latency by stage", "In the last 10 seconds.", latency.table),
       ),
       isRoot
-        ? section("What happened", "The newest first. The command “etcray logs” has all of it.", events.element)
-        : section("What happened", "The log, and changes of the members, are for users with the role root."),
+        ? section("Events", "Newest first. “etcray logs” shows the full log.", events.element)
+        : section("Events", "The event log and membership changes require the role root."),
     ];
   }
 
-  place.append(element("p", { class: "quiet", "aria-busy": "true" }, "Asking the cluster…"));
+  place.append(element("p", { class: "quiet", "aria-busy": "true" }, "Loading…"));
   followLines(
     (until) => post("cluster?follow=true", null, { signal: until, isRepeated: true }),
     received,
@@ -102,7 +102,7 @@ export function open(place, signal) {
 function addButtons() {
   return [
     element("button", { type: "button", onclick: () => changeMembers({ change: "add" }) }, "Add a member"),
-    element("button", { type: "button", onclick: () => changeMembers({ change: "resize" }) }, "Change their number"),
+    element("button", { type: "button", onclick: () => changeMembers({ change: "resize" }) }, "Resize"),
   ];
 }
 
@@ -133,15 +133,15 @@ function showState(overview) {
 
 /** @param {Overview} overview */
 function showNotices({ problem, warning, membership, alarms, history }) {
-  const lag = history && !history.is_following ? `The history does not follow: ${history.note || history.explanation || "it is asked again"}.` : "";
+  const lag = history && !history.is_following ? `The history is not receiving revisions: ${history.note || history.explanation || "retrying"}.` : "";
   return [
-    problem && element("p", { class: "notice warn" }, `Not new: ${problem}.`),
+    problem && element("p", { class: "notice warn" }, `Not up to date: ${problem}.`),
     ...alarms.map(({ kind, refuses, advice }) =>
       element("p", { class: "notice bad", role: "alert" }, `${kind}${refuses ? `, ${refuses} are refused` : ""}: ${advice}`),
     ),
     warning && element("p", { class: "notice warn" }, warning),
     lag && element("p", { class: "notice warn" }, lag),
-    membership && element("p", { class: "notice" }, `Under way: ${membership}.`),
+    membership && element("p", { class: "notice" }, `In progress: ${membership}.`),
   ];
 }
 

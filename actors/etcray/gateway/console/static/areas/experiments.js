@@ -8,7 +8,7 @@ import { compare, readReport } from "./experiments/reports.js";
 /** @import { Moved } from "../main.js" */
 /** @import { Difference, Run, Table } from "./experiments/reports.js" */
 
-const MEASURES = { requests_per_second: "requests a second", latency_ms_p50: "p50, ms", latency_ms_p99: "p99, ms" };
+const MEASURES = { requests_per_second: "requests per second", latency_ms_p50: "p50, ms", latency_ms_p99: "p99, ms" };
 const numbers = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 
 /** They stay here while the page is open. @type {Run[]} */
@@ -27,7 +27,7 @@ export function open(place, signal) {
     element("code", {}, "etcray experiment report etcray-results.duckdb -o report.json"),
   );
   const content = element("div", { class: "runs" });
-  place.append(element("label", { class: "open" }, "Open reports of the laboratory, or drop them here ", choose), about, choices, content);
+  place.append(element("label", { class: "open" }, "Open experiment reports, or drop them here ", choose), about, choices, content);
   place.addEventListener("dragover", (event) => event.preventDefault(), { signal });
   place.addEventListener(
     "drop",
@@ -143,7 +143,7 @@ function showEnvironment({ environment }) {
 function showComparison(first, second) {
   const found = compare(first, second);
   if (!found.length) {
-    return element("p", { class: "notice" }, "These two have no point in common that both measured.");
+    return element("p", { class: "notice" }, "These two runs have no measured point in common.");
   }
   const counted = (/** @type {Difference["verdict"]} */ verdict) => found.filter((one) => one.verdict === verdict).length;
   const unsure = counted("one sample") ? `, ${counted("one sample")} with too few samples to say` : "";
@@ -153,7 +153,7 @@ function showComparison(first, second) {
   return element(
     "section",
     { class: "comparison-of-runs" },
-    element("h2", {}, `The second beside the first: ${counted("better")} better, ${counted("worse")} worse, ${counted("same")} the same within noise${unsure}`),
+    element("h2", {}, `The second compared with the first: ${counted("better")} better, ${counted("worse")} worse, ${counted("same")} the same within noise${unsure}`),
     changed.map((name) => element("p", { class: "notice warn" }, `Other ${name}: ${first.environment[name]} → ${second.environment[name]}`)),
     showTable({
       title: "medians, their ratio, and the lowest and highest ratio of single repetitions",

@@ -22,12 +22,12 @@ const ROWS_MAX = 200_000;
 const FILE_ROWS_MAX = 1_000_000;
 const FORBIDDEN = 403;
 const EXAMPLES = {
-  "What has changed last?": `SELECT committed_at, key_text, op, value_text
+  "What changed most recently?": `SELECT committed_at, key_text, op, value_text
 FROM history ORDER BY mod_revision DESC LIMIT 100`,
-  "How many writes were there, by the minute?": `SELECT date_trunc('minute', committed_at) AS minute, count(*) AS writes
+  "How many writes were there per minute?": `SELECT date_trunc('minute', committed_at) AS minute, count(*) AS writes
 FROM history GROUP BY ALL ORDER BY ALL`,
   "Which prefixes are large, and which are rewritten?": "SELECT * FROM prefixes(1) ORDER BY writes DESC",
-  "From what to what did each key change?": `SELECT committed_at, key_text, previous_value_text, value_text
+  "What were the old and new values of each change?": `SELECT committed_at, key_text, previous_value_text, value_text
 FROM history_with_previous ORDER BY mod_revision DESC LIMIT 100`,
 };
 /** @type {[string, string, string][]} Name, what the gateway calls it, ending. */
@@ -51,7 +51,7 @@ export function open(place, signal) {
   const outcome = element("div", { class: "outcome" });
   const work = element(
     "section",
-    { class: "work", "aria-label": "Query and answer" },
+    { class: "work", "aria-label": "Query and result" },
     editor.box,
     element("div", { class: "buttons" }, start, stop, keep, state),
     outcome,
@@ -108,7 +108,7 @@ export function open(place, signal) {
       [opened, asked] = [undefined, query];
       editor.text.value = query;
       fill(outcome);
-      state.textContent = "Press Run to ask this.";
+      state.textContent = "Press Run to run this query.";
     }
   };
 }
@@ -161,7 +161,7 @@ function showExamples(load) {
   const examples = Object.entries(EXAMPLES).map(([question, query]) =>
     element("li", {}, element("button", { type: "button", class: "link", onclick: () => load(query) }, question)),
   );
-  return element("div", { class: "examples" }, element("h2", {}, "Questions to begin with"), element("ul", { class: "plain" }, examples));
+  return element("div", { class: "examples" }, element("h2", {}, "Example queries"), element("ul", { class: "plain" }, examples));
 }
 
 /** @param {ReturnType<typeof makeEditor>} editor @param {AbortSignal} signal */
@@ -194,7 +194,7 @@ const shortType = (type) => type.replace("TIMESTAMP WITH TIME ZONE", "TIMESTAMPT
 /** @param {(query: string, saved: Saved) => void} load @param {AbortSignal} signal */
 function showSavedQueries(load, signal) {
   const list = element("ul", { class: "plain" });
-  const hidden = element("span", { class: "quiet" }, "They are for users who may read ", element("code", {}, PREFIX));
+  const hidden = element("span", { class: "quiet" }, "Saved queries require read permission on ", element("code", {}, PREFIX));
   const refresh = async () => {
     const { saved, revision } = await readSaved(signal);
     fill(
@@ -207,7 +207,7 @@ function showSavedQueries(load, signal) {
           button("×", () => remove(one), { class: "remove", "aria-label": `Remove ${one.name}` }),
         ),
       ),
-      !saved.length && element("li", { class: "quiet" }, "None yet. Save keeps a query for all who use this cluster."),
+      !saved.length && element("li", { class: "quiet" }, "None yet. Saved queries are shared with all users of this cluster."),
     );
     return revision;
   };

@@ -42,7 +42,7 @@ async function ask() {
     { action: "Log in", run: () => authenticate(name.value, password.value) },
   );
   if (!isDone) {
-    throw new CallError("this cluster shows its keys to those who log in", 401);
+    throw new CallError("this cluster requires authentication", 401);
   }
   showSession();
 }

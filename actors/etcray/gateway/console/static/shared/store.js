@@ -49,7 +49,7 @@ function pairOf({ key, value = "", mod_revision, create_revision, version, lease
 export class ChangedError extends Error {
   /** @param {Pair | null} pair As it is now. */
   constructor(pair) {
-    super("somebody else has changed it meanwhile");
+    super("it was modified concurrently");
     this.pair = pair;
   }
 }

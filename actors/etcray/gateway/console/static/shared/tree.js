@@ -58,7 +58,7 @@ export class Tree {
       { class: "tree-head quiet", "aria-hidden": "true" },
       element("span", { class: "name" }, "Name"),
       element("span", { class: "number" }, "Keys"),
-      element("span", { class: "number", title: "Of keys and values; with a ~ if it is an estimate" }, "Size"),
+      element("span", { class: "number", title: "Size of keys and values; ~ marks an estimate" }, "Size"),
     );
     this.element = element("div", { class: "tree", role: "tree", tabindex: "0", "aria-label": label }, this.#space);
     this.element.addEventListener("keydown", (event) => this.#press(event));

@@ -7,7 +7,7 @@ const troubles = new Map();
 
 /** What is said while something is asked again by itself. @param {string} reason */
 export function waitingFor(reason = "the gateway cannot be reached") {
-  return `No answer: ${reason}. It is asked again by itself.`;
+  return `No answer: ${reason}. Retrying.`;
 }
 
 /**

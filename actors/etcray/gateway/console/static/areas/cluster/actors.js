@@ -23,18 +23,18 @@ const COLUMNS = [
     text: stateOf,
     show: (member) => element("span", { class: lookOf(member) }, stateOf(member)),
   },
-  { name: "Lag", title: "Entries of the log that it has not applied yet", isNumber: true, text: ({ lag }) => count(lag) },
+  { name: "Lag", title: "Log entries not yet applied", isNumber: true, text: ({ lag }) => count(lag) },
   {
     name: "Data",
-    title: "What its tables take on the disk",
+    title: "Size of its tables on disk",
     isNumber: true,
     text: ({ size_bytes, size_in_use_bytes = 0, quota_bytes = 0 }) =>
       `${bytes(size_bytes)}${quotaOf(size_in_use_bytes, quota_bytes)}`,
   },
   { name: "Disk free", isNumber: true, text: ({ free_bytes }) => (free_bytes ? bytes(free_bytes) : "–") },
   { name: "Memory", isNumber: true, text: ({ memory_bytes }) => (memory_bytes ? bytes(memory_bytes) : "–") },
-  { name: "CPU", title: "Of one core", isNumber: true, text: ({ cpu_share = 0 }) => `${Math.round(cpu_share * 100)} %` },
-  { name: "Reads", title: "Ranges that it answers", isNumber: true, text: ({ reads_per_second = 0 }) => `${count(reads_per_second)} /s` },
+  { name: "CPU", title: "Percent of one core", isNumber: true, text: ({ cpu_share = 0 }) => `${Math.round(cpu_share * 100)} %` },
+  { name: "Reads", title: "Range requests served", isNumber: true, text: ({ reads_per_second = 0 }) => `${count(reads_per_second)} /s` },
   { name: "", text: (member) => `${member.name} ${roleOf(member)}`, show: actions },
 ];
 
@@ -104,7 +104,7 @@ function placesOf({ members, gateways, history, supervisor }) {
     const node = actor.node || actor.ray_node.slice(0, 8) || "no node yet";
     const place = places.get(node) ?? { node, actors: [] };
     const look = lookOf(actor);
-    const restarts = actor.restarts === 1 ? "started again once" : `started again ${count(actor.restarts)} times`;
+    const restarts = actor.restarts === 1 ? "restarted once" : `restarted ${count(actor.restarts)} times`;
     const about = [actor.about, look && stateOf(actor), actor.restarts > 0 && restarts].filter(Boolean).join(", ");
     place.actors.push({ name: actor.name, about, look });
     places.set(node, place);

@@ -15,7 +15,7 @@ const WORDS = {
   replace: (member) => ({ title: `Replace ${member}`, action: "Replace it" }),
   remove: (member) => ({ title: `Remove ${member}`, action: "Remove it" }),
   promote: (member) => ({ title: `Promote ${member}`, action: "Promote it" }),
-  lead: (member) => ({ title: `Have ${member} lead`, action: "Make it the leader" }),
+  lead: (member) => ({ title: `Transfer leadership to ${member}`, action: "Make it the leader" }),
 };
 
 /** @param {Wanted} wanted */
@@ -39,14 +39,14 @@ export async function changeMembers(wanted) {
   }
 
   async function foresee() {
-    fill(steps, element("p", { class: "quiet" }, "Looking at what it would do…"));
+    fill(steps, element("p", { class: "quiet" }, "Planning…"));
     try {
       const response = await post("cluster/changes", JSON.stringify({ ...asked(), dry_run: true }));
       const forecast = await response.json();
       const isNothing = !forecast.steps.length && !forecast.refusal;
       fill(
         steps,
-        element("h3", {}, isNothing ? "Nothing would change." : "What it will do"),
+        element("h3", {}, isNothing ? "Nothing would change." : "Planned steps"),
         element("ol", { class: "steps" }, forecast.steps.map((/** @type {string} */ step) => element("li", {}, step))),
         forecast.refusal && element("p", { class: "notice bad" }, `It cannot be done: ${forecast.refusal}.`),
       );
@@ -57,21 +57,21 @@ export async function changeMembers(wanted) {
 
   async function run() {
     const response = await post("cluster/changes", JSON.stringify(asked()));
-    progress.textContent = "Begun. It goes on when you close this.";
+    progress.textContent = "Started. It continues if you close this dialog.";
     for await (const line of linesOf(response)) {
       if (line.error) {
         progress.textContent = "";
         throw new Error(line.error);
       }
-      progress.textContent = line.doing ? `Now: ${line.doing}. It goes on when you close this.` : "";
+      progress.textContent = line.doing ? `Now: ${line.doing}. It continues if you close this dialog.` : "";
     }
   }
 
   foresee();
   const content = [
-    wanted.change === "resize" && element("label", {}, "Members with a vote", voters),
-    (wanted.change === "add" || wanted.change === "replace") && element("label", {}, "Name of the new one", name),
-    wanted.change === "add" && element("label", { class: "check" }, learner, "It stays a learner, without a vote"),
+    wanted.change === "resize" && element("label", {}, "Voting members", voters),
+    (wanted.change === "add" || wanted.change === "replace") && element("label", {}, "Name of the new member", name),
+    wanted.change === "add" && element("label", { class: "check" }, learner, "Keep it as a learner (non-voting)"),
     steps,
     progress,
   ];

@@ -11,7 +11,7 @@ const BAD = /^(died|failed|slow_|refused|alarm)/;
 
 export function makeEvents() {
   const list = element("ol", { class: "plain events", reversed: true });
-  const actors = element("select", { "aria-label": "Of which actor", onchange: () => filter() }, element("option", { value: "" }, "all"));
+  const actors = element("select", { "aria-label": "Filter by actor", onchange: () => filter() }, element("option", { value: "" }, "all"));
   /** @type {Set<string>} */
   const known = new Set();
   /** A stream that is asked for again begins with events that are here already. @type {Set<string>} */

@@ -9,10 +9,10 @@ import { liveTable } from "../../shared/live_table.js";
 
 /** @type {Record<string, (what: string) => string>} */
 const STAGES = {
-  call: (what) => `${what}, from arrival to answer at this gateway`,
-  log: (what) => `synced write to the log of ${what}`,
-  peer: (what) => `from the leader to ${what} and back`,
-  tables: (what) => `tables of ${what}, for which nobody waits`,
+  call: (what) => `${what}, end to end at this gateway`,
+  log: (what) => `log write with fsync on ${what}`,
+  peer: (what) => `round trip from the leader to ${what}`,
+  tables: (what) => `background table flush on ${what}`,
 };
 
 /** @type {Column<Latency>[]} */
@@ -21,7 +21,7 @@ const COLUMNS = [
   { name: "Median", isNumber: true, text: ({ times, median_ms }) => (times ? duration(median_ms / 1000) : "–") },
   {
     name: "99 %",
-    title: "99 of 100 took no longer",
+    title: "99th percentile",
     isNumber: true,
     text: ({ times, p99_ms }) => (times ? duration(p99_ms / 1000) : "–"),
   },

@@ -27,16 +27,16 @@ const HOW = "`etcray experiment report RESULTS.duckdb -o report.json` writes wha
 /** Read in the page; nothing is sent anywhere. @param {File} file @returns {Promise<Run[]>} */
 export async function readReport(file) {
   if (file.name.endsWith(".duckdb")) {
-    throw new Error(`${file.name} has the results themselves. ${HOW.replace("RESULTS.duckdb", file.name)}`);
+    throw new Error(`${file.name} is a results database, not a report. ${HOW.replace("RESULTS.duckdb", file.name)}`);
   }
   let report;
   try {
     report = JSON.parse(await file.text());
   } catch {
-    throw new Error(`${file.name} is no report. ${HOW}`);
+    throw new Error(`${file.name} is not a report. ${HOW}`);
   }
   if (report?.format !== FORMAT || !Array.isArray(report.runs)) {
-    throw new Error(`${file.name} is no report of the laboratory. ${HOW}`);
+    throw new Error(`${file.name} is not an experiment report. ${HOW}`);
   }
   if (report.version !== VERSION) {
     throw new Error(`${file.name} was written by another version of etcray: write it again with the one that serves this page.`);

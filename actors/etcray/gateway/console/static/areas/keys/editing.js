@@ -83,7 +83,7 @@ export async function saveValue(pair, value, title = `Save ${nameOf(pair.key)}`)
       if (error instanceof ChangedError) {
         known = error.pair ?? { ...known, value: "", mod_revision: 0 };
         compare();
-        throw new Error("Somebody else has changed the key meanwhile. This is the comparison with what it is now.");
+        throw new Error("The key was modified concurrently. This compares your edit with its current value.");
       }
       throw error;
     }
@@ -98,19 +98,19 @@ export async function createKey(prefix) {
   const key = element("input", { required: true, autofocus: true, spellcheck: "false", class: "mono" });
   key.value = prefix;
   const value = element("textarea", { rows: 8, spellcheck: "false" });
-  const seconds = element("input", { type: "number", min: 1, placeholder: "for ever" });
+  const seconds = element("input", { type: "number", min: 1, placeholder: "no expiry" });
   const run = async () => {
     const lease = seconds.value ? await grantLease(Number(seconds.value)) : undefined;
     try {
       await write(fromParameter(key.value), fromText(value.value), 0, lease);
     } catch (error) {
-      throw error instanceof ChangedError ? new Error("There is such a key already: choose it to edit it.") : error;
+      throw error instanceof ChangedError ? new Error("This key already exists: select it to edit it.") : error;
     }
   };
   const fields = [
     element("label", {}, "Key", key),
     element("label", {}, "Value", value),
-    element("label", {}, "Seconds until it is deleted, by a lease of its own", seconds),
+    element("label", {}, "TTL in seconds (creates a lease)", seconds),
   ];
   if (await dialog("New key", fields, { action: "Create", run })) {
     go({ key: toParameter(fromParameter(key.value)), prefix: null, leases: null });
@@ -124,7 +124,7 @@ export async function deleteKey(pair) {
       await remove(pair.key, pair.mod_revision);
     } catch (error) {
       throw error instanceof ChangedError
-        ? new Error("Somebody else has changed the key meanwhile. Close this and look at it again.")
+        ? new Error("The key was modified concurrently. Close this dialog and check it again.")
         : error;
     }
   };

@@ -56,8 +56,8 @@ export async function showLeases(place, signal) {
       element("p", { class: "quiet" }, "When a lease ends, its keys are deleted."),
       leases.length
         ? element("table", {}, element("thead", {}, element("tr", {}, head)), element("tbody", {}, rows))
-        : element("p", { class: "quiet" }, "There are none: all keys stay until they are deleted."),
-      leases.length > LEASES_MAX && element("p", { class: "quiet" }, `${count(leases.length - LEASES_MAX)} leases more`),
+        : element("p", { class: "quiet" }, "There are no leases."),
+      leases.length > LEASES_MAX && element("p", { class: "quiet" }, `${count(leases.length - LEASES_MAX)} more leases`),
     );
   } catch (error) {
     if (!signal.aborted) {

@@ -75,7 +75,7 @@ function showPair(pair, signal) {
       "div",
       { class: "buttons" },
       button("Edit", () => editValue(pair), { class: "primary" }),
-      button("Copy", () => copy(toText(pair.value) ?? pair.value), { title: "The value; in base64 if it is no text" }),
+      button("Copy", () => copy(toText(pair.value) ?? pair.value), { title: "The value, in base64 if it is binary" }),
       button("Delete", () => deleteKey(pair)),
     ),
   ];

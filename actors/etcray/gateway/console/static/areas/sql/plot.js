@@ -24,7 +24,7 @@ export function makePlot({ columns, rows }) {
   const across = select("Across", [...times, ...numbers, ...names], times[0] ?? few[0] ?? numbers[0]);
   const free = numbers.find((one) => one !== Number(across.value));
   const up = select("Up", [...numbers, NOTHING], free ?? NOTHING, "count of rows");
-  const apart = select("A line for each", [NOTHING, ...names], times.length && names.length ? names[0] : NOTHING, "none");
+  const apart = select("One line per", [NOTHING, ...names], times.length && names.length ? names[0] : NOTHING, "none");
   const labels = [across, up, apart].map((one) => element("label", {}, `${one.getAttribute("aria-label")} `, one));
   const drawing = element("div");
 

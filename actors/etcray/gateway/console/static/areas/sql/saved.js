@@ -29,7 +29,7 @@ export async function readSaved(signal) {
  */
 export async function save(query, before) {
   const name = element("input", { required: true, maxlength: 200, value: before?.name, autofocus: true });
-  const about = element("p", { class: "quiet" }, "It becomes a key below ", element("code", {}, PREFIX), ", for all who may read that.");
+  const about = element("p", { class: "quiet" }, "It is stored as a key under ", element("code", {}, PREFIX), ", visible to all who can read that prefix.");
   const run = async () => {
     const key = fromText(PREFIX + name.value.trim());
     const revision = name.value.trim() === before?.name ? before.revision : "0";

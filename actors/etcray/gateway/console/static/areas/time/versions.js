@@ -30,7 +30,7 @@ export async function showVersions(place, key, address, until, signal) {
   try {
     const versions = await versionsOf(key, until + 1, VERSIONS_MAX, signal);
     if (!versions.length) {
-      fill(content, element("p", { class: "notice" }, "There was no such key until the moment that you chose above."));
+      fill(content, element("p", { class: "notice" }, "This key did not exist up to the time selected above."));
       return;
     }
     const later = Number(address.get("new")) || versions[0].revision;
@@ -81,7 +81,7 @@ function row(key, version, earlier, later, signal) {
       onchange: () => go({ [side]: revision }),
     });
   const what = version.op === "delete" ? "deleted" : version.version === 1 ? "created" : `version ${count(version.version)}`;
-  const restore = button("Restore", () => restoreVersion(key, revision, signal), { title: "Write it again, as it was" });
+  const restore = button("Restore", () => restoreVersion(key, revision, signal), { title: "Write this version again" });
   return element(
     "tr",
     {},
