@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import stat
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -18,36 +17,19 @@ from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import Compaction
 from etcray_storage.history.store import HistoryStore
-from tests.history.model import Model, open_store
+from tests.history.model import Model
 from tests.snapshots.states import State, Stored, state_of
 from tests.snapshots.test_restore import MEMBERS
 
 CLUSTER = Origin("jobs", "cafe")
 
 
-@pytest.fixture
-def model() -> Model:
-    model = Model()
-    model.grow(random.Random(5), 60)
-    return model
-
-
-@pytest.fixture
-def store(tmp_path: Path, model: Model) -> Iterator[HistoryStore]:
-    """Two parts and a tail."""
-    store = open_store(tmp_path / "history")
-    for after, through in ((1, 20), (20, 41)):
-        store.append(model.batch(after, through))
-        store.seal()
-    store.append(model.batch(41, 55))
-    yield store
-    store.close()
-
-
-def back_up(store: HistoryStore, directory: Path, time_ms: int, keep: int | None = None) -> Written:
+def back_up(
+    store: HistoryStore, directory: Path, time_ms: int, keep: int | None = None, users: Users | None = None
+) -> Written:
     snapshot = store.snapshot_to_copy()
     try:
-        return write_backup(directory, CLUSTER, snapshot, time_ms, [Lease(9, 30)], Users(), keep)
+        return write_backup(directory, CLUSTER, snapshot, time_ms, [Lease(9, 30)], users or Users(), keep)
     finally:
         snapshot.release()
 
@@ -87,7 +69,7 @@ def test_every_moment_comes_back(store: HistoryStore, model: Model, tmp_path: Pa
     assert found.revision == before.main
     first = model.rows[0].time_ms
     assert find(tmp_path / "b", Point(time_ms=first), str).revision > 1
-    with pytest.raises(DataDirectoryError, match=f"the first change in .* is of {first}\\."):
+    with pytest.raises(DataDirectoryError, match=f"the first change in .* is at {first}\\."):
         find(tmp_path / "b", Point(time_ms=first - 1), str)
 
 
@@ -140,8 +122,9 @@ def test_damage_is_found(store: HistoryStore, model: Model, tmp_path: Path) -> N
         find(directory, Point(revision=60), str)
     manifest = directory / "backup-00000001.json"
     manifest.write_bytes(manifest.read_bytes()[:-40])
-    assert read_backups(directory)[1] == ["backup-00000001.json is damaged"]
-    back_up(store, directory, 3, keep=1)
+    assert read_backups(directory)[1] == [1]
+    (warning,) = back_up(store, directory, 3, keep=1).warnings[1:]
+    assert warning.startswith("backup-00000001.json is damaged: no old backup is removed until")
     assert len(read_backups(directory)[0]) == 2, "something was dropped beside a damaged manifest"
 
 
@@ -172,7 +155,7 @@ def test_a_damaged_history_gives_no_backup(store: HistoryStore, tmp_path: Path) 
     content[100] ^= 1
     part.chmod(0o600)
     part.write_bytes(content)
-    with pytest.raises(StorageCorruptError, match="of the history is damaged"):
+    with pytest.raises(StorageCorruptError, match=f"{part} is damaged"):
         back_up(store, tmp_path / "b", 1)
     assert read_backups(tmp_path / "b") == ([], [])
 
@@ -185,9 +168,7 @@ def test_what_was_forgotten_is_said(store: HistoryStore, model: Model, tmp_path:
     with pytest.raises(DataDirectoryError) as refused:
         find(tmp_path / "b", Point(revision=30), str)
     first = store.status().first_revision
-    assert f"had forgotten revisions 1 to {first - 1} when it was made. Ask for {first}, " in str(
-        refused.value
-    )
+    assert f"had dropped revisions 1 to {first - 1} when it was made. Ask for {first} (" in str(refused.value)
     state = restored(tmp_path / "b", Point(revision=first + 3), tmp_path / "tables")
     assert state.pairs == {at: pairs_at(model, at) for at in range(first, first + 4)}
 
@@ -201,7 +182,7 @@ def test_a_gap_is_closed(store: HistoryStore, model: Model, tmp_path: Path) -> N
     base.finish()
     store.append(model.batch(80, 90))
     back_up(store, tmp_path / "b", model.time_ms)
-    with pytest.raises(DataDirectoryError, match=r"forgotten revisions 58 to 79 .* Ask for 57 or 80, of"):
+    with pytest.raises(DataDirectoryError, match=r"dropped revisions 58 to 79 .* Ask for 57 or 80 \("):
         find(tmp_path / "b", Point(revision=60), str)
     state = restored(tmp_path / "b", Point(), tmp_path / "tables")
     assert state.pairs == {at: pairs_at(model, at) for at in range(80, 91)}

@@ -106,7 +106,7 @@ def test_an_interrupted_launch_leaves_nothing(spec: ClusterSpec, file: Path, tmp
         pass
 
     def tell(step: str) -> None:
-        if "goes on from" in step:
+        if "restored revision" in step:
             raise Interrupted
 
     options = LaunchOptions(
@@ -158,9 +158,9 @@ def test_what_the_other_option_takes_is_refused_with_its_name(file: Path, tmp_pa
     saved = tmp_path / "saved"
     saved.mkdir()
     (saved / "backup-00000001.json").touch()
-    assert refusal(tmp_path, saved).endswith(f"for the backups in {saved} say --from-backup")
+    assert refusal(tmp_path, saved).endswith(f"for the backups in {saved} use --from-backup")
     options = LaunchOptions(name="new", data_dir=str(tmp_path), from_backup=BackupMoment(str(file)))
-    with pytest.raises(OptionsError, match=f"for the file {file} say --from-snapshot"):
+    with pytest.raises(OptionsError, match=f"for the file {file} use --from-snapshot"):
         launch(options)
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from etcray_bench.etcd import EtcdCluster
 from etcray_storage.bbolt import buckets
-from etcray_storage.bbolt.restore import Restored, restore
+from etcray_storage.bbolt.restore import restore
 from etcray_storage.bbolt.save import write_database
 from etcray_storage.bbolt.writer import Writer
 from etcray_storage.commands import (
@@ -211,7 +211,7 @@ def test_users_roles_and_passwords_go_there_and_back(tmp_path: Path, tool: Tool)
         store.call("Auth/AuthEnable", rpc.AuthEnableRequest())
     (tmp_path / "tables").mkdir()
     database = tmp_path / "etcd" / "member0" / "member" / "snap" / "db"
-    assert restore(database, tmp_path / "tables", MEMBERS, 1_000) == Restored(2, 1, True)
+    assert restore(database, tmp_path / "tables", MEMBERS, 1_000)[:3] == (2, 1, True)
     with Stored(tmp_path / "tables", MEMBERS[:1]) as stored:
         by_ann = ("ann", 0, 0, 0)
         readable = stored.machine.read(*read_by(by_ann, ReadKind.READABLE, b""))

@@ -17,15 +17,15 @@ app = Commands()
 def backup(
     directory: Annotated[str, typer.Argument(metavar="DIR", show_default=False)],
     check: Annotated[
-        bool, typer.Option("--check", help="Make none: read those in DIR, and say whether they are whole.")
+        bool, typer.Option("--check", help="Verify the backups in DIR instead of making one.")
     ] = False,
     *,
     at: Running,
 ) -> None:
-    """Save the history in DIR, with what is new since the last backup there.
+    """Make an incremental backup in DIR. Other files in DIR are left alone.
 
-    `etcray up --from-backup DIR --at '2026-12-20 11:55'` begins a cluster as it was then, or at any other
-    moment that the history knew. DIR is on the machine of the history; the answer says which.
+    `etcray up --from-backup DIR --at '2026-12-20 11:55'` restores a cluster to that or any other point in the
+    history. DIR is on the machine that runs the history; the output names it.
     """
     from etcray.cli import backups
 

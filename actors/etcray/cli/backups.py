@@ -1,4 +1,4 @@
-"""`etcray backup`: one now, or a look at those that there are."""
+"""`etcray backup`: make a backup, or verify the existing ones."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from etcray.quantities import show_size, show_time
 
 
 def make(directory: str, at: Running) -> None:
-    """Raises ClusterNotFoundError, or CommandFailedError with what is wrong."""
+    """Raises ClusterNotFoundError, or CommandFailedError."""
     with at.connected() as cluster:
         reply = cluster.backup(directory)
     line = (
@@ -23,16 +23,17 @@ def make(directory: str, at: Running) -> None:
     lines = [line]
     if reply.gaps:
         lost = ", ".join(f"{first} to {last}" for first, last in reply.gaps)
-        lines.append(f"the history had forgotten revisions {lost}")
+        lines.append(f"it lacks revisions {lost}, which the history no longer has")
     at.answer(msgspec.to_builtins(reply), lines)
 
 
 def check(directory: str, at: Answering) -> None:
     """Reads every byte. Raises CommandFailedError if there is damage, or no backup."""
-    from etcray_storage.backup.files import Checker, read_backups
+    from etcray_storage.backup.files import Checker, damaged_manifest, read_backups
 
     path = Path(directory).expanduser()
-    backups, damage = read_backups(path)
+    backups, damaged = read_backups(path)
+    damage = [damaged_manifest(number) for number in damaged]
     checker = Checker(path)
     found = [(backup, checker.why_damaged(backup)) for backup in backups]
     told = [

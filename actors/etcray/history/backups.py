@@ -1,8 +1,8 @@
-"""Backups of the history: when somebody asks for one, and on a schedule.
+"""Backups of the history, on request and on a schedule.
 
-A backup has everything that was answered before it began: the leader says how far the cluster is, and the
-history catches up. Copying goes on beside following and queries. Whatever goes wrong with a backup is told,
-and costs the history nothing."""
+A backup contains every write that was acknowledged before it began: the leader reports its revision, and the
+history catches up to it first. Following and queries continue during the copy. A failed backup is reported
+and does not affect the history."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Backups:
         self._closing = threading.Event()
         self._thread: threading.Thread | None = None
         self.status = BackupStatus()
-        """Of the scheduled ones."""
+        """Of scheduled backups."""
 
     def start(self) -> None:
         if self._plan is not None:
@@ -59,13 +59,13 @@ class Backups:
             self._thread.start()
 
     def close(self) -> None:
-        """A copy that takes longer stays unfinished: this process ends."""
+        """A backup that takes longer than `CLOSE_SECONDS` is abandoned."""
         self._closing.set()
         if self._thread is not None:
             self._thread.join(CLOSE_SECONDS)
 
     def make(self, directory: str, keep: int | None = None) -> BackupReply:
-        """A backup now. What is wrong is said in the reply."""
+        """Make a backup now. Errors are returned in the reply."""
         try:
             return self._make(Path(directory), keep)
         except NoAnswerError as error:
@@ -73,7 +73,7 @@ class Backups:
         except StorageCorruptError as error:
             self._following.suspect_damage()
             return BackupReply(
-                problem=f"{error}. It is fetched from the members again: try again in a minute"
+                problem=f"{error}. The history fetches these revisions again: try again in a minute"
             )
         except OperatingError as error:
             return BackupReply(problem=str(error))
@@ -87,7 +87,7 @@ class Backups:
         if not self._following.wait_for(present.revision, deadline, self._closing.is_set):
             return BackupReply(
                 problem=f"the history is at revision {self._following.position}, the cluster at "
-                f"{present.revision}: {self._following.problem or 'it catches up'}"
+                f"{present.revision}: {self._following.problem or 'it is catching up'}"
             )
         try:
             snapshot = self._store.snapshot_to_copy()
@@ -114,7 +114,7 @@ class Backups:
         )
 
     def _run(self, plan: BackupPlan) -> None:
-        """The next one is due so long after the newest that is there, whoever made it."""
+        """The first backup is due one interval after the newest in the directory."""
         try:
             pause = max(0.0, self._newest_ms(plan) / 1000 + plan.every_seconds - wall_ms() / 1000)
             while not self._closing.wait(min(pause, plan.every_seconds)):
@@ -133,7 +133,7 @@ class Backups:
         try:
             backups, _ = read_backups(Path(plan.directory))
         except DataDirectoryError:
-            return 0  # it is not there yet, or the attempt will say what is wrong
+            return 0  # the directory is new, or the first backup will report the error
         own = [backup for backup in backups if backup.cluster_id == self._cluster.id]
         if own:
             self.status = BackupStatus(own[-1].revision, own[-1].time_ms)

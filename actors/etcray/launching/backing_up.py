@@ -1,4 +1,4 @@
-"""A backup that somebody asks for: the history makes it, on its machine."""
+"""Asking the history for a backup. It writes to a directory on its own machine."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from etcray.spec import history_actor_name
 
 
 def back_up(cluster: str, directory: str) -> BackupReply:
-    """In the connected Ray. Takes as long as there is to copy. Raises CommandFailedError."""
+    """Needs a connection to Ray. Waits until the backup is complete. Raises CommandFailedError."""
     history = ray_runtime.find_actor(history_actor_name(cluster))
     if history is None:
         raise CommandFailedError(
-            f"the history of cluster {cluster} does not run, and backups are made of it: `etcray status` "
-            "says why. `etcdctl snapshot save` saves what the cluster holds now"
+            f"the history of cluster {cluster} is not running, and backups need it: see `etcray status`. "
+            "`etcdctl snapshot save` works without the history"
         )
     answer = ray_runtime.answer_of(history.backup.remote(str(Path(directory).expanduser().absolute())))
     if answer is None:
-        raise CommandFailedError("the history ended meanwhile: there is no new backup. Try again in a moment")
+        raise CommandFailedError("backup failed: the history stopped. Try again in a moment")
     reply = decode_backup_reply(answer)
     if reply.problem:
-        raise CommandFailedError(f"there is no new backup: {reply.problem}")
+        raise CommandFailedError(f"backup failed: {reply.problem}")
     return reply

@@ -15,7 +15,7 @@ from etcray.launching.client_auth import NO_AUTH_OPTIONS, ClientAuthOptions
 from etcray.launching.client_tls import NOTHING_SAID, ClientTlsOptions
 from etcray.launching.gateways import GATEWAYS_MAX, parse_client_urls, parse_listen
 from etcray.launching.history_options import AS_STORED, BackupOptions
-from etcray.launching.restoring import BackupMoment
+from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.quantities import Limit, settled
 from etcray.spec import NAME, VOTERS, ClusterSpec, Timing, Upkeep
 from etcray.tuning import DEFAULT_TUNING, tuned, without_effect
@@ -77,9 +77,15 @@ class LaunchOptions:
     """What is kept: a span as 1h30m, or a number of hours; or of revisions. 0: all. None: as stored."""
     backups: BackupOptions = AS_STORED
     from_snapshot: str | None = None
-    """A file of etcd's: a new cluster goes on from there."""
+    """Start a new cluster from an etcd snapshot (plain, gzip or zip) or an etcd's `member/snap/db`."""
     from_backup: BackupMoment | None = None
-    """The same from a backup of a history, as of a moment."""
+    """Start a new cluster from a backup, at a point in time."""
+    bump_revision: int = 0
+    """Add this to the restored revision. Requires `mark_compacted`, as in etcdutl."""
+    mark_compacted: bool = False
+    """Mark the bumped revision as compacted, so that watchers of the original cluster list again."""
+    accept_data_loss: bool = False
+    """Restore an older state if the newest one is damaged."""
     members_on: str | Sequence[str] | None = None
     """Words for Ray nodes; see `placement`. None: as stored, or any; so is the next one."""
     gateways_on: str | Sequence[str] | None = None
@@ -96,8 +102,12 @@ class LaunchOptions:
 
     @property
     def has_past(self) -> bool:
-        """A new cluster is to begin with what another one had."""
+        """Whether a new cluster is restored from a snapshot or a backup."""
         return self.from_snapshot is not None or self.from_backup is not None
+
+    @property
+    def restore_options(self) -> RestoreOptions:
+        return RestoreOptions(self.bump_revision, self.mark_compacted, self.accept_data_loss, self.history)
 
 
 def check_options(options: LaunchOptions) -> tuple[str, int]:
@@ -118,6 +128,9 @@ def check_options(options: LaunchOptions) -> tuple[str, int]:
     gateways = 1 if options.gateways is None else options.gateways
     if not 1 <= gateways <= GATEWAYS_MAX:
         raise OptionsError(f"--gateways is from 1 to {GATEWAYS_MAX}, not {options.gateways}")
+    if options.from_snapshot is not None and options.from_backup is not None:
+        raise OptionsError("--from-snapshot and --from-backup cannot be combined")
+    options.restore_options.check(has_source=options.has_past)
     history_options.check(options)
     tuned(DEFAULT_TUNING, options.durability, options.tune)
     without_effect(options.transport, options.gateways_in, options.tune)

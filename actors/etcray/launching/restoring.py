@@ -1,77 +1,140 @@
-"""A new cluster that goes on from a snapshot of etcd's, or from a moment in a backup of a history.
+"""Starting a new cluster from an etcd snapshot or from a backup.
 
-The first member's directory is made from it while nothing runs yet, beside its place, and moved there
-in one step, together with a copy of the cluster file: so there is all of the cluster or nothing of it,
-whenever this is interrupted. The other members on this machine get copies of its tables.
+The first member's directory is built in a staging directory before anything runs, then moved into place by
+one rename, together with a copy of the cluster file. So an interruption leaves a whole cluster or none. Other
+members on this machine get copies of its tables. The history follows by a second rename, which the next
+launch completes if this one is interrupted in between.
 
-Members on other machines start as those do that join: empty, and brought up to date by the leader. By their
-founders, of whom there is only one, they are no voters, so none of them stands for an election before it has
-everything. Whoever has the tables knows all members as voters, and needs a majority from the beginning: a
-write that is acknowledged is on as many disks as ever.
+Members on other machines start empty, as joining members do, and get a snapshot from the leader. Their
+initial membership lists only the first member, so they cannot campaign before they have the data. Members
+with the tables know all voters and need a majority from the start.
 """
 
 from __future__ import annotations
 
+import re
 import shutil
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from etcray.errors import OptionsError
 from etcray.launching import state_file
 from etcray.quantities import show_time
-from etcray.spec import ClusterSpec, Founder, MemberSpec, peer_url
+from etcray.spec import HISTORY_NAME, ClusterSpec, Founder, MemberSpec, peer_url
 from etcray.tick_clock import wall_ms
 from etcray_storage.backup import Point
 from etcray_storage.data_directory import DataDirectory
-from etcray_storage.errors import DataDirectoryError, ForeignFileError, StorageFullError
+from etcray_storage.errors import DataDirectoryError, ForeignFileError, StorageCorruptError, StorageFullError
 from etcray_storage.machine.members import ListedMember
 
 TELL_SECONDS: Final = 5.0
-"""Between two words of how far the file is read."""
+"""Between two progress messages."""
+BUMP_REVISION_MAX: Final = 10**18
+
+_STAGED: Final = re.compile(rf"member\d+|{HISTORY_NAME}")
 
 
 def clear(directory: Path) -> None:
-    """Remove what an interrupted launch left in the cluster's directory."""
-    shutil.rmtree(directory / state_file.RESTORING, ignore_errors=True)
+    """Remove what an interrupted restore left in the cluster's directory, or finish it if the cluster already
+    exists. Raises DataDirectoryError."""
+    work = directory / state_file.RESTORING
+    if _has_history_to_move(directory):
+        try:
+            _move_history(directory)
+        except OSError as error:
+            raise DataDirectoryError(f"cannot write in {directory}: {error.strerror}") from error
+    with suppress(OSError):
+        for path in work.iterdir():
+            if _STAGED.fullmatch(path.name):
+                shutil.rmtree(path, ignore_errors=True)
+        work.rmdir()
+
+
+def _has_history_to_move(directory: Path) -> bool:
+    staged = directory / state_file.RESTORING / HISTORY_NAME
+    if not staged.is_dir() or (directory / HISTORY_NAME).exists():
+        return False
+    from etcray_storage.history.manifest import read_manifest  # imports DuckDB and Arrow
+
+    try:
+        spec = state_file.load(directory, directory.name)
+        return spec is not None and read_manifest(staged, f"{spec.cluster_id:x}") is not None
+    except (DataDirectoryError, StorageCorruptError):
+        return False
+
+
+def _move_history(directory: Path) -> None:
+    staged = directory / state_file.RESTORING / HISTORY_NAME
+    if staged.is_dir():
+        staged.rename(directory / HISTORY_NAME)
+        state_file.sync(directory)
+
+
+class RestoreOptions(NamedTuple):
+    """What applies to snapshots and backups alike. See `LaunchOptions`."""
+
+    bump_revision: int = 0
+    mark_compacted: bool = False
+    accept_data_loss: bool = False
+    history: bool = True
+
+    def check(self, *, has_source: bool) -> None:
+        """Raises OptionsError. The first two go together, as in etcdutl."""
+        for name in ("bump_revision", "mark_compacted", "accept_data_loss"):
+            if getattr(self, name) and not has_source:
+                raise OptionsError(f"--{name.replace('_', '-')} needs --from-snapshot or --from-backup")
+        if not 0 <= self.bump_revision <= BUMP_REVISION_MAX:
+            raise OptionsError(f"--bump-revision is from 0 to {BUMP_REVISION_MAX}, not {self.bump_revision}")
+        if self.bump_revision and not self.mark_compacted:
+            raise OptionsError("--mark-compacted is required if --bump-revision is above 0")
+        if self.mark_compacted and not self.bump_revision:
+            raise OptionsError("--mark-compacted needs a --bump-revision above 0")
+
+
+_DEFAULTS: Final = RestoreOptions()
 
 
 class BackupMoment(NamedTuple):
-    """A directory of backups, and as of when: at most one of the two. None: the newest that it has."""
+    """A backup directory, and the time or the revision to restore. With neither, the newest backup."""
 
     directory: str
     at: str | datetime | None = None
-    """A time without a zone is a local one."""
+    """A time without a zone is local time."""
     revision: int | None = None
 
     def check(self) -> Point:
         """Raises OptionsError."""
         if self.revision is not None:
             if self.at is not None or self.revision < 1:
-                raise OptionsError("--at-revision is 1 or more, and in place of --at")
+                raise OptionsError("--at-revision must be 1 or more, and cannot be combined with --at")
             return Point(revision=self.revision)
         if self.at is None:
             return Point()
         try:
             at = datetime.fromisoformat(self.at) if isinstance(self.at, str) else self.at
         except ValueError as error:
-            raise OptionsError(f"--at is a time as '2026-12-20 11:55', not {self.at!r}") from error
+            raise OptionsError(f"--at takes a time such as '2026-12-20 11:55', not {self.at!r}") from error
         return Point(time_ms=int(at.timestamp() * 1000))
 
 
 def restore(
-    source: str | BackupMoment | None, new: ClusterSpec, directory: Path, tell: Callable[[str], None]
+    source: str | BackupMoment | None,
+    new: ClusterSpec,
+    directory: Path,
+    tell: Callable[[str], None],
+    options: RestoreOptions = _DEFAULTS,
 ) -> None:
-    """Make the first member's directory from a file of etcd's, or a backup. It does not count before
-    `move_in`.
+    """Stage the first member's directory, and the history of a backup. Nothing counts before `move_in`.
 
-    Raises OptionsError if something is wrong with what is given, DataDirectoryError if there is no room or no
-    such moment."""
-    assert source is not None, "a cluster without a past"
+    Raises OptionsError for a source that cannot be used, DataDirectoryError if there is no space or no such
+    point in time."""
+    assert source is not None, "nothing to restore"
     first, told_at = new.members[0], time.monotonic()
     file = source.directory if isinstance(source, BackupMoment) else source
     _check_kind(Path(file).expanduser(), is_backup=isinstance(source, BackupMoment))
@@ -81,14 +144,16 @@ def restore(
         nonlocal told_at
         if time.monotonic() >= told_at + TELL_SECONDS:
             told_at = time.monotonic()
-            tell(f"reading {file}: {revisions:,} revisions so far")
+            tell(f"reading {file}: {revisions:,} revisions so far" if revisions else f"decompressing {file}")
 
     work = directory / state_file.RESTORING / first.name
     try:
         DataDirectory.open(work, new.cluster_id, first.id, new.name, first.name).close()
         (work / "tables").mkdir()
-        fill: Any = _fill_from_backup if isinstance(source, BackupMoment) else _fill_from_snapshot
-        notes = list(fill(source, new, work / "tables", tell_progress))
+        if isinstance(source, BackupMoment):
+            notes = list(_fill_from_backup(source, new, work, options, tell_progress))
+        else:
+            notes = list(_fill_from_snapshot(source, new, work, options, tell_progress))
     except ForeignFileError as error:
         raise OptionsError(f"cannot start from {file}: {error}") from error
     except OSError as error:
@@ -100,37 +165,78 @@ def restore(
 
 
 def _check_kind(path: Path, *, is_backup: bool) -> None:
-    """Raises OptionsError for what the other option takes, and for the directory around a file."""
+    """Raises OptionsError if the path belongs to the other option, or is an etcd's data directory."""
     if is_backup and path.is_file():
-        raise OptionsError(f"--from-backup takes a directory; for the file {path} say --from-snapshot")
+        raise OptionsError(f"--from-backup takes a directory; for the file {path} use --from-snapshot")
     if not is_backup and (path / state_file.ETCDS).is_file():
         raise OptionsError(f"--from-snapshot takes a file: {path / state_file.ETCDS}")
     if not is_backup and any(path.glob("backup-*.json")):
-        raise OptionsError(f"--from-snapshot takes a file; for the backups in {path} say --from-backup")
+        raise OptionsError(f"--from-snapshot takes a file; for the backups in {path} use --from-backup")
 
 
 def _fill_from_snapshot(
-    file: str, new: ClusterSpec, tables: Path, tell: Callable[[int], None]
+    file: str, new: ClusterSpec, member: Path, options: RestoreOptions, tell: Callable[[int], None]
 ) -> Iterator[str]:
-    from etcray_storage.bbolt import restore as storage  # it brings DuckDB and Arrow
+    from etcray_storage.bbolt import restore as storage  # imports DuckDB and Arrow
 
-    restored = storage.restore(Path(file).expanduser(), tables, _listed(new), wall_ms(), tell)
-    yield f"the cluster goes on from revision {restored.revision:,}"
+    restored = storage.restore(
+        Path(file).expanduser(),
+        member / "tables",
+        _listed(new),
+        wall_ms(),
+        tell,
+        bump_revision=options.bump_revision,
+        accept_data_loss=options.accept_data_loss,
+    )
+    yield from (f"warning: {file}: {warning}" for warning in restored.warnings)
+    yield f"restored revision {restored.revision:,}"
+    yield from _bump_note(restored.revision, options)
     if restored.has_authentication:
-        yield "its users, roles and passwords are those of the snapshot; clients have to sign in anew"
+        yield "authentication is enabled, with the snapshot's users and roles; clients must log in again"
 
 
 def _fill_from_backup(
-    moment: BackupMoment, new: ClusterSpec, tables: Path, tell: Callable[[int], None]
+    moment: BackupMoment, new: ClusterSpec, member: Path, options: RestoreOptions, tell: Callable[[int], None]
 ) -> Iterator[str]:
     from etcray_storage.backup import files, restoring
 
-    directory = Path(moment.directory).expanduser()
-    found = files.find(directory, moment.check(), show_time)
-    leases = restoring.restore_backup(directory, found, tables, _listed(new), wall_ms(), tell)
-    yield f"the cluster goes on from revision {found.revision:,}, as it was at {show_time(found.time_ms)}"
-    if leases:
-        yield f"{leases} leases begin anew: their keys go if their owners do not come back"
+    directory, bump, now = Path(moment.directory).expanduser(), options.bump_revision, wall_ms()
+    found = files.find(directory, moment.check(), show_time, accept_data_loss=options.accept_data_loss)
+    tables, history = member / "tables", member.with_name(HISTORY_NAME)
+    leases = restoring.restore_backup(directory, found, tables, _listed(new), now, tell, bump_revision=bump)
+    if options.history:
+        cluster_id = f"{new.cluster_id:x}"
+        restoring.restore_history(directory, found, history, cluster_id, now, tell, bump_revision=bump)
+    yield from (f"warning: {warning}" for warning in found.warnings)
+    yield (
+        f"restored revision {found.revision:,} as of {show_time(found.time_ms)}, from backup "
+        f"{found.backup.number}"
+    )
+    yield from _bump_note(found.revision, options)
+    if found.revision + bump < found.newest.revision:
+        yield (
+            f"warning: the original cluster reached revision {found.newest.revision:,}. If its clients will "
+            "connect to this one, restore with --bump-revision and --mark-compacted to go beyond that"
+        )
+    if not options.history:
+        yield "the SQL history in the backup is not restored, because of --no-history"
+    users = f"users and roles are those of the newest backup, {found.newest.number}"
+    if found.newest.users.is_enabled:
+        yield f"authentication is enabled; {users}; clients must log in again"
+    elif found.backup.users.is_enabled:
+        yield f"warning: authentication is disabled, unlike in backup {found.backup.number}: {users}"
+    if leases.granted:
+        yield f"leases granted again, with their full TTL: {leases.granted}"
+    if leases.with_unknown_ttl:
+        yield (
+            f"warning: leases whose TTL is not in the backup get {restoring.LEASE_SECONDS} s: "
+            f"{leases.with_unknown_ttl}"
+        )
+
+
+def _bump_note(revision: int, options: RestoreOptions) -> Iterator[str]:
+    if options.bump_revision:
+        yield f"bumped the revision to {revision + options.bump_revision:,} and marked it compacted"
 
 
 def _listed(new: ClusterSpec) -> list[ListedMember]:
@@ -138,7 +244,7 @@ def _listed(new: ClusterSpec) -> list[ListedMember]:
 
 
 def founded_by_first(new: ClusterSpec) -> ClusterSpec:
-    """The cluster in which only the first member has a past."""
+    """The spec in which only the first member starts with data, and the others join it."""
     first, *others = new.members
     joining = [msgspec.structs.replace(member, joining=True) for member in others]
     founder = Founder(id=first.id, name=first.name)
@@ -153,17 +259,18 @@ def move_in(spec: ClusterSpec, directory: Path) -> None:
     try:
         for member in here:
             _copy(work / first.name, work / member.name, member, spec)
-        for member in (first, *here):  # if only the first gets there, the others join it
+        for member in (first, *here):  # after an interruption the remaining ones join the first
             state_file.save(work / member.name, spec)
             (work / member.name).rename(directory / member.name)
             state_file.sync(directory)
+        _move_history(directory)
     except OSError as error:
         raise DataDirectoryError(f"cannot write in {directory}: {error.strerror}") from error
     clear(directory)
 
 
 def _is_here(member: MemberSpec, first: MemberSpec) -> bool:
-    """The first member is on this machine."""
+    """The first member is always on this machine."""
     return member.pin is None or first.pin is None or member.pin.hostname == first.pin.hostname
 
 

@@ -1,24 +1,27 @@
-"""Backups of the history: everything that a cluster was, up to a moment, in files of their own.
+"""Incremental backups of the history, and point-in-time restore from them.
 
-What it promises
-----------------
-- A backup holds every revision that the history had when it was made, so the cluster can begin again as it
-  was at any of them. What the history had forgotten is in no backup: its gaps are named.
-- It is whole or it is none: its manifest is written last, and appears in one step. Whatever interrupts it
-  leaves files that no manifest names; the next backup removes them.
-- Damage is found before anything is restored: each file has its size and checksum in the manifest.
+Guarantees
+----------
+- A backup holds every revision that the history had when it was made, so a cluster can be restored to any of
+  them. Revisions that the history had already dropped are listed as gaps.
+- A backup is atomic: its manifest is written last, by rename. An interrupted backup is discarded, and the
+  next one removes its files.
+- Checksums are verified before a part is restored, and before a new backup reuses it. Damage is always
+  reported. A restore that would lose newer data because of it needs the user's consent.
+- Only files that etcray wrote are removed or replaced. The directory may hold anything else.
 
 On disk
 -------
     LOCK                               held while a backup is written
-    backup-00000012.json               one backup; with a checksum of its own
-    parts/00000009-2-131073.parquet    rows of the history, as its own parts have them
+    backup-00000012.json               the manifest of one backup, with a checksum of its own
+    parts/00000009-2-131073.parquet    rows of the history, in the format of its own parts
+    etcray-files.json                  the files that etcray may remove; not needed for a restore
 
-Parts are shared: a backup copies what no earlier one has. The history's sealed parts are copied as they are,
-and what its tail has besides becomes a part. Once a backup is dropped, so are the parts that only it had.
+Backups share parts. Sealed parts of the history are copied unchanged, once, and its tail becomes one more
+part. A part is removed when no backup needs it any more.
 
-Modules: `files` knows the manifests, and says which backup has a moment; `writing` makes a backup of a
-snapshot of the history; `restoring` makes the tables of a new cluster's first member.
+Modules: `files` reads manifests and chooses the backup for a point in time; `writing` makes a backup;
+`inventory` records which files etcray wrote; `restoring` builds the tables and the history of a new cluster.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ from typing import NamedTuple
 
 
 class Point(NamedTuple):
-    """What a cluster is to begin with. Neither: the newest that there is."""
+    """The time or the revision to restore. With neither, the end of the newest backup."""
 
     time_ms: int | None = None
     revision: int | None = None

@@ -1,4 +1,4 @@
-"""What is in a directory of backups: reading it, checking it, and finding a moment in it."""
+"""Reading and verifying a backup directory, and choosing the backup to restore."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pyarrow.compute as compute
 import pyarrow.parquet as parquet
 
 from etcray_storage.backup import Point
-from etcray_storage.errors import DataDirectoryError, StorageCorruptError
+from etcray_storage.errors import DataDirectoryError, OperatingError, StorageCorruptError
 from etcray_storage.history.manifest import PARTS, Part, read_checked
 from etcray_storage.history.parts import why_damaged
 from etcray_storage.history.rows import Compaction, Gap
@@ -21,6 +21,8 @@ from etcray_storage.history.rows import Compaction, Gap
 FORMAT: Final = 1
 
 _NAME: Final = re.compile(r"backup-(\d{8})\.json")
+_PART_NAME: Final = re.compile(r"(\d{8})-\d+-\d+\.parquet")
+_CONSENT: Final = "--accept-data-loss"
 
 
 class Lease(NamedTuple):
@@ -29,39 +31,39 @@ class Lease(NamedTuple):
 
 
 class Users(msgspec.Struct, frozen=True):
-    """Who may what."""
+    """The authentication state."""
 
     is_enabled: bool = False
     revision: int = 1
-    """Of users and roles."""
+    """etcd's auth revision."""
     users: tuple[bytes, ...] = ()
-    """etcd's messages, with the hashes of passwords; and so are the roles."""
+    """etcd's protobuf messages, with password hashes."""
     roles: tuple[bytes, ...] = ()
 
 
 class Backup(msgspec.Struct, frozen=True, kw_only=True):
-    """One backup, as its manifest has it."""
+    """The manifest of one backup."""
 
     format: int
     number: int
-    """Later ones have higher numbers, also when earlier ones are gone."""
+    """Increases with every backup."""
     cluster: str
     cluster_id: str
     revision: int
-    """Everything is there up to here, but for the gaps."""
+    """Complete through this revision, except for the gaps."""
     time_ms: int
-    """Everything that was answered before is there."""
+    """Every write that was acknowledged before this time is included."""
     parts: tuple[Part, ...]
     gaps: tuple[Gap, ...]
     compactions: tuple[Compaction, ...]
     leases: tuple[Lease, ...]
-    """Those that there were at its end;"""
+    """As of the end of the backup."""
     users: Users = Users()
-    """and so are these."""
+    """As of the end of the backup."""
 
     @property
     def first_revision(self) -> int:
-        """The oldest from which on every state is known, but for later gaps."""
+        """The oldest revision that can be restored."""
         return self.gaps[0].last + 1 if self.gaps and self.gaps[0].first == 1 else 1
 
     @property
@@ -70,38 +72,56 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Found(NamedTuple):
-    """A backup, and the revision in it that was asked for."""
+    """What a restore will use."""
 
     backup: Backup
+    """Supplies keys, history and leases."""
     revision: int
     time_ms: int
-    """When that revision was the newest."""
+    """A time at which that revision was the current one."""
+    newest: Backup
+    """The newest readable manifest. Supplies users and roles, so that revoked access stays revoked."""
+    warnings: tuple[str, ...] = ()
 
 
 def path_of(directory: Path, number: int) -> Path:
     return directory / f"backup-{number:08}.json"
 
 
-def read_backups(directory: Path) -> tuple[list[Backup], list[str]]:
-    """All that there are, the oldest first, and what is wrong with manifests that cannot be read.
+def read_backups(directory: Path) -> tuple[list[Backup], list[int]]:
+    """The readable manifests and the numbers of the damaged ones, each oldest first.
 
     Raises DataDirectoryError if the directory cannot be read, or if a newer version wrote there."""
     backups: list[Backup] = []
-    damage: list[str] = []
+    damaged: list[int] = []
     try:
-        names = sorted(path.name for path in directory.iterdir() if _NAME.fullmatch(path.name))
-        for name in names:
+        matches = (_NAME.fullmatch(path.name) for path in directory.iterdir() if path.is_file())
+        for number in sorted(int(match[1]) for match in matches if match):
+            path = path_of(directory, number)
             try:
-                body = read_checked(directory / name)
-                _check_format(directory / name, body)
-                backups.append(msgspec.json.decode(body, type=Backup))
+                body = read_checked(path)
+                _check_format(path, body)
+                backup = msgspec.json.decode(body, type=Backup)
             except FileNotFoundError:
-                continue  # it was dropped a moment ago
+                continue  # retention has just removed it
             except (StorageCorruptError, msgspec.MsgspecError):
-                damage.append(f"{name} is damaged")
+                if not _is_date(number):
+                    damaged.append(number)
+                continue
+            if backup.number == number:  # otherwise it is the user's copy of a manifest
+                backups.append(backup)
     except OSError as error:
         raise DataDirectoryError(f"cannot read {error.filename or directory}: {error.strerror}") from error
-    return backups, damage
+    return backups, damaged
+
+
+def _is_date(number: int) -> bool:
+    """Users call their own files backup-20261201.json. A backup every 10 s gets there in 6 years."""
+    return number >= 19_700_101
+
+
+def damaged_manifest(number: int) -> str:
+    return f"{path_of(Path(), number)} is damaged"
 
 
 def _check_format(path: Path, body: bytes) -> None:
@@ -113,34 +133,84 @@ def _check_format(path: Path, body: bytes) -> None:
 
 
 class Checker:
-    """Looks at parts, at each of them once."""
+    """Verifies the checksums of parts, reading each part once."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._known: dict[Part, str] = {}
 
     def why_damaged(self, backup: Backup) -> str:
-        """Empty for one that is whole: every byte was read, unless an earlier one had it."""
-        return next(filter(None, map(self._look, backup.parts)), "")
+        """Empty if the backup is intact."""
+        return next(filter(None, map(self.check, backup.parts)), "")
 
-    def _look(self, part: Part) -> str:
+    def check(self, part: Part) -> str:
+        """Empty if the part is intact."""
         if part not in self._known:
-            self._known[part] = why_damaged(self._directory, part, thorough=True)
+            try:
+                self._known[part] = why_damaged(self._directory, part, thorough=True)
+            except (OSError, OperatingError) as error:
+                self._known[part] = f"{part.name} cannot be read: {error}"
         return self._known[part]
 
 
-def find(directory: Path, point: Point, shown: Callable[[int], str]) -> Found:
-    """The oldest whole backup that has this point: the history forgets, so a later one may lack it. `shown`
-    puts a time into words. Raises DataDirectoryError with what there is instead."""
-    backups, damage = read_backups(directory)
+def find(
+    directory: Path, point: Point, shown: Callable[[int], str], *, accept_data_loss: bool = False
+) -> Found:
+    """Choose the backup to restore. `shown` formats a time.
+
+    Raises DataDirectoryError if no intact backup has the point, or if damage would cost newer data and that
+    was not accepted. The message says what can be restored instead."""
+    backups, damaged = read_backups(directory)
+    warnings = [damaged_manifest(number) for number in damaged]
     if not backups:
-        why = f": {'; '.join(damage)}" if damage else ""
+        why = f": {'; '.join(warnings)}" if warnings else ""
         raise DataDirectoryError(f"there is no backup in {directory}{why}")
+    clusters = sorted({f"{backup.cluster} ({backup.cluster_id})" for backup in backups})
+    if len(clusters) > 1:
+        raise DataDirectoryError(
+            f"{directory} has backups of several clusters, {' and '.join(clusters)}: move the manifests of "
+            "all but one away"
+        )
     newest = backups[-1]
-    if point.time_ms is None and point.revision is None:
-        point = Point(revision=newest.revision)
-        backups = [newest]
+    if point == Point():
+        found = _find_latest(directory, backups, warnings)
+    else:
+        found = _find_point(directory, backups, point, warnings, shown)
+    loss = ""
+    if max(damaged, default=0) > newest.number:
+        loss = f"later changes of users and roles{', and later writes,' if point == Point() else ''} are lost"
+    elif point == Point() and found.backup is not newest:
+        loss = f"changes up to revision {newest.revision} ({shown(newest.time_ms)}) are lost"
+    if loss:
+        when = shown(found.time_ms)
+        fallback = f"backup {found.backup.number} restores revision {found.revision} ({when}): {loss}"
+        if not accept_data_loss:
+            raise DataDirectoryError(
+                f"the newest backup in {directory} cannot be restored: {'; '.join(warnings)}. Instead, "
+                f"{fallback}. Pass {_CONSENT} to restore it"
+            )
+        warnings.append(fallback)
+    warnings += _without_manifest(directory, max([newest.number, *damaged]))
+    return found._replace(warnings=tuple(warnings))
+
+
+def _find_latest(directory: Path, backups: list[Backup], damage: list[str]) -> Found:
+    """The end of the newest intact backup. Appends to `damage` what it skips."""
     checker = Checker(directory)
+    for backup in reversed(backups):
+        why = checker.why_damaged(backup)
+        if not why:
+            return Found(backup, backup.revision, backup.time_ms, backups[-1])
+        damage.append(f"backup {backup.number} is damaged: {why}")
+    raise DataDirectoryError(f"no backup in {directory} is intact: {'; '.join(damage)}")
+
+
+def _find_point(
+    directory: Path, backups: list[Backup], point: Point, damage: list[str], shown: Callable[[int], str]
+) -> Found:
+    """The oldest intact backup that has the point: it has lost the least history to retention, and its leases
+    are closest in time. Appends to `damage` what it skips."""
+    checker, newest = Checker(directory), backups[-1]
     lacks = ""
     for backup in backups:
         if not _reaches(backup, point):
@@ -149,23 +219,33 @@ def find(directory: Path, point: Point, shown: Callable[[int], str]) -> Found:
         if why:
             damage.append(f"backup {backup.number} is damaged: {why}")
             continue
-        found = _find_in(directory, backup, point)
-        gap = _gap_at(backup, found.revision, by_time=point.time_ms is not None)
+        revision, time_ms = _locate(directory, backup, point)
+        gap = _gap_at(backup, revision, by_time=point.time_ms is not None)
         if gap is None:
+            found = Found(backup, revision, time_ms, newest)
             _check_time(directory, found, point, shown)
             return found
-        lacks = lacks or _lacking(directory, backup, found.revision, gap, shown)
+        lacks = lacks or _lacking(directory, backup, revision, gap, shown)
     if lacks:
-        raise DataDirectoryError(lacks)
+        raise DataDirectoryError("; ".join([lacks, *damage]))
     if damage:
         raise DataDirectoryError(
-            f"no whole backup in {directory} has that moment: {'; '.join(damage)}. "
-            "`etcray backup --check` says which are whole"
+            f"no intact backup in {directory} has that point in time: {'; '.join(damage)}. "
+            "`etcray backup --check` lists what can be restored"
         )
     raise DataDirectoryError(
         f"the newest backup in {directory} ends with revision {newest.revision}, at {shown(newest.time_ms)}: "
-        "ask for that or an earlier moment"
+        "ask for that or an earlier point"
     )
+
+
+def _without_manifest(directory: Path, newest: int) -> list[str]:
+    """Parts of a later backup suggest that the directory is an incomplete copy."""
+    matches = (_PART_NAME.fullmatch(path.name) for path in (directory / PARTS).glob("*.parquet"))
+    later = max((int(match[1]) for match in matches if match and not _is_date(int(match[1]))), default=0)
+    if later <= newest:
+        return []
+    return [f"backup {later} has no manifest and is ignored: it did not finish, or the manifest was removed"]
 
 
 def _reaches(backup: Backup, point: Point) -> bool:
@@ -174,8 +254,8 @@ def _reaches(backup: Backup, point: Point) -> bool:
     return point.time_ms is None or backup.time_ms >= point.time_ms
 
 
-def _find_in(directory: Path, backup: Backup, point: Point) -> Found:
-    """Times never go back from one revision to the next."""
+def _locate(directory: Path, backup: Backup, point: Point) -> tuple[int, int]:
+    """The revision and the time of a point. Times never decrease from one revision to the next."""
     for times in _times(directory, backup):
         if point.revision is not None:
             before = times.filter(compute.less_equal(times["main"], point.revision))
@@ -183,12 +263,12 @@ def _find_in(directory: Path, backup: Backup, point: Point) -> Found:
             before = times.filter(compute.less_equal(times["time_ms"], point.time_ms))
         if before.num_rows:
             revision = point.revision or int(compute.max(before["main"]).as_py())
-            return Found(backup, revision, point.time_ms or int(compute.max(before["time_ms"]).as_py()))
-    return Found(backup, point.revision or 1, point.time_ms or 0)
+            return revision, point.time_ms or int(compute.max(before["time_ms"]).as_py())
+    return point.revision or 1, point.time_ms or 0
 
 
 def _check_time(directory: Path, found: Found, point: Point, shown: Callable[[int], str]) -> None:
-    """Raises DataDirectoryError for a time before the first change: who mistypes a year wants no empty
+    """Raises DataDirectoryError for a time before the first write: a mistyped year must not restore an empty
     cluster."""
     if point.time_ms is None or found.revision > 1:
         return
@@ -197,27 +277,27 @@ def _check_time(directory: Path, found: Found, point: Point, shown: Callable[[in
     ]
     if firsts:
         raise DataDirectoryError(
-            f"nothing was written until {shown(point.time_ms)}: the first change in {directory} is of "
-            f"{shown(min(firsts))}. Ask for that or a later moment"
+            f"nothing was written until {shown(point.time_ms)}: the first change in {directory} is at "
+            f"{shown(min(firsts))}. Ask for that or a later time"
         )
 
 
 def _times(directory: Path, backup: Backup) -> Iterator[pa.Table]:
-    """Of all revisions, the newest part first."""
+    """Revisions and their times, newest part first."""
     for part in reversed(backup.parts):
         yield parquet.read_table(directory / PARTS / part.name, columns=["main", "time_ms"])
 
 
 def _gap_at(backup: Backup, revision: int, *, by_time: bool) -> Gap | None:
-    """The gap that hides the state at a revision. One that was found by its time may have had others behind
-    it which are gone."""
+    """The gap that hides the state at a revision. The last revision before a gap counts too if it was found
+    by time, because a dropped one may have followed it before that time."""
     return next((gap for gap in backup.gaps if gap.first - by_time <= revision <= gap.last), None)
 
 
 def _lacking(directory: Path, backup: Backup, revision: int, gap: Gap, shown: Callable[[int], str]) -> str:
-    after = _find_in(directory, backup, Point(revision=gap.last + 1))
+    _, after_ms = _locate(directory, backup, Point(revision=gap.last + 1))
     before = f"{gap.first - 1} or " if gap.first > 1 else ""
     return (
-        f"the state at revision {revision} is in no backup: the history had forgotten revisions {gap.first} "
-        f"to {gap.last} when it was made. Ask for {before}{gap.last + 1}, of {shown(after.time_ms)}, or later"
+        f"the state at revision {revision} is in no backup: the history had dropped revisions {gap.first} "
+        f"to {gap.last} when it was made. Ask for {before}{gap.last + 1} ({shown(after_ms)}) or later"
     )

@@ -1,27 +1,34 @@
-"""From a backup to the tables with which the first member of a new cluster starts.
+"""Building the tables and the history of a new cluster from a backup.
 
-All revisions up to the chosen one are there, as the cluster had them then: what it had compacted, or the
-history had forgotten, is compacted. Rows come out of the parts in the order of keys, and tables have them in
-the order of revisions; so they are sorted, part by part, by an instance of DuckDB that may use the disk for
-it.
+The tables get the revisions up to the chosen one, compacted as they were in the original cluster. Parts are
+ordered by key and tables by revision, so DuckDB sorts each part, spilling to disk if needed. The history gets
+every row up to the chosen revision, including those that were compacted.
 
-Leases have no history: a backup knows those of its end. Those that keys had are granted again, for their
-whole time, or for `LEASE_SECONDS` if nobody knows it any more. Users and roles are those of the backup's end,
-too. Alarms are of the cluster that was."""
+Leases have no history: a backup records those that existed at its end. Leases that keys refer to are granted
+again with their full TTL, or with `LEASE_SECONDS` if it is unknown. Alarms are not restored."""
 
 from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
+import msgspec
 import pyarrow as pa
+import pyarrow.compute as compute
+import pyarrow.parquet as parquet
 
 from etcray_storage.backup.files import Found, Users
+from etcray_storage.backup.writing import copy_part
 from etcray_storage.bbolt.restore import FirstState, attached_leases
 from etcray_storage.commands import SECRET_BYTES
+from etcray_storage.disk_space import check_room
 from etcray_storage.history.manifest import PARTS, Part
+from etcray_storage.history.parts import write_part
+from etcray_storage.history.retention import Retention
+from etcray_storage.history.rows import ROWS_SCHEMA, Compaction, HistoryBatch
+from etcray_storage.history.store import HistoryStore
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.generations import Builder, work_directory
@@ -29,9 +36,14 @@ from etcray_storage.mvcc.schema import REVISION_COLUMNS, needed_revisions
 from etcray_storage.proto.auth_pb2 import Role, User
 
 LEASE_SECONDS: Final = 600
-"""For owners of leases that had ended when the backup was made."""
+"""The TTL of a restored lease that had already ended when the backup was made."""
 
 _BATCH_ROWS: Final = 2_048
+
+
+class RestoredLeases(NamedTuple):
+    granted: int
+    with_unknown_ttl: int
 
 
 def restore_backup(
@@ -41,12 +53,13 @@ def restore_backup(
     members: Sequence[ListedMember],
     time_ms: int,
     tell: Callable[[int], None] = lambda revisions: None,
-) -> int:
-    """Fill an empty directory with the tables of the first of these members. `tell` hears now and then how
-    many rows were read, and may raise. Returns how many leases begin anew.
+    *,
+    bump_revision: int = 0,
+) -> RestoredLeases:
+    """Fill an empty directory with the tables of the first of these members. `tell` is called with the number
+    of rows read so far, and may raise. For `bump_revision` see `FirstState.publish`.
 
-    Raises StorageCorruptError for what cannot be read, and StorageFullError. What is in the directory then is
-    of no use."""
+    Raises StorageCorruptError or StorageFullError; the directory's content is unusable then."""
     compact_revision = _compacted_at(found)
     loaded = Builder(tables, "backup")
     try:
@@ -59,20 +72,66 @@ def restore_backup(
                     tell(rows)
         builder = Builder(tables, "restore")
         try:
-            # A deletion that only closes a gap has done its work once the rows before it are left out.
+            # Deletions that close a gap (sub < 0) only served to exclude the rows before them.
             needed = f"{needed_revisions(loaded.engine, compact_revision, found.revision)} AND sub >= 0"
             builder.insert("revisions", loaded.engine.stream(needed, _BATCH_ROWS))
             state = FirstState(members, time_ms)
             leases = _leases(found, attached_leases(builder, found.revision))
             state.grant(leases)
-            _fill_users(state.users, found.backup.users)
-            state.publish(builder, tables, found.revision, compact_revision)
+            _fill_users(state.users, found.newest.users)
+            state.publish(builder, tables, found.revision, compact_revision, bump_revision)
         except BaseException:
             builder.abandon()
             raise
     finally:
         loaded.abandon()
-    return len(leases)
+    known = {lease.id for lease in found.backup.leases}
+    return RestoredLeases(len(leases), sum(lease not in known for lease, _, _ in leases))
+
+
+def restore_history(
+    directory: Path,
+    found: Found,
+    history: Path,
+    cluster_id: str,
+    time_ms: int,
+    tell: Callable[[int], None] = lambda revisions: None,
+    *,
+    bump_revision: int = 0,
+) -> None:
+    """Create the history of the new cluster in `history`, complete through its first revision. Revisions that
+    a bump skips have no changes, so they are not a gap. Raises as `restore_backup` does."""
+    position = found.revision + bump_revision
+    compactions = _compactions(found)
+    if bump_revision:
+        compactions.append(Compaction(position, time_ms))
+    history.mkdir(mode=0o700)
+    store = HistoryStore.open(history, cluster_id, Retention(), lambda: time_ms)
+    try:
+        parts: list[Part] = []
+        for part in found.backup.parts:
+            if part.first_revision <= found.revision:
+                parts += filter(None, [_copy_through(directory, part, found.revision, history)])
+                tell(sum(one.rows for one in parts))
+        gaps = tuple(gap for gap in found.backup.gaps if gap.last < found.revision)
+        store.commit(tuple(parts), gaps, position)
+        store.append(HistoryBatch(position, position, ROWS_SCHEMA.empty_table(), compactions))
+    finally:
+        store.close()
+
+
+def _copy_through(directory: Path, part: Part, revision: int, history: Path) -> Part | None:
+    """The part's rows up to `revision` as a part of the new history, or None if there are none."""
+    source, last = directory / PARTS / part.name, min(part.last_revision, revision)
+    name = f"{0:08}-{part.first_revision}-{last}.parquet"  # the store numbers its own parts from 1
+    check_room(history, part.bytes)
+    if last == part.last_revision:
+        copy_part(source, history / PARTS / name, part)
+        return msgspec.structs.replace(part, name=name)
+    with parquet.ParquetFile(source) as file:
+        groups = (file.read_row_group(n, columns=ROWS_SCHEMA.names) for n in range(file.num_row_groups))
+        kept = (group.filter(compute.less_equal(group["main"], revision)) for group in groups)
+        return write_part(kept, history, name, part.first_revision, last, part.base)
 
 
 def _sorted(builder: Builder, directory: Path, part: Part, through: int) -> Iterator[pa.RecordBatch]:
@@ -84,22 +143,29 @@ def _sorted(builder: Builder, directory: Path, part: Part, through: int) -> Iter
     )
 
 
+def _compactions(found: Found) -> list[Compaction]:
+    """Those that had happened at the restored point."""
+    return [
+        one
+        for one in found.backup.compactions
+        if one.time_ms <= found.time_ms and one.revision <= found.revision
+    ]
+
+
 def _compacted_at(found: Found) -> int:
-    """As the cluster was then, or where the history begins that is known."""
-    backup, revision = found.backup, found.revision
-    known = [gap.last + 1 for gap in backup.gaps if gap.last < revision]
-    noted = [one.revision for one in backup.compactions if one.time_ms <= found.time_ms]
-    return max([-1, *known, *(one for one in noted if one <= revision)])
+    """The compact revision at the restored point, or the end of the last gap if that is later."""
+    known = [gap.last + 1 for gap in found.backup.gaps if gap.last < found.revision]
+    return max([-1, *known, *(one.revision for one in _compactions(found))])
 
 
 def _fill_users(auth: Auth, known: Users) -> None:
-    """With a secret of its own for new tokens."""
+    """With a new secret, so that tokens of the original cluster are invalid."""
     users, roles = map(User.FromString, known.users), map(Role.FromString, known.roles)
     auth.adopt(users, roles, known.revision, known.is_enabled, secrets.token_bytes(SECRET_BYTES))
 
 
 def _leases(found: Found, attached: set[int]) -> list[tuple[int, int, int]]:
-    """Id, TTL, and what is left of it: all of it, as after a change of the leader."""
+    """Id, TTL and remaining TTL. Leases without keys are known only for the end of a backup."""
     known = {lease.id: lease.ttl_seconds for lease in found.backup.leases}
     there = attached | known.keys() if found.revision == found.backup.revision else attached
     return [

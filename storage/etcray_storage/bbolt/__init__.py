@@ -1,12 +1,13 @@
-"""Files in the format of etcd's own database, so that etcd's tools and servers take what is saved here.
+"""Reading and writing etcd's database format, so that snapshots move between etcd and etcray.
 
-etcd keeps everything in one file of bbolt's, a B+ tree of pages. `etcdctl snapshot save` copies that file.
+etcd keeps everything in one bbolt file, a B+ tree of pages. `etcdctl snapshot save` copies that file.
 
-    layout     pages, and how each kind is written and read
-    writer     a whole file from sorted keys, in one go
-    reader     any file, and no trust in it
-    buckets    what etcd keeps in which bucket, and how
-    save       from the rows of a member's tables to a file
-    saving     the process that does it
-    restore    from a file to the tables with which a new cluster starts
+    layout       the encoding of each kind of page
+    writer       writes a whole file from sorted keys, in one pass
+    reader       reads a file, validating every page
+    compressed   decompresses gzip and zip snapshots for the reader
+    buckets      what etcd stores in each bucket
+    save         converts a member's tables to a file
+    saving       runs `save` in a child process
+    restore      converts a file to the tables of a new cluster
 """

@@ -1,4 +1,4 @@
-"""Reads a bbolt file that somebody else wrote, and believes nothing that it says.
+"""Reads an untrusted bbolt file.
 
 bbolt itself trusts its files, and ends the process where a page is not what it should be. Here each page that
 is read is checked: that it is one, of the right kind, within the file, in no other place of a tree, and that
@@ -56,7 +56,10 @@ class Database:
             size = self._file.seek(0, 2)
             self.has_checksum = size % _SECTOR_BYTES == _SHA256_BYTES
             content_bytes = size - _SHA256_BYTES if self.has_checksum else size
-            self.meta = self._find_meta()
+            metas = self._intact_metas()
+            self.meta = max(metas, key=lambda meta: meta.transaction)
+            self.has_damaged_meta = len(metas) < 2
+            """If so, `meta` may be one transaction older than the file."""
             needed = self.meta.pages * self.meta.page_bytes
             if content_bytes < needed:
                 raise ForeignFileError(f"it is cut short: it has {content_bytes} bytes of {needed}")
@@ -92,9 +95,8 @@ class Database:
             if not flags & BUCKET:
                 yield key, value
 
-    def _find_meta(self) -> Meta:
-        """The newer one of those that are whole. Where the second one is, is known from the first, or
-        tried."""
+    def _intact_metas(self) -> list[Meta]:
+        """At least one. The second is one page in, so every possible page size is tried."""
         found: list[Meta] = []
         problem: ForeignFileError | None = None
         places = [0, *(PAGE_BYTES_MIN << shift for shift in range(PAGE_BYTES_MAX.bit_length()))]
@@ -108,7 +110,7 @@ class Database:
                 found.append(meta)
         if not found:
             raise problem or ForeignFileError("it has no meta page")
-        return max(found, key=lambda meta: meta.transaction)
+        return found
 
     def _verify_checksum(self, content_bytes: int) -> None:
         digest = hashlib.sha256()

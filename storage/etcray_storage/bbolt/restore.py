@@ -1,14 +1,13 @@
-"""From a file of etcd's to the tables with which the first member of a new cluster starts.
+"""Building the tables of a new cluster's first member from an etcd snapshot or database file.
 
-Keys, revisions and compactions are copied. Everything else is small, and comes about as it would in a running
-cluster: entries are applied that add the members, grant the leases and raise the alarms. So nobody here has
-to know how the state machine keeps them.
+Keys, revisions and the compact revision are copied. Members, leases and alarms are created by applying log
+entries to an empty state machine, so this module need not know how they are stored.
 
-What is different afterwards:
+What differs from the original cluster:
 
-- The members are new, and so is their log. Alarms name members of the old cluster, until they are disarmed.
-- etcd does not store when a revision was made. All of them get the time of the restoration.
-- Users, roles and passwords stay, but nobody's token.
+- The members and their log are new. Alarms name members of the old cluster until they are disarmed.
+- etcd does not store when a revision was written. All revisions get the time of the restore.
+- Users, roles and passwords are kept; tokens are not.
 """
 
 from __future__ import annotations
@@ -25,6 +24,7 @@ import pyarrow as pa
 
 from etcray_storage.bbolt import buckets
 from etcray_storage.bbolt.buckets import Change
+from etcray_storage.bbolt.compressed import unpacked
 from etcray_storage.bbolt.reader import Database
 from etcray_storage.commands import (
     INTERNAL_SESSION,
@@ -55,16 +55,19 @@ _BATCH_ROWS: Final = 2_048
 _BATCH_BYTES: Final = 4 * MIB
 _SUB_MAX: Final = (1 << 31) - 1
 _TERM: Final = Term(1)
+BUMPED_REVISION_MAX: Final = 1 << 61
+"""The key index stores twice a revision in a signed 64-bit integer. Half of that range stays for writes."""
 
 
 class Restored(NamedTuple):
-    """What was in the file."""
+    """What the file held."""
 
     revision: int
+    """Before any bump."""
     revisions_count: int
-    """So many revisions of keys."""
+    """The number of key versions."""
     has_authentication: bool
-    """Clients have to say who they are."""
+    warnings: tuple[str, ...] = ()
 
 
 def restore(
@@ -73,14 +76,18 @@ def restore(
     members: Sequence[ListedMember],
     time_ms: int,
     tell: Callable[[int], None] = lambda revisions: None,
+    *,
+    bump_revision: int = 0,
+    accept_data_loss: bool = False,
 ) -> Restored:
-    """Fill an empty directory with the tables of the first of these members. `tell` hears now and then how
-    many revisions were read, and may raise.
+    """Fill an empty directory with the tables of the first of these members. The file may be compressed.
+    `tell` is called with the number of revisions read so far, and may raise. For `bump_revision` see
+    `FirstState.publish`.
 
-    Raises ForeignFileError, with what is wrong with the file, or OSError and StorageFullError. What is in the
-    directory then is of no use."""
-    with Database(path) as database:
+    Raises ForeignFileError, OSError or StorageFullError; the directory's content is unusable then."""
+    with unpacked(path, tables, lambda: tell(0)) as plain, Database(plain) as database:
         _refuse_in_use(database)
+        warnings = tuple(_warnings(database, accept_data_loss))
         if not {buckets.KEY, buckets.META} <= database.buckets.keys():
             raise ForeignFileError("it is a bbolt database, but not one of etcd's")
         meta = dict(database.pairs(buckets.META))
@@ -94,11 +101,25 @@ def restore(
             state.grant(_leases(database, attached_leases(builder, revision)))
             state.raise_alarms(key for key, _ in database.pairs(buckets.ALARM))
             _fill_users(state.users, database)
-            state.publish(builder, tables, revision, compact_revision)
+            state.publish(builder, tables, revision, compact_revision, bump_revision)
         except BaseException:
             builder.abandon()
             raise
-    return Restored(revision, count, state.users.is_enabled)
+    return Restored(revision, count, state.users.is_enabled, warnings)
+
+
+def _warnings(database: Database, accept_data_loss: bool) -> Iterator[str]:
+    """Why the restored state may be older than expected. Raises ForeignFileError if that needs consent."""
+    if database.has_damaged_meta:
+        loss = "one of its two meta pages is damaged, so its last transaction may be lost"
+        if not accept_data_loss:
+            raise ForeignFileError(f"{loss}. Pass --accept-data-loss to restore it")
+        yield loss
+    if not database.has_checksum:
+        yield (
+            "it has no checksum, so it cannot be verified. If it is the database of an etcd that did not "
+            "shut down cleanly, the last writes are only in etcd's WAL and are not restored"
+        )
 
 
 def _refuse_in_use(database: Database) -> None:
@@ -191,7 +212,7 @@ def _leases(database: Database, attached: set[int]) -> list[tuple[int, int, int]
 
 
 def _fill_users(auth: Auth, database: Database) -> None:
-    """With a secret of its own for new tokens."""
+    """With a new secret, so that tokens of the original cluster are invalid."""
     is_enabled, revision = buckets.read_auth(dict(database.pairs(buckets.AUTH)))
     users = buckets.read_named(User, database.pairs(buckets.AUTH_USERS))
     roles = buckets.read_named(Role, database.pairs(buckets.AUTH_ROLES))
@@ -199,14 +220,13 @@ def _fill_users(auth: Auth, database: Database) -> None:
 
 
 class FirstState:
-    """What a new cluster begins with beside its keys: a state machine without any, to which entries are
-    applied."""
+    """The initial state of a restored cluster apart from its keys: members, leases, alarms and users."""
 
     def __init__(self, members: Sequence[ListedMember], time_ms: int) -> None:
         self._machine = StateMachine(self, members[:1])
         self._time_ms = time_ms
         self.users = Auth()
-        """Empty, for whoever has some. No entry brings them about, because their revision stays as it was."""
+        """For the caller to fill. Not created by entries, which would change the auth revision."""
         for member in members[1:]:
             command = MemberAdd(member.id, member.name, member.peer_urls, member.is_learner)
             self._apply([(CommandKind.MEMBER_ADD, encode_member_command(command))], EntryKind.MEMBERSHIP)
@@ -238,15 +258,26 @@ class FirstState:
             requests.append((CommandKind.ALARM, request.SerializeToString()))
         self._apply(requests)
 
-    def publish(self, builder: Builder, tables: Path, revision: int, compact_revision: int) -> None:
-        """Let these keys, and everything that the entries brought about, be the tables."""
+    def publish(
+        self, builder: Builder, tables: Path, revision: int, compact_revision: int, bump_revision: int = 0
+    ) -> None:
+        """Add this state to the keys in `builder`, and make the result the tables.
+
+        A `bump_revision` is added to the revision and the sum is marked compacted, as by `etcdutl snapshot
+        restore --bump-revision N --mark-compacted`. Keys keep their own revisions."""
+        bumped = revision + bump_revision
+        if bump_revision and bumped > BUMPED_REVISION_MAX:
+            raise ForeignFileError(
+                f"--bump-revision would raise its revision to {bumped}; the limit is {BUMPED_REVISION_MAX}"
+            )
         flush = self._machine.take_flush()
         assert flush is not None, "nothing was applied"
         insert_items(builder.engine, flush.items + self.users.take_items(), flush.applied_index)
-        insert_meta(
-            builder.engine,
-            Meta(flush.applied_index, flush.applied_term, revision, compact_revision, flush.membership),
-        )
+        meta = Meta(flush.applied_index, flush.applied_term, revision, compact_revision, flush.membership)
+        insert_meta(builder.engine, meta)
+        if bump_revision:
+            # A second row, as a compaction writes: the first still tells the history which rows it can read.
+            insert_meta(builder.engine, meta._replace(revision=bumped, compact_revision=bumped))
         publish(builder.finish(), tables)
 
     def _apply(

@@ -5,7 +5,6 @@ A member imports this at its start, and nothing of what that process needs.
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -14,8 +13,8 @@ from typing import Final
 
 import msgspec
 
+from etcray_storage.child_environment import child_environment
 from etcray_storage.errors import StorageFullError
-from etcray_storage.limits import NO_THREADS
 from etcray_storage.machine.members import ListedMember
 
 DATABASE: Final = "db"
@@ -42,7 +41,7 @@ class Saving:
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,
                 cwd="/",
-                env={"PYTHONPATH": os.pathsep.join(sys.path), **NO_THREADS},
+                env=child_environment(),
                 start_new_session=True,
             )
         except OSError as error:
