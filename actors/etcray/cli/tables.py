@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import io
+import os
+import secrets
 import shutil
 import sys
 from collections.abc import Callable, Sequence
@@ -53,14 +55,26 @@ def write(table: pa.Table, output_format: str, output: str | None) -> None:
 
 
 def _write_file(path: Path, table: pa.Table, writer: Callable[[pa.Table, IO[bytes]], None]) -> None:
-    """All of it or nothing."""
-    temporary = path.with_name(f".{path.name}.incomplete")
+    """Replace a regular file atomically, keeping its mode and any link to it. A device or a pipe is written
+    to, never replaced."""
     try:
-        with temporary.open("wb") as file:
-            writer(table, file)
-        temporary.replace(path)
+        if path.exists() and not path.is_file():
+            with path.open("wb") as file:
+                writer(table, file)
+            return
+        target = Path(os.path.realpath(path))
+        temporary = target.with_name(f".etcray-{secrets.token_hex(8)}.incomplete")
+        with temporary.open("xb") as file:
+            try:
+                if target.exists():
+                    shutil.copymode(target, temporary)
+                writer(table, file)
+                file.close()
+                temporary.replace(target)
+            except BaseException:
+                temporary.unlink(missing_ok=True)
+                raise
     except OSError as error:
-        temporary.unlink(missing_ok=True)
         raise CommandFailedError(f"cannot write {path}: {error.strerror or error}") from error
 
 

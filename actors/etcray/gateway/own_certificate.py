@@ -9,7 +9,6 @@ from __future__ import annotations
 import fcntl
 import ipaddress
 import os
-import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -35,14 +34,25 @@ def ensure(tls: ClientTls, authority: Authority | None, hosts: Iterable[str]) ->
         folder.parent.mkdir(parents=True, exist_ok=True)
         with _alone_in(folder.parent):
             if not (folder / NAMES).is_file() or (folder / NAMES).read_text() != note:
-                shutil.rmtree(folder, ignore_errors=True)
-                folder.mkdir(mode=0o700)
+                _make_way(folder, Path(tls.cert_file), Path(tls.key_file))
                 issue(authority, names, Path(tls.cert_file), Path(tls.key_file))
                 (folder / NAMES).write_text(note)
     except OSError as error:
         if isinstance(error, TlsFileError):
             raise
         raise TlsFileError(f"cannot make a certificate in {folder}: {error.strerror}") from error
+
+
+def _make_way(folder: Path, *files: Path) -> None:
+    """Remove the previous certificate and key. `NAMES` is created before them, and so proves that they are
+    etcray's."""
+    folder.mkdir(mode=0o700, exist_ok=True)
+    for file in files:
+        if file.exists() and not (folder / NAMES).is_file():
+            raise TlsFileError(f"--auto-tls would replace {file}, which etcray did not write: move it away")
+    (folder / NAMES).write_text("")
+    for file in files:
+        file.unlink(missing_ok=True)
 
 
 @contextmanager

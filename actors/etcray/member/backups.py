@@ -14,9 +14,10 @@ gateway lets it go, or is silent for too long, or this process ends.
 from __future__ import annotations
 
 import os
-import shutil
+import re
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
@@ -24,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 from etcray.member.api import BackupPiece, BackupRequest, Outcome
 from etcray.member.driver import Driver
-from etcray_storage.bbolt.saving import SaveFailedError, Saving
+from etcray_storage.bbolt.saving import DATABASE, SaveFailedError, Saving
 from etcray_storage.disk_space import check_room
 from etcray_storage.errors import StorageFullError
 from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
@@ -52,6 +53,16 @@ class _Backup:
     asked_at: float
 
 
+def _clean(directory: Path) -> None:
+    """Remove the temporary files, then the directory if it is empty. It is called `backups`, so users may
+    keep their own there."""
+    with suppress(OSError):
+        for path in directory.iterdir():
+            if path.name == DATABASE or re.fullmatch(r"snapshot-\d+-\d+\.tar", path.name):
+                path.unlink()
+        directory.rmdir()
+
+
 class Backups:
     """Thread-safe. Making a file takes a thread for seconds."""
 
@@ -64,8 +75,8 @@ class Backups:
         directory: Path,
         clock: Callable[[], float],
     ) -> None:
-        """`directory`: on the member's disk, for nothing else."""
-        shutil.rmtree(directory, ignore_errors=True)  # what a crash left
+        """`directory` holds temporary files, on the member's disk."""
+        _clean(directory)  # after a crash
         self._member = member
         self._owner = owner
         self._driver = driver
@@ -122,7 +133,7 @@ class Backups:
             snapshot = tables.export_snapshot(self._directory)
             descriptor = self._save(snapshot.path)
         finally:
-            shutil.rmtree(self._directory, ignore_errors=True)
+            _clean(self._directory)
         number = next(self._numbers)
         with self._lock:
             self._backups[number] = _Backup(descriptor, os.fstat(descriptor).st_size, self._clock())

@@ -44,6 +44,8 @@ KEY_TEXT: Final = "try(decode(key)) AS key_text"
 _DAMAGE: Final = re.compile(
     "Failed to read file|No magic bytes|TProtocol|invalid TType|[Cc]orrupt|deserialize"
 )
+_OWN_PART: Final = re.compile(r"\d{8}-((\d+|base)-\d+\.(parquet|new)|\d+\.keys)")
+_OWN_FILE: Final = re.compile(r"tail-\d{8}\.rows|manifest\.json\.new")
 PART_SCHEMA: Final = ROWS_SCHEMA.append(pa.field("key_text", pa.string()))
 _TEXTS: Final = ("key", "key_text")
 _NUMBERS: Final = tuple(field.name for field in ROWS_SCHEMA if pa.types.is_integer(field.type))
@@ -180,14 +182,14 @@ def may_be_damage(query_error: str) -> bool:
 
 
 def remove_strangers(directory: Path, manifest: Manifest) -> None:
-    """Remove what a crash left: all that the manifest does not name."""
+    """Remove what a crash left: files of the store that the manifest does not name. Other files stay."""
     known = {part.name for part in manifest.parts}
     with translated(f"clean {directory}"):
         for path in (directory / PARTS).iterdir():
-            if path.name not in known:
+            if _OWN_PART.fullmatch(path.name) and path.name not in known:
                 path.unlink()
         for path in directory.iterdir():
-            if path.name.startswith(("tail-", "manifest.json.")) and path.name != manifest.tail_name:
+            if _OWN_FILE.fullmatch(path.name) and path.name != manifest.tail_name:
                 path.unlink()
     sync_directory(directory / PARTS)
     sync_directory(directory)

@@ -29,6 +29,8 @@ HISTORY_REQUESTS_FILE_BYTES: Final = 16 * MIB
 TABLES_MAX: Final = 64
 """More pieces of what is in memory are made one; a query pays for each."""
 _TAIL: Final = "tail.arrow"
+_NUMBER: Final = "[0-9]" * 10
+"""The name of a sealed file. Files with other names are the user's, and are neither read nor removed."""
 
 
 class RequestLog:
@@ -46,9 +48,9 @@ class RequestLog:
         """Files that no new query sees. They go with the next ones, when those that read them have ended."""
         with translated(f"open {self._directory}"):
             self._directory.mkdir(mode=0o700, exist_ok=True)
-            for unfinished in self._directory.glob("*.new"):
+            for unfinished in self._directory.glob(f"{_NUMBER}.new"):
                 unfinished.unlink()
-            self._files = sorted(self._directory.glob("*.parquet"))
+            self._files = sorted(self._directory.glob(f"{_NUMBER}.parquet"))
             self._tables = [pa.Table.from_batches([batch]) for batch in _batches(self._directory / _TAIL)]
             self._begin()
 

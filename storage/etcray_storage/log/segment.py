@@ -172,4 +172,5 @@ def remove_database(path: Path) -> None:
     goes first: a WAL without its database is refused, a database without its WAL would be believed."""
     path.unlink(missing_ok=True)
     for sibling in sorted(path.parent.glob(f"{path.name}.*")):
-        sibling.unlink()
+        if re.fullmatch(r"(\.(wal|checkpoint|recovery))+", sibling.name.removeprefix(path.name)):
+            sibling.unlink()
