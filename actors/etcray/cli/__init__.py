@@ -38,7 +38,7 @@ How it is built
     member       changes of the membership
     top          which prefixes grow
     backups      one now, and whether those that there are are whole
-    migration    from a running etcd to another cluster
+    migration    the output of `etcray migrate`; `migration_commands` has its options
     recover      a lost majority, offline
     sql          one query; `sql_prompt` many; `tables` prints results in every format
     history      log and diff; `history_export`, `history_restore`, `history_status`

@@ -1,0 +1,178 @@
+# etcray: pure
+"""What to write to the target, and in which revision."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from etcray.client.results import KeyValue
+from etcray_storage.limits import KIB, REQUEST_BYTES_MAX
+
+MARKER: Final = b"\0etcray-migrate"
+"""Exists at the target during a copy. Its value is the revision that wrote it."""
+
+TXN_CHANGES_MAX: Final = 64 * 64 - 1
+"""With a limit of 128 operations, a transaction can hold 64 nested ones of 64 each. One is for the marker."""
+TXN_BYTES_MAX: Final = REQUEST_BYTES_MAX - KIB
+DELETIONS_PER_REVISION: Final = 1_024
+"""A copy cannot know when a key was deleted, so it spreads deletions over the first revisions."""
+_FRAMING_BYTES: Final = 48
+
+Pair = tuple[KeyValue | None, KeyValue | None]
+"""One key at the target and at the source."""
+
+
+class Change(NamedTuple):
+    """A put, or a deletion if `value` is None."""
+
+    revision: int
+    """The earliest revision of the target in which it may be written."""
+    key: bytes
+    value: bytes | None = None
+    lease: int = 0
+    range_end: bytes = b""
+
+    @property
+    def size(self) -> int:
+        """An upper bound of its bytes in a transaction, including a comparison of its key."""
+        return 2 * (len(self.key) + len(self.range_end)) + len(self.value or b"") + _FRAMING_BYTES
+
+
+def side_by_side(target: Iterator[KeyValue], source: Iterator[KeyValue]) -> Iterator[Pair]:
+    """Merge two sequences that are sorted by key."""
+    old, new = next(target, None), next(source, None)
+    while old is not None or new is not None:
+        if new is None or (old is not None and old.key < new.key):
+            yield old, None
+            old = next(target, None)
+        elif old is None or new.key < old.key:
+            yield None, new
+            new = next(source, None)
+        else:
+            yield old, new
+            old, new = next(target, None), next(source, None)
+
+
+def same_content(old: KeyValue | None, new: KeyValue | None) -> bool:
+    return old is not None and new is not None and (old.value, old.lease) == (new.value, new.lease)
+
+
+def identical(old: KeyValue | None, new: KeyValue | None) -> bool:
+    """Same content and same revisions. Versions are not compared: a copy does not keep them."""
+    if old is None or new is None or not same_content(old, new):
+        return False
+    return (old.create_revision, old.mod_revision) == (new.create_revision, new.mod_revision)
+
+
+def is_current(old: KeyValue | None, new: KeyValue | None, *, keep_revisions: bool) -> bool:
+    """Whether the target's key can stay. A mod_revision below the source's could be one that a client
+    remembers for an older value, and its compare-and-swap would then succeed."""
+    if old is None or new is None or not same_content(old, new):
+        return False
+    return not keep_revisions or old.mod_revision >= new.mod_revision
+
+
+class Ownership:
+    """Collects evidence on whether the keys that a copy would overwrite or delete came from the source."""
+
+    def __init__(self) -> None:
+        self._shared = 0
+        """Both sides have the same history up to this revision."""
+        self._unrelated = 0
+        """The newest write to a key that is not an earlier version of a key of the source."""
+        self._newest: KeyValue | None = None
+
+    def observe(self, old: KeyValue | None, new: KeyValue | None) -> None:
+        if old is None:
+            return
+        if old.key == MARKER or identical(old, new):
+            self._shared = max(self._shared, old.mod_revision)
+        elif not same_content(old, new):
+            if self._newest is None or old.mod_revision > self._newest.mod_revision:
+                self._newest = old
+            if new is None or new.create_revision != old.create_revision or new.version <= old.version:
+                self._unrelated = max(self._unrelated, old.mod_revision)
+
+    @property
+    def suspect(self) -> KeyValue | None:
+        """The most recently written key that would be lost, unless it is from the shared history. If the
+        source once had exactly this version, all older ones came from the source too."""
+        newest = self._newest
+        return newest if newest is not None and newest.mod_revision > self._shared else None
+
+    @property
+    def has_only_earlier_versions(self) -> bool:
+        """Weaker evidence, for a source that has compacted the suspect's revision."""
+        return self._shared > 0 and self._unrelated <= self._shared
+
+
+def changes_for(pairs: Iterable[Pair], start: int, goal: int, *, keep_revisions: bool) -> Iterator[Change]:
+    """What turns the target at revision `start` into the source at revision `goal`, in key order."""
+    deletions = 0
+
+    def deletion(key: bytes, last_key: bytes, before: int) -> Change:
+        nonlocal deletions
+        revision = min(start + 1 + deletions // DELETIONS_PER_REVISION, before - 1) if keep_revisions else 0
+        deletions += 1
+        return Change(revision, key, range_end=b"" if key == last_key else last_key + b"\0")
+
+    run: tuple[bytes, bytes] | None = None  # first and last of consecutive keys that only the target has
+    for old, new in pairs:
+        if run is not None and (new is not None or (old is not None and run[0] < MARKER <= old.key)):
+            yield deletion(*run, before=goal + 1)
+            run = None
+        if new is None:
+            if old is not None and old.key != MARKER:
+                run = (old.key if run is None else run[0], old.key)
+        elif not is_current(old, new, keep_revisions=keep_revisions):
+            if keep_revisions and new.create_revision > start + (old is not None):
+                if old is not None:
+                    yield deletion(new.key, new.key, before=new.create_revision)
+                if new.create_revision < new.mod_revision:
+                    # Locks and elections order their waiters by create_revision.
+                    yield Change(new.create_revision, new.key, b"")
+            yield Change(new.mod_revision if keep_revisions else 0, new.key, new.value, new.lease)
+    if run is not None:
+        yield deletion(*run, before=goal + 1)
+
+
+def transactions(changes: Iterable[Change], start: int, goal: int) -> Iterator[list[Change]]:
+    """One list for each revision after `start`, at least up to `goal`; an empty list only fills a revision.
+
+    `changes` are sorted by revision. A change whose revision is past or full goes into the next with room."""
+    revision = start + 1
+    batch: list[Change] = []
+    keys: set[bytes] = set()
+    size = 0
+    for change in changes:
+        is_full = len(batch) == TXN_CHANGES_MAX or size + change.size > TXN_BYTES_MAX or change.key in keys
+        while change.revision > revision or (batch and is_full):
+            yield batch
+            revision, batch, keys, size = revision + 1, [], set(), 0
+        batch.append(change)
+        keys.add(change.key)
+        size += change.size
+    if batch:
+        yield batch
+        revision += 1
+    for _ in range(revision, goal + 1):
+        yield []
+
+
+class Comparison:
+    """The result of comparing all keys."""
+
+    def __init__(self, pairs: Iterable[Pair], *, keep_revisions: bool) -> None:
+        self.keys = 0
+        self.difference: bytes | None = None
+        """The first key that differs; the comparison stops there."""
+        self.same_revisions = True
+        self.other_versions = 0
+        for old, new in pairs:
+            if old is None or new is None or not is_current(old, new, keep_revisions=keep_revisions):
+                self.difference = next(pair.key for pair in (old, new) if pair is not None)
+                return
+            self.keys += 1
+            self.same_revisions &= identical(old, new)
+            self.other_versions += old.version != new.version

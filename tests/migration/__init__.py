@@ -1,0 +1,1 @@
+"""`etcray migrate`, from real etcd releases."""
