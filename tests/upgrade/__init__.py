@@ -7,9 +7,9 @@ routes, metrics with their types and labels, SQL tables and columns.
 included. Members of two versions serve together during an upgrade, so messages may only grow.
 
 `stored_by_COMMIT.tar.xz` is the data directory of three members as SIGKILL leaves it (`stored`): journals,
-segments, a write-ahead log, defragmented tables, a compaction, leases, and a history with parts and a
-tail. Since 7824fbb it also has users, a TLS certificate, a prefix quota, an audit trail and backups.
-`expected.json` in it is what clients were told.
+segments, defragmented tables, a compaction, leases and a history. That of 8399d82 has a write-ahead log of
+DuckDB and history parts; that of 7824fbb has users, a TLS certificate, a prefix quota, an audit trail and
+backups. `expected.json` in it is what clients were told.
 
 Recorded files never change; a new release adds its own.
 """

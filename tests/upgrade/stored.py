@@ -7,6 +7,7 @@ import ipaddress
 import json
 import os
 import random
+import re
 import shutil
 import signal
 import tarfile
@@ -194,6 +195,8 @@ def record(archive: Path) -> None:
         (copy / "expected.json").write_text(json.dumps(expected))
         for stored in copy.rglob("cluster.json"):
             stored.write_text(stored.read_text().replace(str(live), PLACEHOLDER))
+        for log in copy.rglob("*.log"):  # they name temporary files of Ray
+            log.write_text(re.sub(r'output="[^"]*"', 'output="worker.err"', log.read_text()))
         with tarfile.open(archive, "w:xz") as tar:
             for path in sorted(copy.iterdir()):
                 tar.add(path, path.name, filter=anonymous)
