@@ -68,6 +68,7 @@ def etcdctl_program(version: str = "") -> Path | None:
 
 def require_release(program: str, at_least: str = "3.4") -> Distribution:
     """The newest release that has this program. Skips the test if there is none, or only an older one."""
+    __tracebackhide__ = True
     for found in distributions():
         if getattr(found, program) and numbers(found.version) >= numbers(at_least):
             return found
@@ -76,11 +77,13 @@ def require_release(program: str, at_least: str = "3.4") -> Distribution:
 
 def require_etcd(at_least: str = "3.4") -> Path:
     """The newest etcd, or the test is skipped."""
+    __tracebackhide__ = True
     return require_release("etcd", at_least).etcd
 
 
 def require_etcdctl(at_least: str = "3.4") -> Path:
     """The newest etcdctl, or the test is skipped."""
+    __tracebackhide__ = True
     return require_release("etcdctl", at_least).etcdctl
 
 

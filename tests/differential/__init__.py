@@ -5,7 +5,7 @@ option, odd numbers and sizes at the limits. `comparison` sends each to both sid
 that both stores go through the same history. The code, the message and the whole response must be
 equal, `header.revision` included; only the ids and the term in the header are left out.
 
-The oracle is an older etcd (3.5.1, or what else is installed) while etcray speaks as 3.7 does. What is
+In the test suite the oracle is a record of etcd 3.7's answers; by hand it is any etcd on PATH. What is
 meant to differ is in the tables of `meant`, each entry with its reason and a predicate on the request
 and both answers. Add to them only what a newer etcd, or a decision of etcray's, really explains.
 
@@ -18,7 +18,6 @@ By hand:
 
 A run is repeated by its seed, and a shorter run of a seed is a prefix of a longer one. `--shrink`
 takes requests out, on fresh stores each time, until only those are left that make the difference.
-`ETCRAY_DIFFERENTIAL_REQUESTS` makes the run in the test suite longer or shorter.
 
 With `--users` the requests are those of several users, whose rights change meanwhile, and the oracle has
 to be a 3.7, because older ones have holes there. What one has answered is kept for every run (`recorded`):

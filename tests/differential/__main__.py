@@ -23,7 +23,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.differential", description=__doc__)
     parser.add_argument("--requests", type=int, default=20_000)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--oracle", default="3.5", help="version of an installed etcd (default: 3.5)")
+    parser.add_argument("--oracle", default="", help="version of an etcd on PATH (default: the newest)")
     parser.add_argument(
         "--subject",
         default="member",

@@ -68,7 +68,7 @@ class Recorded:
 
     def start(self, call: Call) -> Known:
         line = next(self._lines)
-        assert line.asked == _name(call), f"other requests were recorded; see {__name__}.ANSWERS"
+        assert line.asked == _name(call), "other requests were recorded; see ANSWERS and tests.recorded"
         response = None if line.response is None else METHODS[type(call.request)][1].FromString(line.response)
         return Known(Answer(Code(line.code), line.message, response))
 

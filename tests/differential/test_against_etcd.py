@@ -2,29 +2,31 @@
 
 from __future__ import annotations
 
-import os
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from tests.differential import stores
+from tests.differential.calls import Side
 from tests.differential.comparison import Comparison
 from tests.differential.meant import MEANT, UNASKED
+from tests.differential.recorded import Recorded, Recorder
 from tests.differential.stores import Store
-from tests.etcd_tools import etcd_program
+from tests.etcd_tools import distributions
+from tests.recorded import FOLDER, ORACLE, oracle
 
 SEEDS = (1, 2, 3, 4)
 """Several short histories find more than one long one: a store is never young again."""
 
-REQUESTS = int(os.environ.get("ETCRAY_DIFFERENTIAL_REQUESTS", "4000"))
-"""In all."""
+REQUESTS = 1_000
+"""Of each history."""
 
-needs_etcd_3_5 = pytest.mark.skipif(etcd_program("3.5") is None, reason="etcd 3.5 is not installed")
-needs_etcd_3_4 = pytest.mark.skipif(etcd_program("3.4") is None, reason="etcd 3.4 is not installed")
+RELEASES = [found.version for found in distributions() if found.etcd is not None]
 
 
-def compare(comparison: Comparison, oracle: Store, subject: Store, seed: int, requests: int) -> None:
-    with oracle() as first, subject() as second:
+def compare(comparison: Comparison, etcd: Store, subject: Store, seed: int, requests: int) -> None:
+    with etcd() as first, subject() as second:
         difference = comparison.generated(first, second, seed, requests)
     if difference is not None:
         pytest.fail(f"seed {seed}, {difference.describe()}")
@@ -32,19 +34,34 @@ def compare(comparison: Comparison, oracle: Store, subject: Store, seed: int, re
     assert comparison.tally.requests == requests
 
 
-@needs_etcd_3_5
+def recorded(comparison: Comparison, seed: int) -> Store:
+    """What etcd 3.7 answered to the history of this seed."""
+    path = FOLDER / f"requests_{seed}"
+    if ORACLE:
+        with oracle() as endpoint, Side(endpoint) as side:
+            recorder = Recorder(side)
+            list(comparison.recorded(recorder, seed, REQUESTS))
+        recorder.save(path, seed, REQUESTS)
+    return lambda: nullcontext(Recorded(path))
+
+
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_member_answers_as_etcd_does(seed: int, tmp_path: Path) -> None:
-    requests = REQUESTS // len(SEEDS)
-    compare(Comparison(), stores.etcd("3.5", tmp_path), stores.one_member(), seed, requests)
+def test_a_member_answers_as_etcd_does(seed: int) -> None:
+    comparison = Comparison()
+    compare(comparison, recorded(comparison, seed), stores.one_member(), seed, REQUESTS)
 
 
-@needs_etcd_3_5
-@needs_etcd_3_4
-def test_two_releases_of_etcd_agree_with_each_other(tmp_path: Path) -> None:
-    """So what the comparison finds is about etcray and not about the comparison."""
+@pytest.mark.slow
+@pytest.mark.skipif(not RELEASES, reason="no etcd on PATH")
+@pytest.mark.parametrize("version", RELEASES or [""])
+def test_two_releases_of_etcd_agree_with_each_other(version: str, tmp_path: Path) -> None:
+    """So what the comparison finds is about etcray, and not about the comparison or the record."""
     comparison = Comparison(subject_is_etcd=True)
-    compare(comparison, stores.etcd("3.5", tmp_path), stores.etcd("3.4", tmp_path), 5, 1_000)
+    record = recorded(comparison, 5)
+    with stores.etcd(version, tmp_path)() as installed, record() as newest:
+        # The older release is the oracle: `meant` explains differences in that direction.
+        difference = comparison.generated(installed, newest, 5, REQUESTS)
+    assert difference is None, difference.describe()
 
 
 def test_every_meant_difference_has_a_name_of_its_own_and_a_reason() -> None:

@@ -1,21 +1,22 @@
-"""The JSON gateway beside a real etcd's: the same requests to both, and equal answers.
+"""The JSON gateway beside etcd's: the same requests to both, and equal answers.
 
-Ids of the cluster, the member and leases, the term and the size of the database differ by nature. Where
-etcd 3.7, whose API this is, differs from the 3.5 that is the oracle, the request is not here.
+Well-formed requests are compared with recorded answers of etcd 3.7. Malformed ones are refused as by etcd
+3.4 and 3.5, whose JSON parser 3.6 replaced, so their wording is compared with such an etcd on PATH.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from etcray_bench.etcd import EtcdCluster, find_etcd
+from etcray_bench.etcd import EtcdCluster
+from tests.etcd_tools import etcd_program
 from tests.gateway.json_calls import JsonStream, b64, post, request
 from tests.gateway.serving import ServingGateway
+from tests.recorded import answers_of_etcd, as_json
 
 KEY, OTHER, ALL = b64(b"foo"), b64(b"zoo"), b64(b"\0")
 LEASE = 7_777
@@ -23,9 +24,11 @@ BY_NATURE = {"cluster_id", "member_id", "raft_term"}
 
 
 @pytest.fixture(scope="module")
-def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    directory: Path = tmp_path_factory.mktemp("etcd")
-    with EtcdCluster(directory, members=1, binary=find_etcd("3.5")) as cluster:
+def old_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    program = etcd_program("3.5") or etcd_program("3.4")
+    if program is None:
+        pytest.skip("no etcd 3.4 or 3.5 on PATH")
+    with EtcdCluster(tmp_path_factory.mktemp("etcd"), members=1, binary=program) as cluster:
         yield cluster.endpoints[0]
 
 
@@ -161,34 +164,72 @@ MALFORMED: list[tuple[str, str]] = [
 ]  # fmt: skip
 
 
-def test_one_history_gives_the_same_answers(etcd: str, ours: str) -> None:
-    for number, (path, body) in enumerate(HISTORY):
-        expected = comparable(*post(etcd, path, body))
-        assert comparable(*post(ours, path, body)) == expected, f"request {number}: {path} {body}"
+ANSWERED_AS_BEFORE_3_6 = {
+    ("kv/range", '{"key":"Zm9v","limit":1e3}'): 400,
+    ("kv/range", '{"key":"Zm9v","sort_order":"UP"}'): 400,
+    ("kv/range", '{"key":"Zm9v","sort_order":1.0}'): 400,
+    ("kv/range", '{"key":"Zm9v","sort_order":"1"}'): 400,
+    ("kv/range", '{"key":"Zm9v","key":"YQ=="}'): 200,
+    ("lease/keepalive", "x"): 500,
+    ("lease/keepalive", '{"ID":"x"}'): 500,
+    ("watch", "x"): 500,
+}
+"""Requests whose status is another at etcd 3.7, which does not answer the last one at all."""
+
+
+def as_since_3_6(answer: tuple[int, Any]) -> tuple[int, Any]:
+    """etcray repeats `message` as `error`, as 3.5 did, because clients read it."""
+    status, lines = answer
+    if status != 200 and "error" in lines[0]:
+        assert lines[0].pop("error") == lines[0]["message"]
+    return status, lines
+
+
+def test_one_history_gives_the_same_answers() -> None:
+    def ask(address: str) -> list[Any]:
+        return [comparable(*post(address, path, body)) for path, body in HISTORY]
+
+    with ServingGateway() as serving:
+        answers = ask(serving.address)
+    for sent, answer, expected in zip(HISTORY, answers, answers_of_etcd("json_history", ask), strict=True):
+        assert as_json(as_since_3_6(answer)) == expected, sent
+
+
+def test_malformed_requests_get_the_same_status(ours: str) -> None:
+    def ask(address: str) -> dict[str, int]:
+        asked = [one for one in MALFORMED if one not in ANSWERED_AS_BEFORE_3_6]
+        return {f"{path} {body}": post(address, path, body).status for path, body in asked}
+
+    assert ask(ours) == answers_of_etcd("json_malformed", ask)
+    assert {one: post(ours, *one).status for one in ANSWERED_AS_BEFORE_3_6} == ANSWERED_AS_BEFORE_3_6
 
 
 @pytest.mark.parametrize(("path", "body"), MALFORMED)
-def test_malformed_requests_are_refused_in_the_same_words(etcd: str, ours: str, path: str, body: str) -> None:
-    expected, actual = post(etcd, path, body), post(ours, path, body)
-    if expected.status == 200:
-        assert actual.status == 200
-    else:
+def test_malformed_requests_are_refused_in_the_same_words(
+    old_etcd: str, ours: str, path: str, body: str
+) -> None:
+    expected, actual = post(old_etcd, path, body), post(ours, path, body)
+    assert actual.status == expected.status
+    # 3.4 and 3.5 have different names for an enum's Go type.
+    if expected.status != 200 and "sort_order" not in body:
         assert comparable(*actual) == comparable(*expected)
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "OPTIONS"])
 @pytest.mark.parametrize("path", ["/v3/kv/range", "/v3/nothing", "/v3/kv/range/", "/nothing", "/health"])
-def test_other_methods_and_paths_are_refused_alike(etcd: str, ours: str, method: str, path: str) -> None:
-    expected, actual = request(etcd, method, path), request(ours, method, path)
-    assert (actual.status, actual.body.strip()) == (expected.status, expected.body.strip())
+def test_other_methods_and_paths_are_refused_alike(old_etcd: str, ours: str, method: str, path: str) -> None:
+    expected, actual = request(old_etcd, method, path), request(ours, method, path)
+    assert actual.status == expected.status
+    if (method, path) != ("GET", "/health"):  # it has a field more since 3.5
+        assert actual.body.strip() == expected.body.strip()
 
 
-def test_watch_brings_the_same_lines(etcd: str, ours: str) -> None:
+def test_watch_brings_the_same_lines(ours: str) -> None:
     create = {"key": b64(b"w"), "range_end": b64(b"x"), "prev_kv": True, "filters": []}
     only_puts = {"key": b64(b"w"), "range_end": b64(b"x"), "watch_id": "7", "filters": ["NODELETE"]}
     body = json.dumps({"create_request": create}) + json.dumps({"createRequest": only_puts})
-    seen: list[Any] = []
-    for address in (etcd, ours):
+
+    def ask(address: str) -> Any:
         with JsonStream(address, "watch", body) as stream:
             created = [stream.next()["result"], stream.next()["result"]]
             base = int(created[0]["header"]["revision"])
@@ -199,8 +240,9 @@ def test_watch_brings_the_same_lines(etcd: str, ours: str) -> None:
             while (len(events["0"]), len(events["7"])) != (3, 2):  # several may come in one line
                 result = stream.next()["result"]
                 events[result.get("watch_id", "0")] += result["events"]
-        seen.append((relative(without_ids(created), base), relative(events, base)))
-    assert seen[0] == seen[1]
+        return [relative(without_ids(created), base), relative(events, base)]
+
+    assert ask(ours) == answers_of_etcd("json_watch", ask)
 
 
 REVISIONS = {"revision", "create_revision", "mod_revision"}
@@ -216,10 +258,10 @@ def relative(value: Any, base: int) -> Any:
     return [relative(item, base) for item in value] if isinstance(value, list) else value
 
 
-def test_election_is_observed_alike(etcd: str, ours: str) -> None:
+def test_election_is_observed_alike(ours: str) -> None:
     name = {"name": b64(b"observed")}
-    lines: list[list[Any]] = []
-    for address in (etcd, ours):
+
+    def ask(address: str) -> Any:
         for lease in (501, 502):
             post(address, "lease/grant", {"TTL": 100, "ID": lease})
         won = post(address, "election/campaign", {**name, "lease": 501, "value": b64(b"a")}).fields
@@ -231,10 +273,13 @@ def test_election_is_observed_alike(etcd: str, ours: str) -> None:
             post(address, "election/resign", {"leader": won["leader"]})
             post(address, "election/campaign", {**name, "lease": 502, "value": b64(b"c")})
             got.append(stream.next())
-        lines.append([relative(without_ids(line), base) for line in got])
-    assert lines[0] == lines[1]
+        return [relative(without_ids(line), base) for line in got]
+
+    assert ask(ours) == answers_of_etcd("json_election", ask)
 
 
-def test_version_and_health_are_told_alike(etcd: str, ours: str) -> None:
-    assert request(ours, "GET", "/health") == request(etcd, "GET", "/health")
-    assert request(ours, "GET", "/version").fields.keys() >= request(etcd, "GET", "/version").fields.keys()
+def test_version_and_health_are_told_alike(ours: str) -> None:
+    def ask(address: str) -> Any:
+        return [list(request(address, "GET", "/health")), sorted(request(address, "GET", "/version").fields)]
+
+    assert ask(ours) == answers_of_etcd("json_health", ask)

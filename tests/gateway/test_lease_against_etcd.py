@@ -1,4 +1,4 @@
-"""Lease requests beside a real etcd: one seeded history for both, and every answer compared.
+"""Lease requests beside etcd's recorded answers: one seeded history, and every answer compared.
 
 Few ids and few keys, so that they collide. What differs by nature is left out: the ids in headers, and
 seconds that passed in between (granted TTLs are long, and remaining ones are compared roughly).
@@ -6,20 +6,18 @@ seconds that passed in between (granted TTLs are long, and remaining ones are co
 
 from __future__ import annotations
 
-import os
 import random
-from collections.abc import Iterator
 from typing import Any, Final
 
 import grpc
 import pytest
 from google.protobuf.message import Message
 
-from etcray_bench.etcd import EtcdCluster, find_etcd
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.gateway.serving import ServingGateway
+from tests.recorded import answers_of_etcd
 
-REQUESTS: Final = int(os.environ.get("ETCRAY_LEASE_REQUESTS", "1500"))
+REQUESTS: Final = 1500
 PASSED_SECONDS_MAX: Final = 300
 LEASES: Final = (1, 2, 3, -4, 1 << 62)
 KEYS: Final = (b"a", b"b", b"c")
@@ -33,17 +31,6 @@ RESULTS: Final[tuple[rpc.Compare.CompareResult, ...]] = (
 LONG_TTLS: Final = (10_000, 20_000)
 
 Exchange = tuple[str, Message, type[Message]]
-
-
-@pytest.fixture
-def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Any, Any]]:
-    with (
-        EtcdCluster(tmp_path_factory.mktemp("etcd"), members=1, binary=find_etcd("3.5")) as cluster,
-        ServingGateway() as serving,
-        grpc.insecure_channel(cluster.endpoints[0]) as theirs,
-        grpc.insecure_channel(serving.address) as ours,
-    ):
-        yield theirs, ours
 
 
 def request(rng: random.Random) -> Exchange:
@@ -93,12 +80,14 @@ def txn(rng: random.Random, lease: int, key: bytes) -> rpc.TxnRequest:
     return rpc.TxnRequest(compare=[compare], success=branches[0], failure=branches[1])
 
 
-def outcomes(both: tuple[Any, Any], exchange: Exchange) -> list[tuple[Any, str, Message]]:
-    """Of both, which work at the same time."""
-    path, message, response_type = exchange
-    methods = [channel.unary_stream(f"/etcdserverpb.{path}", None, None) for channel in both]
-    calls = [method(message.SerializeToString(), timeout=10) for method in methods]
-    return [outcome(call, response_type()) for call in calls]
+def outcomes(endpoint: str, exchanges: list[Exchange]) -> list[list[str]]:
+    found = []
+    with grpc.insecure_channel(endpoint) as channel:
+        for path, message, response_type in exchanges:
+            method = channel.unary_stream(f"/etcdserverpb.{path}", None, None)
+            code, text, response = outcome(method(message.SerializeToString(), timeout=10), response_type())
+            found.append([code.name, text, str(response)])
+    return found
 
 
 def outcome(call: Any, response: Message) -> tuple[Any, str, Message]:
@@ -122,19 +111,20 @@ def outcome(call: Any, response: Message) -> tuple[Any, str, Message]:
     return grpc.StatusCode.OK, "", response
 
 
-@pytest.mark.sample(1)
+def compare(name: str, exchanges: list[Exchange]) -> None:
+    theirs = answers_of_etcd(name, lambda endpoint: outcomes(endpoint, exchanges))
+    with ServingGateway() as serving:
+        ours = outcomes(serving.address, exchanges)
+    for number, (exchange, actual, expected) in enumerate(zip(exchanges, ours, theirs, strict=True)):
+        assert actual == expected, f"request {number}: {exchange[0]} {exchange[1]}"
+
+
 @pytest.mark.parametrize("seed", [1, 2])
-def test_one_history_of_leases_gives_the_same_answers(both: tuple[Any, Any], seed: int) -> None:
+def test_one_history_of_leases_gives_the_same_answers(seed: int) -> None:
     rng = random.Random(seed)
-    for number in range(REQUESTS):
-        exchange = request(rng)
-        expected, actual = outcomes(both, exchange)
-        assert actual == expected, f"seed {seed}, request {number}: {exchange[0]} {exchange[1]}"
+    compare(f"leases_{seed}", [request(rng) for _ in range(REQUESTS)])
 
 
-def test_odd_lives_are_raised_or_refused_alike(both: tuple[Any, Any]) -> None:
-    for number, ttl in enumerate(TTLS):
-        grant = rpc.LeaseGrantRequest(TTL=ttl, ID=100 + number)
-        exchange = ("Lease/LeaseGrant", grant, rpc.LeaseGrantResponse)
-        expected, actual = outcomes(both, exchange)
-        assert actual == expected, f"TTL {ttl}"
+def test_odd_lives_are_raised_or_refused_alike() -> None:
+    grants = [rpc.LeaseGrantRequest(TTL=ttl, ID=100 + number) for number, ttl in enumerate(TTLS)]
+    compare("lease_ttls", [("Lease/LeaseGrant", grant, rpc.LeaseGrantResponse) for grant in grants])

@@ -13,7 +13,7 @@ import pytest
 
 from etcray_bench.results.reading import read_runs
 from etcray_bench.results.store import ResultsError
-from tests.etcd_tools import etcd_program
+from tests.etcd_tools import require_etcd
 
 SIZES = (1_000, 2_000, 3_000, 4_000)
 COMMAND = "from etcray_bench.experiments.commands import experiment_app; experiment_app()"
@@ -68,8 +68,7 @@ def wait_for_points(path: Path, count: int, process: subprocess.Popen[bytes]) ->
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGINT])
 def test_an_interrupted_sweep_goes_on_where_it_was(tmp_path: Path, how: signal.Signals) -> None:
-    if etcd_program("3.5") is None:
-        pytest.skip("etcd 3.5 is not installed")
+    require_etcd()
     path, data = tmp_path / "results.duckdb", tmp_path / "data"
     data.mkdir()
     with subprocess.Popen(arguments(path, data), stderr=subprocess.DEVNULL) as sweep:

@@ -6,18 +6,19 @@ import json
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from etcray.client import Client, FutureRevisionError
 from etcray.gateway.metrics.targets import list_targets
-from etcray_bench.etcd import EtcdCluster
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.types import MemberId
-from tests.etcd_tools import etcd_program, etcdctl_program, run_etcdctl
+from tests.etcd_tools import require_etcdctl, run_etcdctl
 from tests.member.local_cluster import wait_for
 from tests.metrics.reading import Family, read_page
 from tests.metrics.served_cluster import ServedCluster
+from tests.recorded import answers_of_etcd
 
 
 @pytest.fixture
@@ -142,35 +143,37 @@ def test_targets_are_the_same_at_each_gateway_and_name_everybody_once() -> None:
     ]
 
 
-@pytest.mark.skipif(etcd_program("3.5") is None, reason="no etcd 3.5 is installed")
-def test_names_mean_what_they_mean_at_etcd(cluster: ServedCluster, tmp_path: Path) -> None:
+def shapes_at(endpoint: str) -> dict[str, list[Any]]:
+    """After a put, each metric's type and, if it has samples, its labels and bucket bounds."""
+    with Client(endpoint) as client:
+        client.put("key", "v")
+
+    def shown() -> dict[str, Family] | None:
+        found = read(f"http://{endpoint}/metrics")
+        return found if "etcd_network_peer_round_trip_time_seconds" in found else None
+
+    return {
+        name: [one.kind, *([sorted(one.label_names), sorted(one.bounds)] if one.samples else [])]
+        for name, one in wait_for(shown, "a round trip between members").items()
+    }
+
+
+def test_names_mean_what_they_mean_at_etcd(cluster: ServedCluster) -> None:
     """Types, labels and ranges of all that both have; and what etcd's rules and dashboard use is there."""
-    with EtcdCluster(tmp_path / "etcd", members=2) as etcd:
-        with Client(etcd.endpoints[0]) as client, Client(cluster.address) as own_client:
-            client.put("key", "v")
-            own_client.put("key", "v")
-
-        def shown() -> dict[str, Family] | None:
-            found = read(f"http://{etcd.endpoints[0]}/metrics")
-            return found if "etcd_network_peer_round_trip_time_seconds" in found else None
-
-        theirs = wait_for(shown, "a round trip between etcd's members")
-    ours = page(cluster)
+    theirs = answers_of_etcd("metrics", shapes_at, members=2)
+    ours = shapes_at(cluster.address)
     used = (Path(__file__).parent / "used_by_etcds_rules.txt").read_text().split()
     assert not set(used) - ours.keys()
     seldom = {"grpc_server_handling_seconds", "etcd_network_peer_sent_failures_total"}
     assert set(used) - theirs.keys() <= seldom, "which etcd has on demand, or when there are some"
     for name in ours.keys() & theirs.keys():
-        our, their = ours[name], theirs[name]
-        assert (name, our.kind) == (name, their.kind)
-        if our.samples and their.samples:
-            assert (name, our.label_names, our.bounds) == (name, their.label_names, their.bounds)
+        known = min(len(ours[name]), len(theirs[name]))
+        assert ours[name][:known] == theirs[name][:known], name
 
 
-@pytest.mark.skipif(etcdctl_program("3.5") is None, reason="no etcdctl 3.5 is installed")
+@pytest.mark.slow
 def test_etcdctl_reads_how_much_memory_a_load_takes(tmp_path: Path) -> None:
-    program = etcdctl_program("3.5")
-    assert program is not None
+    program = require_etcdctl()
     with ServedCluster(tmp_path, 1) as cluster:  # the least load that it knows are 10,000 puts
         done = run_etcdctl(program, cluster.address, "check", "datascale", "--load=s")
     assert done.returncode == 0, done.stderr

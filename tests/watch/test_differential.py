@@ -1,4 +1,4 @@
-"""The same watch scripts against a real etcd and a gateway: each watcher must be told the same.
+"""The same watch scripts against a gateway and, recorded, against etcd: each watcher is told the same.
 
 Compared per watcher: the answers about it, with their header revisions where etcd's do not depend on time,
 and all its events, flattened, because how they are cut into responses depends on time."""
@@ -8,41 +8,23 @@ from __future__ import annotations
 import queue
 import random
 import re
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import grpc
 import pytest
 
-from etcray_bench.etcd import EtcdCluster
 from etcray_storage.proto import rpc_pb2 as rpc
-from tests.etcd_tools import etcd_program
 from tests.gateway.grpc_calls import KV, unary
 from tests.gateway.json_calls import request
 from tests.gateway.serving import ServingGateway, until
 from tests.gateway.watch_calls import WatchConversation
-
-PROGRAM = etcd_program("3.5")
-pytestmark = pytest.mark.skipif(PROGRAM is None, reason="etcd 3.5 is not installed")
+from tests.recorded import answers_of_etcd, as_json
 
 KEYS = [b"a", b"a1", b"a2", b"b", b"c"]
 RANGES = [(b"a", b""), (b"a", b"b"), (b"b", b"\0"), (b"\0", b"\0"), (b"a1", b"c"), (b"", b""), (b"b", b"a")]
 FILTERS = [[], [], [rpc.WatchCreateRequest.NOPUT], [rpc.WatchCreateRequest.NODELETE]]
 SENTINEL = b"zzz"
 BEHIND = re.compile(r"^etcd_debugging_mvcc_slow_watcher_total [1-9]", re.MULTILINE)
-
-
-@pytest.fixture(scope="module")
-def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with EtcdCluster(tmp_path_factory.mktemp("etcd"), members=1, binary=PROGRAM) as cluster:
-        yield cluster.endpoints[0]
-
-
-@pytest.fixture(scope="module")
-def gateway() -> Iterator[str]:
-    with ServingGateway() as serving:
-        yield serving.address
 
 
 class Side:
@@ -196,11 +178,12 @@ def run(address: str, steps: list[tuple[str, Any]], compact_at: int | None) -> d
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_watchers_are_told_what_etcd_tells_them(etcd: str, gateway: str, seed: int) -> None:
+def test_watchers_are_told_what_etcd_tells_them(seed: int) -> None:
     steps = script(random.Random(seed))
     compact_at = 25 if seed % 2 else None
-    with ThreadPoolExecutor() as both:  # most of the time they wait until nothing more comes
-        ours, theirs = both.map(lambda address: run(address, steps, compact_at), (gateway, etcd))
+    theirs = answers_of_etcd(f"watches_{seed}", lambda endpoint: run(endpoint, steps, compact_at))
+    with ServingGateway() as serving:
+        ours = as_json(run(serving.address, steps, compact_at))
     assert ours.keys() == theirs.keys()
     for watch_id, told in theirs.items():
         assert ours[watch_id] == told, f"watcher {watch_id}"
