@@ -1,4 +1,4 @@
-"""What holds for every test: nothing is left outside its temporary folders, and who may run beside whom."""
+"""What holds for every test: it leaves nothing outside its temporary folders, and it is in one ring."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import sys
 import tempfile
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
-from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +16,7 @@ import pytest
 from hypothesis import settings
 
 from etcray_bench.etcd import EtcdCluster, EtcdNotFoundError
+from tests import rings
 from tests.etcd_tools import etcd_program
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def run_directory() -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three members on Ray and one gateway, for tests that leave it whole: starting one costs seconds."""
+    """Three members on Ray and one gateway, shared because a start costs seconds. Tests do it no harm."""
     from etcray import Cluster
 
     directory = tmp_path_factory.mktemp("shared-cluster")
@@ -89,35 +89,35 @@ def _skipped_without_etcd() -> Iterator[None]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--long", action="store_true", help="all cases, also of tests that are a sample else")
+    parser.addoption("--long", action="store_true", help="also ring 3: campaigns, mutants and all samples")
 
 
 def takes_everything(config: pytest.Config) -> bool:
-    """Whoever names a single test means all of it."""
+    """A test that is named on the command line runs whole, whatever its ring."""
     return bool(config.getoption("--long", False)) or any("::" in argument for argument in config.args)
 
 
 @pytest.fixture
 def is_long(request: pytest.FixtureRequest) -> bool:
-    """For tests whose many examples cannot be told apart by name: a usual run takes fewer of them."""
+    """For tests with many unnamed examples: without --long they take fewer."""
     return takes_everything(request.config)
 
 
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leaves out what `sample` says, and puts the files that take longest first: no process is to be busy
-    with one of them while the others have nothing left to do."""
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
+    """Marks each test with its ring before `-m` selects. Then puts the slowest files first, so that the
+    workers finish together."""
     config.stash[COLLECTED] = frozenset(item.nodeid for item in items)
-    if not takes_everything(config):
-        left_out = _outside_of_samples(items)
-        config.hook.pytest_deselected(items=[item for item in items if item in left_out])
-        items[:] = [item for item in items if item not in left_out]
+    rings.assign(items, with_third=takes_everything(config))
+    yield
     slow = {item.path for item in items if item.get_closest_marker("slow")}
+    clusters = {item.path for item in items if item.get_closest_marker("cluster")}
     items.sort(
         key=lambda item: (
             not _shares_a_cluster(item.path),
+            item.path.parent.name != "compiled",
+            item.path not in clusters,
             item.path not in slow,
-            not _starts_clusters(item.path),
         )
     )
 
@@ -130,20 +130,6 @@ def pytest_collection_finish() -> None:
 
 COLLECTED = pytest.StashKey[frozenset[str]]()
 """The names of all tests, also of those that are left out."""
-
-
-def _outside_of_samples(items: list[pytest.Item]) -> set[pytest.Item]:
-    cases: dict[str, list[pytest.Item]] = {}
-    for item in items:
-        if item.get_closest_marker("sample"):
-            cases.setdefault(item.nodeid.partition("[")[0], []).append(item)
-    left_out: set[pytest.Item] = set()
-    for every in cases.values():
-        marker = every[0].get_closest_marker("sample")
-        assert marker is not None
-        count = min(marker.args[0], len(every))
-        left_out |= set(every) - {every[number * len(every) // count] for number in range(count)}
-    return left_out
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -164,8 +150,3 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
 
 def _shares_a_cluster(file: Path) -> bool:
     return file.parent.name == "cluster"
-
-
-@cache
-def _starts_clusters(file: Path) -> bool:
-    return "pytest.mark.cluster" in file.read_text()

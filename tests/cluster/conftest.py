@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from etcray import Cluster
 from etcray_bench.etcd import EtcdCluster
-from tests.conftest import takes_everything
 from tests.etcd_tools import Etcdctl, Facts, distributions, require_etcd
-
-HERE = Path(__file__).parent
 
 
 @pytest.fixture(scope="session")
@@ -23,14 +21,11 @@ def etcd_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdClust
         yield launched
 
 
-@pytest.fixture(scope="session")
-def victim(cluster: Cluster) -> Cluster:
-    """The shared cluster, once nobody else needs it: its processes are killed, and its members come and go.
-    Each test leaves it whole: three voters that serve. No lease of the tests before makes a revision then."""
-    with cluster.client() as client:
-        for lease in client.leases():
-            client.revoke(lease)
-    return cluster
+@pytest.fixture
+def victim(tmp_path: Path) -> Iterator[Cluster]:
+    """Three members for one test alone, which may kill them or change the membership."""
+    with Cluster.launch(nodes=3, name="victim", data_dir=str(tmp_path), listen="127.0.0.1:0") as launched:
+        yield launched
 
 
 @dataclass(frozen=True)
@@ -42,18 +37,20 @@ class Target:
     is_etcd: bool
 
 
-@pytest.fixture(
-    params=[
-        pytest.param(
-            (kind, found),
-            id=f"{kind}-{found.version}",
-            marks=[pytest.mark.cluster] if kind == "etcray" else [],
-        )
-        for kind in ("etcray", "etcd")
-        for found in distributions()
-        if found.etcdctl is not None
+def _targets() -> list[Any]:
+    """Without --long only the oldest etcdctl asks etcd, since that checks the test and not etcray."""
+    releases = [found for found in distributions() if found.etcdctl is not None]
+    if not releases:
+        return [pytest.param(None, marks=pytest.mark.skip(reason="no etcdctl on PATH"))]
+    again = pytest.mark.long("checks the test itself against etcd, with a further etcdctl")
+    cases = [("etcray", found, pytest.mark.cluster) for found in releases]
+    cases += [("etcd", found, pytest.mark.slow if found is releases[-1] else again) for found in releases]
+    return [
+        pytest.param((kind, found), id=f"{kind}-{found.version}", marks=mark) for kind, found, mark in cases
     ]
-)
+
+
+@pytest.fixture(params=_targets())
 def target(request: pytest.FixtureRequest) -> Iterator[Target]:
     """Every installed etcdctl, once with etcray's cluster and once with the real one: what a test
     expects of etcray is what it sees of etcd."""
@@ -65,29 +62,6 @@ def target(request: pytest.FixtureRequest) -> Iterator[Target]:
     facts = Facts(endpoint)
     yield Target(Etcdctl(found.etcdctl, found.version, endpoint), facts, kind == "etcd")
     facts.close()
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Those that do harm to the shared cluster come last. A usual run asks etcray with the newest etcdctl
-    alone (`tests/gateway` has the others), and etcd with one of them, in turns."""
-    items.sort(key=lambda item: "victim" in getattr(item, "fixturenames", ()))
-    if takes_everything(config):
-        return
-    numbers: dict[str, int] = {}
-    versions = [found.version for found in distributions() if found.etcdctl is not None]
-
-    def is_left_out(item: pytest.Item) -> bool:
-        callspec = getattr(item, "callspec", None)
-        if callspec is None or "target" not in callspec.params or item.path.parent != HERE:
-            return False
-        kind, found = callspec.params["target"]
-        case = item.nodeid.replace(f"{kind}-{found.version}", "")
-        turn = numbers.setdefault(case, len(numbers)) if kind == "etcd" else 0
-        return versions.index(found.version) != turn % len(versions)
-
-    left_out = {item for item in items if is_left_out(item)}
-    config.hook.pytest_deselected(items=list(left_out))
-    items[:] = [item for item in items if item not in left_out]
 
 
 @pytest.fixture

@@ -12,11 +12,13 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import pytest
 
+from etcray.launching.processes import descendants, wait_until_gone
 from tests.cluster.ray_nodes import FAST_HEALTH_CHECKS
 
 NETWORK: Final = "10.99.0"
@@ -93,6 +95,14 @@ class Hosts:
     def kill(self, number: int) -> None:
         """As if it had lost power."""
         os.kill(self._power[number], 9)
+
+    def end_programs(self, number: int) -> None:
+        """Kill what runs there in the background. The host stays."""
+        processes = descendants(self._power[number])
+        for process in processes:
+            with suppress(ProcessLookupError):
+                os.kill(process, 9)
+        assert wait_until_gone(processes, 30.0) == []
 
     def start(self, number: int, *command: str) -> subprocess.Popen[str]:
         """Run a program there: one of Python's environment, if there is one of that name."""

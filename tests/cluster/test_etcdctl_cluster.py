@@ -7,9 +7,10 @@ import re
 
 import pytest
 
+from etcray import Cluster
 from etcray_storage.proto.rpc_pb2 import MemberListResponse
 from tests.cluster.conftest import Target
-from tests.etcd_tools import Etcdctl, Facts
+from tests.etcd_tools import Etcdctl, Facts, require_release
 
 TOOK = r"\d+(\.\d+)?(µs|ms|s)"
 SIZE = r"\d+(\.\d)? [kMG]?B"
@@ -201,17 +202,18 @@ def test_endpoint_health_of_the_cluster_asks_every_client_url_of_the_members(tar
 # --- check ------------------------------------------------------------------------------------
 
 
-@pytest.mark.sample(0)
-def test_check_perf_runs_to_its_end_and_cleans_up(target: Target) -> None:
+@pytest.mark.cluster
+def test_check_perf_runs_to_its_end_and_cleans_up(cluster: Cluster) -> None:
     """50 clients, 150 puts a second, one minute. Its verdict depends on the machine, so it is printed
     and not asserted; that no put failed and that every one was made is not a matter of speed."""
-    ctl = target.etcdctl
-    if not ctl.version.startswith("3.5") or target.is_etcd:
-        pytest.skip("one minute of it is enough")
-    before = target.facts.revision()
+    found = require_release("etcdctl")
+    ctl = Etcdctl(found.etcdctl, found.version, cluster.endpoints[0])
+    with cluster.client() as client:
+        before = client.status().revision
     outcome = ctl.run("check", "perf", "--load=s", "--auto-compact")
     print(outcome.stdout.rsplit("\r", 1)[-1], outcome.stderr)
     assert re.search(r"Throughput (is|too low:) \d+ writes/s", outcome.stdout)
     assert "FAIL: too many errors" not in outcome.stdout + outcome.stderr
-    assert target.facts.revision() > before + 150
+    with cluster.client() as client:
+        assert client.status().revision > before + 150
     assert ctl.ok("get", "/etcdctl-check-perf/", "--prefix", "--keys-only") == ""

@@ -16,7 +16,6 @@ from tests.cluster.writers import (
     Writers,
     is_gone,
     kill,
-    kill_all,
     leader_of,
     wait_for,
     wait_until_healed,
@@ -120,19 +119,6 @@ def wait_until_healed_while_writing(cluster: Cluster, old_process: int) -> set[i
     return {member.id for member in cluster.status().members}
 
 
-def test_a_follower_is_killed_and_catches_up(victim: Cluster) -> None:
-    with Writers(victim.endpoints[0]) as writers:
-        writers.progress()
-        leader = leader_of(victim)
-        follower = next(member for member in victim.status().members if member.id != leader.id)
-        kill(follower)
-        writers.progress(500)
-    with Client(victim.endpoints[0]) as client:
-        writers.check(client)
-    healed = wait_until_healed(victim, victim.status())
-    assert follower.process_id not in {member.process_id for member in healed.members}
-
-
 def test_the_gateway_is_killed_and_clients_reconnect_to_its_successor(victim: Cluster) -> None:
     with Writers(victim.endpoints[0], retries=True) as writers:
         writers.progress()
@@ -141,19 +127,3 @@ def test_the_gateway_is_killed_and_clients_reconnect_to_its_successor(victim: Cl
     with Client(victim.endpoints[0]) as client:
         writers.check(client)
     wait_until_healed(victim, victim.status())
-
-
-@pytest.mark.sample(0)
-def test_everything_is_killed_at_once_and_started_again(tmp_path: Path) -> None:
-    """With every write synced. `test_written` has the same without, in every run."""
-
-    def launch() -> Cluster:
-        return Cluster.launch(nodes=3, name="all", data_dir=str(tmp_path), listen="127.0.0.1:0")
-
-    with launch() as cluster:
-        with Writers(cluster.endpoints[0], count=4) as writers:
-            writers.progress(200)
-        kill_all(cluster)
-    with launch() as cluster, Client(cluster.endpoints[0]) as client:
-        writers.check(client)
-        assert client.put("after", "all").revision == max(writers.revisions) + 1

@@ -88,7 +88,6 @@ def test_every_host_has_an_endpoint_and_one_that_is_cut_off_costs_nobody_an_erro
     assert after["count"] > 10
 
 
-@pytest.mark.sample(0)
 def test_a_host_that_is_told_to_end_has_given_everything_away_by_then(hosts: Hosts) -> None:
     ray = hosts.start_ray(1, 2, 3, 4)
     where = ("--address", ray, "--name", "jobs", "--data-dir", str(hosts.directory / "data"))
@@ -125,7 +124,6 @@ def test_a_host_that_is_told_to_end_has_given_everything_away_by_then(hosts: Hos
     assert say_enough(program)["count"] > 10
 
 
-@pytest.mark.sample(0)
 def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts) -> None:
     """By certificates that nobody had to make."""
     ray = hosts.start_ray(1, 2)
@@ -140,7 +138,6 @@ def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts) -> None:
     assert "this Ray asks for no token" in (own / "up.log").read_text()
 
 
-@pytest.mark.sample(0)
 def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(hosts: Hosts) -> None:
     ray = hosts.start_ray(1, 2, 3)
     where = ("--name", "jobs", "--data-dir", str(hosts.directory / "data"))
@@ -165,7 +162,7 @@ def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(ho
 
     # 3. A new Ray on the hosts that are left finds two of three disks: that is a majority.
     for number in (2, 3):
-        hosts.run(number, "ray", "stop", "--force")
+        hosts.end_programs(number)
     ray = hosts.start_ray(2, 3, head=2)
     hosts.run(2, "etcray", "up", "--address", ray, *where, "--detach")
     assert hosts.run(3, "etcray", "get", "--print-value-only", "/count").strip() == str(told["count"] - 1)

@@ -1,5 +1,5 @@
 """On a Ray of several nodes: members are spread, a lost node's member is replaced, and a cluster survives
-the loss of everything but its disks. In every run `test_hosts` has the first two, `test_written` the last."""
+the loss of everything but its disks."""
 
 from __future__ import annotations
 
@@ -120,7 +120,6 @@ def are_three_without(endpoint: str, lost: str) -> bool:
     return len(voters) == len(members) == 3 and lost not in voters
 
 
-@pytest.mark.sample(0)
 def test_a_lost_node_is_replaced_and_lost_rays_are_survived(story: Story) -> None:
     story.begin(*NODES)
     launched = story.up("--nodes", "3", "--replace-after", "2")

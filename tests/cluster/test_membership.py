@@ -1,6 +1,4 @@
-"""Members of a real cluster come and go: by one step of ours, by etcdctl, and by themselves when one is lost.
-
-The tests share one cluster, and each leaves it whole: three voters, all serving."""
+"""Members of a real cluster come and go: by etcray, by etcdctl, and automatically when one is lost."""
 
 from __future__ import annotations
 
@@ -19,7 +17,7 @@ from etcray.errors import MembershipError
 from etcray.status import ClusterStatus, MemberReport
 from tests.cluster.test_cli_sql import run
 from tests.cluster.writers import Writers, kill, leader_of, wait_for
-from tests.etcd_tools import Etcdctl, distributions
+from tests.etcd_tools import Etcdctl, require_release
 
 pytestmark = pytest.mark.cluster
 
@@ -33,8 +31,7 @@ def whole(victim: Cluster) -> Iterator[Cluster]:
 
 @pytest.fixture
 def ctl(victim: Cluster) -> Etcdctl:
-    found = next(one for one in distributions() if one.etcdctl is not None)
-    assert found.etcdctl is not None
+    found = require_release("etcdctl")
     return Etcdctl(found.etcdctl, found.version, victim.endpoints[0])
 
 
@@ -236,7 +233,6 @@ def wipe_directory(member: MemberReport) -> None:
     Path(member.data_directory).rename(member.data_directory + "-taken")
 
 
-@pytest.mark.sample(1)
 @pytest.mark.parametrize("lose", [damage_log, wipe_directory])
 def test_a_member_whose_disk_is_lost_is_replaced_by_itself(
     whole: Cluster, lose: Callable[[MemberReport], None]

@@ -65,7 +65,6 @@ print("done")
 """
 
 
-@pytest.mark.sample(0)
 def test_members_are_spread_over_the_nodes_and_tasks_find_the_cluster(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-c", SCRIPT],

@@ -18,7 +18,6 @@ def processes(status: ClusterStatus) -> set[int]:
     return {actor.process_id for actor in actors}
 
 
-@pytest.mark.sample(0)
 def test_clients_go_on_while_every_process_is_replaced(tmp_path: Path) -> None:
     """What was answered is there, once."""
     with Cluster.launch(

@@ -15,6 +15,8 @@ from typing import Final
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 ROOT: Final = Path(__file__).parents[2]
 SOURCES: Final = (".build", "actors", "benchmarks", "storage", "README.md", "pyproject.toml")
 """All that a build reads."""
@@ -88,14 +90,13 @@ def installed(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
     return directory
 
 
-@pytest.mark.sample(0)
 def test_without_a_compiler_the_wheel_has_the_sources_alone(tmp_path: Path) -> None:
     wheel = build_wheel(tmp_path, CC="/bin/false")
     assert libraries_in(wheel) == []
     assert wheel.name.endswith("py3-none-any.whl")
 
 
-@pytest.mark.slow
+@pytest.mark.cluster
 @pytest.mark.timeout(1200)
 def test_it_serves_outside_of_the_checkout(installed: Path, tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(installed), "ETCRAY_RUN_DIR": str(tmp_path / "run")}
@@ -139,7 +140,17 @@ def test_compiled_modules_pass_the_tests_of_the_sources(installed: Path, is_long
     assert subprocess.check_output(asked, env=environment, text=True) == "True\n"
     simulated = "tests/raft/test_simulation.py::test_random_schedule_is_safe_and_heals"
     tests = [*TESTS, *(MORE_TESTS if is_long else (f"--deselect={simulated}[{seeds}]" for seeds in LEFT_OUT))]
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not cluster", *tests]
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-q",
+        "-p",
+        "no:cacheprovider",
+        "-m",
+        "not cluster" if is_long else "ring1",
+        *tests,
+    ]
     done = subprocess.run(
         command,
         cwd=ROOT,

@@ -1,4 +1,4 @@
-"""A part of the long campaigns, on real clusters. The rest is run by hand: see the README of the tests."""
+"""A part of the long campaigns, on real clusters. The rest is run by hand: see tests/README.md."""
 
 from __future__ import annotations
 
@@ -28,7 +28,6 @@ def test_a_history_under_faults_is_strictly_serializable(tmp_path: Path, is_long
     assert result.windows > result.windows_undecided
 
 
-@pytest.mark.sample(0)
 def test_members_hold_the_same_after_every_kill(tmp_path: Path) -> None:
     result = kill_cycles.run_cycles(4, seed=1, output=tmp_path / "cycles.jsonl")
     assert result.ok, kill_cycles.describe(result)

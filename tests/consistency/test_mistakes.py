@@ -15,7 +15,7 @@ from tests.consistency import campaign
 pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.sample(1)
+@pytest.mark.long("a campaign against planted mistakes")
 @pytest.mark.parametrize(
     ("mistake", "fault", "found"),
     [

@@ -144,7 +144,6 @@ def a_lost_directory_is_filled_again(directory: Path, cluster: Cluster, client: 
     assert client.sql("SELECT * FROM kv ORDER BY key").fetchall() == before
 
 
-@pytest.mark.sample(0)
 def test_a_cluster_without_history_says_so_and_keeps_what_it_had(directory: Path) -> None:
     with launched(directory, history=False) as cluster:
         assert cluster.status().history is None
@@ -165,7 +164,6 @@ def test_a_cluster_without_history_says_so_and_keeps_what_it_had(directory: Path
         assert report_of(cluster).revision == found.revision
 
 
-@pytest.mark.sample(0)
 def test_a_directory_that_cannot_be_used_stops_only_the_history(tmp_path: Path) -> None:
     target = tmp_path / "history" / "history"
     target.parent.mkdir(mode=0o700)

@@ -51,6 +51,7 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
 
 SAMPLE = ("reads", "watchers", "versus-etcd", "failover")
 """They share one cluster of each system."""
+ON_ITS_OWN_CLUSTER = pytest.mark.long("a further experiment; most start clusters of their own")
 
 
 @pytest.fixture(scope="module")
@@ -60,7 +61,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clusters]:
 
 
 def settings_in(directory: Path) -> Settings:
-    etcd = find_etcd() if etcd_program("3.5") is not None else None
+    etcd = find_etcd() if etcd_program() is not None else None
     return Settings(
         seconds=1.2, warmup_seconds=0.2, repetitions=1, quick=True, etcd=etcd, directory=directory
     )
@@ -86,7 +87,7 @@ def test_there_is_a_point_for_every_experiment() -> None:
 
 @pytest.mark.parametrize(
     "name",
-    [name if name in SAMPLE else pytest.param(name, marks=pytest.mark.sample(0)) for name in SMALL],
+    [name if name in SAMPLE else pytest.param(name, marks=ON_ITS_OWN_CLUSTER) for name in SMALL],
 )
 def test_an_experiment_measures(name: str, clusters: Clusters) -> None:
     experiment = experiments()[name]

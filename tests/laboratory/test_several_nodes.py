@@ -27,7 +27,6 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[RayNodes]:
     started.kill_everything()
 
 
-@pytest.mark.sample(0)
 def test_members_and_generators_are_spread_and_usage_is_read_on_every_node(
     nodes: RayNodes, tmp_path: Path
 ) -> None:

@@ -25,7 +25,6 @@ def logs(hosts: Hosts, number: int, *arguments: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in told.splitlines() if line.startswith("{")]
 
 
-@pytest.mark.sample(0)
 def test_any_machine_shows_the_logs_of_all(hosts: Hosts) -> None:
     for number in (1, 2):
         ray = hosts.start_ray(number)

@@ -78,6 +78,7 @@ def test_every_test_that_is_named_exists(request: pytest.FixtureRequest) -> None
     assert not named - known
 
 
+@pytest.mark.long("runs mutants")
 def test_a_sample_of_the_mutants_is_caught() -> None:
     sample = [mutant for mutant in MUTANTS if mutant.name in SAMPLE]
     assert len(sample) == len(SAMPLE)
@@ -85,6 +86,7 @@ def test_a_sample_of_the_mutants_is_caught() -> None:
     assert {result.name: result.verdict for result in results} == dict.fromkeys(SAMPLE, CAUGHT)
 
 
+@pytest.mark.slow
 def test_what_changes_nothing_survives_and_what_is_no_program_is_broken(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
