@@ -132,7 +132,7 @@ MUTANTS = (
     ),
     Mutant(
         "an idle token never expires",
-        "A10",
+        "A9",
         (Edit("Callers.identify", "is_old and not await", "False and not await"),),
         ("tests/gateway/test_token_uses.py::test_a_token_that_was_never_used_expires",),
     ),
