@@ -45,10 +45,15 @@ class Gateways:
         self.servers: dict[str, GatewayServer] = {}
         self.token = populate(first)
 
+    def clock(self) -> float:
+        return time.monotonic() + self.skipped
+
     def open(self) -> str:
         async def start() -> str:
             rng = random.Random(len(self.servers) + 2)
             server = GatewayServer(ClusterId(CLUSTER_ID), self.channels, [], rng, client_auth=CHEAP)
+            server.context.callers.clock = self.clock
+            server.context.callers.wall_clock = lambda: time.time() + self.skipped
             address = f"127.0.0.1:{await server.open('127.0.0.1', 0)}"
             self.servers[address] = server
             return address
@@ -74,11 +79,7 @@ class Gateways:
 def gateways(monkeypatch: pytest.MonkeyPatch) -> Iterator[Gateways]:
     with ServingGateway(client_auth=CHEAP) as first:
         made = Gateways(first)
-        clock = SimpleNamespace(
-            time=lambda: time.time() + made.skipped, monotonic=lambda: time.monotonic() + made.skipped
-        )
-        monkeypatch.setattr(callers, "time", clock)
-        monkeypatch.setattr(local_member, "time", clock)
+        monkeypatch.setattr(local_member, "time", SimpleNamespace(monotonic=made.clock))
         yield made
         for server in made.servers.values():
             first.run(server.stop(0.0))
@@ -164,8 +165,8 @@ def test_a_request_on_an_open_stream_is_a_use(gateways: Gateways, method: str, m
 
 
 def test_uses_are_reported_once_in_an_interval(gateways: Gateways, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(callers, "REPORT_SECONDS_MAX", 30.0)
     address = gateways.open()
+    gateways.servers[address].context.callers._report_seconds = 30.0  # longer than any pause of this machine
     reports: list[float] = []
     uses = gateways.servers[address].context.callers._uses
     monkeypatch.setattr(uses, "report", lambda _token, seconds: reports.append(seconds))

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, final
 
@@ -42,7 +43,7 @@ _BEARER: Final = "Bearer "
 
 @final
 class CheckedToken:
-    """A cache entry. Times are those of `time.monotonic`."""
+    """A cache entry. Times are those of `Callers.clock`."""
 
     __slots__ = ("by", "ends_at", "id", "report_at")
 
@@ -66,6 +67,8 @@ class Callers:
         web_tokens: JsonWebTokens | None = None,
     ) -> None:
         """`web_tokens`: in place of simple tokens."""
+        self.clock: Callable[[], float] = time.monotonic
+        self.wall_clock: Callable[[], float] = time.time
         self._dispatcher = dispatcher
         self._idle_seconds = idle_seconds
         self._report_seconds = min(idle_seconds / 10, REPORT_SECONDS_MAX)
@@ -91,7 +94,7 @@ class Callers:
                 return False
             call.session = session = found
             call.peer.is_known = True
-        now = time.monotonic()
+        now = self.clock()
         if now >= session.ends_at:
             call.session = None
             self._sessions.pop(_text(credential), None)
@@ -104,7 +107,7 @@ class Callers:
         """Count a message on an open stream as a use of its token, unless that has expired. `session` is
         `call.session` as it was when the stream opened."""
         if isinstance(session, CheckedToken):
-            now = time.monotonic()
+            now = self.clock()
             if now < session.ends_at:
                 self._extend(session, now)
 
@@ -123,11 +126,11 @@ class Callers:
         if session is None and self._web_tokens is None:
             await self._learn()
             session = self._read(token)
-        is_old = session is not None and len(session.id) > 0 and time.monotonic() >= session.ends_at
+        is_old = session is not None and len(session.id) > 0 and self.clock() >= session.ends_at
         if session is None or (is_old and not await self._uses.is_in_use(session.id)):
-            call.session, call.by = CheckedToken(_REFUSED, time.monotonic() + REFUSED_SECONDS), _REFUSED
+            call.session, call.by = CheckedToken(_REFUSED, self.clock() + REFUSED_SECONDS), _REFUSED
             return
-        self._extend(session, time.monotonic())
+        self._extend(session, self.clock())
         self._sessions.pop(token, None)
         self._sessions[token] = session
         if len(self._sessions) > TOKENS_MAX:
@@ -141,12 +144,12 @@ class Callers:
             found = self._web_tokens.read(token)
             if found is None or not is_user(found[0]):
                 return None
-            return CheckedToken((found[0], 0, found[1], 0), time.monotonic() + found[2])
+            return CheckedToken((found[0], 0, found[1], 0), self.clock() + found[2])
         claim = simple_tokens.read_token(self._secret, token)
         if claim is None:
             return None
-        age = max(0.0, time.time() - claim.made_at)
-        report_at = time.monotonic() - age + self._report_seconds
+        age = max(0.0, self.wall_clock() - claim.made_at)
+        report_at = self.clock() - age + self._report_seconds
         by = (claim.user, claim.credentials, 0, 0)
         return CheckedToken(by, report_at + self._idle_seconds, simple_tokens.token_id(token), report_at)
 
@@ -183,7 +186,7 @@ class Callers:
         """A new token. None if this gateway can only verify tokens."""
         if self._web_tokens is not None:
             return self._web_tokens.make(user, known.auth_revision)
-        claim = simple_tokens.Claim(user, known.credentials, time.time())
+        claim = simple_tokens.Claim(user, known.credentials, self.wall_clock())
         return simple_tokens.make_token(known.secret, claim)
 
 
