@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Iterable, Sequence
+from enum import StrEnum
 from typing import Final
 
 import msgspec
@@ -263,6 +264,13 @@ class ClientAuth(msgspec.Struct, frozen=True, kw_only=True):
 DEFAULT_AUTH: Final = ClientAuth()
 
 
+class Transport(StrEnum):
+    """What carries the messages between a cluster's actors; see `etcray.transport`."""
+
+    RAY = "ray"
+    DIRECT = "direct"
+
+
 class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     """One cluster. Stored beside the members' directories as `cluster.json`."""
 
@@ -293,8 +301,10 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     """A member whose Ray node has been gone for so long is replaced on another; 0: never."""
     replicas: int = 0
     """So many members without a vote are kept besides, for reads."""
+    transport: Transport = Transport.DIRECT
+    """A launch gives a new cluster RAY. One that was stored without a transport has used sockets."""
     tuning: Tuning = Tuning()
-    """Messaging, durability and sizes, as the newest launch chose them."""
+    """Durability and sizes, as the newest launch chose them."""
     upkeep: Upkeep = NO_UPKEEP
     """The same of quota and compaction. A cluster of an etcray without them goes on without."""
     client_tls: ClientTls | None = None

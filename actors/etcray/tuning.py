@@ -62,9 +62,8 @@ KNOBS: Final[Mapping[str, tuple[int, int]]] = {
 """The least and the most of the numbers that may be chosen, by their names in `Tuning`. The bounds are those
 of what would break behind them."""
 
-TRANSPORTS: Final = ("streams", "calls", "ray", "direct")
 GATEWAY_PLACES: Final = ("actors", "members")
-"""What may be said of these two. The first word is how it is, whatever is said."""
+"""What `--gateways-in` takes. The first is how it is, whatever is said."""
 GONE: Final = ("connections_lent",)
 """Numbers that are still taken, and have no effect."""
 
@@ -112,17 +111,17 @@ def tuned(stored: Tuning, durability: str | None, numbers: Mapping[str, int]) ->
 
 
 def without_effect(transport: str | None, gateways_in: str | None, numbers: Iterable[str]) -> list[str]:
+    return unused_choices(gateways_in, numbers)
+
+
+def unused_choices(gateways_in: str | None, numbers: Iterable[str]) -> list[str]:
     """A line for each choice that is still taken, and changes nothing any more. Raises OptionsError for what
     never was one."""
+    if gateways_in not in (None, *GATEWAY_PLACES):
+        raise OptionsError(f"--gateways-in is {' or '.join(GATEWAY_PLACES)}, not {gateways_in!r}")
     told = []
-    for option, said, words, why in (
-        ("--transport", transport, TRANSPORTS, "members and gateways talk by sockets"),
-        ("--gateways-in", gateways_in, GATEWAY_PLACES, "gateways run beside members, in their own processes"),
-    ):
-        if said not in (None, *words):
-            raise OptionsError(f"{option} is {' or '.join(words)}, not {said!r}")
-        if said not in (None, words[0]):
-            told.append(f"{option} {said} has no effect: {why}")
+    if gateways_in not in (None, GATEWAY_PLACES[0]):
+        told.append(f"--gateways-in {gateways_in} has no effect: gateways run in their own processes")
     told += [
         f"--tune {name} has no effect: gateways serve all their clients themselves"
         for name in numbers

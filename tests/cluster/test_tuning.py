@@ -23,7 +23,7 @@ from etcray.tuning import (
     Tuning,
     parse_numbers,
     tuned,
-    without_effect,
+    unused_choices,
 )
 from etcray_storage.errors import DataDirectoryError
 
@@ -41,19 +41,18 @@ def test_what_is_left_out_stays_as_stored() -> None:
 
 def test_what_was_offered_is_taken_and_says_what_it_means_now() -> None:
     assert tuned(DEFAULT_TUNING, None, {"connections_lent": 0}) == DEFAULT_TUNING
-    told = without_effect("calls", "members", {"connections_lent": 0, "append_bytes": 9})
+    told = unused_choices("members", {"connections_lent": 0, "append_bytes": 9})
     assert [line.partition(" has no effect: ")[0] for line in told] == [
-        "--transport calls",
         "--gateways-in members",
         "--tune connections_lent",
     ]
-    assert not without_effect("streams", "actors", {"append_bytes": 9}) + without_effect(None, None, {})
+    assert not unused_choices("actors", {"append_bytes": 9}) + unused_choices(None, {})
 
 
 @pytest.mark.parametrize(
     ("options", "words"),
     [
-        (LaunchOptions(transport="tcp"), "--transport is streams or calls or ray or direct, not 'tcp'"),
+        (LaunchOptions(transport="tcp"), "--transport is ray or direct, not 'tcp'"),
         (LaunchOptions(gateways_in="ray"), "--gateways-in is actors or members, not 'ray'"),
         (LaunchOptions(durability="none"), "--durability is synced or written, not 'none'"),
         (LaunchOptions(tune={"batch": 1}), "--tune batch: .* gateway_batches_in_flight"),

@@ -1,7 +1,7 @@
-"""Streams that can be cut while they run, by files (`fault_files`).
+"""Links that can be cut while they run, by files (`fault_files`), on either transport.
 
-Each function changes the process in which it is called: a member's, a gateway's. A stream loses nothing in
-its middle, so what a cut takes is told to the sender, as when a connection breaks.
+Each function changes the process in which it is called: a member's, a gateway's. What a cut takes is told to
+the sender, as when a connection breaks or a call fails.
 """
 
 from __future__ import annotations
@@ -10,11 +10,10 @@ import os
 from pathlib import Path
 from typing import Any
 
-from etcray.transport.addresses import MemberUnreachableError
-from etcray.transport.frames import Kind
-from etcray.transport.gateway_stream import StreamMemberChannel
-from etcray.transport.line import Line
-from etcray.transport.peer_stream import PeerStream, SnapshotStream
+from etcray.member.peer_links import PeerLinks, PeerSender
+from etcray.transport.calls import AsyncCallLink
+from etcray.transport.gateway_stream import AsyncDirectLink
+from etcray.transport.link import Kind, MemberUnreachableError
 from tests.consistency.fault_files import (
     cut_file,
     gateway_place,
@@ -25,47 +24,51 @@ from tests.consistency.fault_files import (
 
 
 def make_member_streams_faulty(faults: Path, member: int) -> None:
-    """What this member sends to its peers."""
+    """What this member sends to its peers, or returns to their calls."""
     here = member_place(member)
-    send, send_chunk = PeerStream._send, SnapshotStream.snapshot_chunk
+    send, release, call = PeerSender._send, PeerSender._release, PeerLinks.call
 
-    def _send(self: PeerStream, line: Line) -> None:
-        if os.path.exists(cut_file(faults, here, member_place(self.peer.member))):
+    def is_cut(sender: PeerSender) -> bool:
+        return os.path.exists(cut_file(faults, here, member_place(sender.peer.member)))
+
+    def _send(self: PeerSender) -> None:
+        if is_cut(self):
             self.peer.take_now()
-            self._peers.unreachable(self.peer)
-            return
-        send(self, line)
+            self.lost()
+        else:
+            send(self)
 
-    def snapshot_chunk(self: SnapshotStream, chunk: bytes) -> bytes:
-        peer = member_place(self._calls._member)
-        _look(cut_file(faults, here, peer))
-        answer = send_chunk(self, chunk)
+    def _release(self: PeerSender) -> bytes:
+        envelope = release(self)
+        return b"" if is_cut(self) else envelope
+
+    def snapshot_chunk(self: PeerLinks, peer: int, kind: Kind, chunk: bytes, seconds: float) -> bytes:
+        _look(cut_file(faults, here, member_place(peer)))
+        answer = call(self, peer, kind, chunk, seconds)
         with snapshots_file(faults).open("ab") as file:
             file.write(b".")
-        _look(cut_file(faults, peer, here))
+        _look(cut_file(faults, member_place(peer), here))
         return answer
 
-    _replace(PeerStream, "_send", _send)
-    _replace(SnapshotStream, "snapshot_chunk", snapshot_chunk)
+    PeerSender._send, PeerSender._release, PeerLinks.call = _send, _release, snapshot_chunk
 
 
 def make_gateway_streams_faulty(faults: Path, gateway: int) -> None:
     """This gateway's calls to members, and their answers."""
     here = gateway_place(gateway)
-    call = StreamMemberChannel._call
 
-    async def _call(self: StreamMemberChannel, kind: Kind, request: bytes) -> bytes:
-        there = member_place(self._member)
-        await pass_or_raise(cut_file(faults, here, there), MemberUnreachableError)
-        answer = await call(self, kind, request)
-        await pass_or_raise(cut_file(faults, there, here), MemberUnreachableError)
-        return answer
+    def faulty(call: Any) -> Any:
+        async def through_cuts(self: Any, kind: Kind, request: bytes) -> bytes:
+            there = member_place(self.member)
+            await pass_or_raise(cut_file(faults, here, there), MemberUnreachableError)
+            answer = await call(self, kind, request)
+            await pass_or_raise(cut_file(faults, there, here), MemberUnreachableError)
+            return answer
 
-    _replace(StreamMemberChannel, "_call", _call)
+        return through_cuts
 
-
-def _replace(owner: type[Any], name: str, function: Any) -> None:
-    setattr(owner, name, function)
+    for link in (AsyncCallLink, AsyncDirectLink):
+        link.call = faulty(link.call)
 
 
 def _look(file: Path) -> None:

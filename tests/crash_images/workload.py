@@ -18,6 +18,8 @@ import msgspec
 from etcray.member.envelope import decode_envelope
 from etcray.member.member import Member
 from etcray.raft.messages import AppendResponse, VoteRequest, VoteResponse
+from etcray.transport.calls import envelope_in_reply, envelope_in_request
+from etcray.transport.link import Kind
 from etcray_storage.commands import Batch, CommandKind, ReadKind
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.proto.rpc_pb2 import (
@@ -108,13 +110,13 @@ def install(witness: Witness) -> None:
     """Have the witness see what the members do."""
 
     class WitnessedLine(Line):
-        def exchange(self, envelope: bytes) -> bytes:
-            sender, recipient = self._pair
-            if sender == witness.watched_id:
-                witness.leaves(envelope)
-            reply = super().exchange(envelope)
-            if recipient == witness.watched_id and len(reply) > 1:
-                witness.leaves(reply)
+        def __call__(self, kind: int, request: bytes) -> bytes:
+            is_envelope = kind == Kind.MESSAGES and bool(envelope_in_request(request))
+            if is_envelope and self.sender == witness.watched_id:
+                witness.leaves(envelope_in_request(request))
+            reply = super().__call__(kind, request)
+            if is_envelope and self.recipient == witness.watched_id and envelope_in_reply(reply):
+                witness.leaves(envelope_in_reply(reply))
             return reply
 
     vars(local_cluster)["Line"] = WitnessedLine

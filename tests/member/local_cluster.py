@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
@@ -17,12 +18,14 @@ from etcray.spec import (
     Founder,
     MemberSpec,
     Timing,
+    Transport,
     Upkeep,
     derive_cluster_id,
     derive_member_id,
     peer_url,
 )
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.transport.link import MemberUnreachableError
+from etcray.transport.memory import MemoryAddress
 from etcray_storage.commands import (
     Batch,
     CommandKind,
@@ -37,7 +40,7 @@ from etcray_storage.commands import (
 from etcray_storage.errors import LEARNER_NOT_READY
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse
 from etcray_storage.types import MemberId
-from tests.member.called import BlockingMember, CalledMember
+from tests.member.called import BlockingMember
 
 MemberCommand = MemberAdd | MemberPromote | MemberPublish | MemberRemove
 
@@ -76,29 +79,21 @@ class Switchboard:
         """(from, to): calls are delivered, their return values are lost."""
 
 
+@dataclass(frozen=True)
 class Line:
-    """One member's way to another."""
+    """One member's calls to another."""
 
-    def __init__(self, board: Switchboard, sender: MemberId, recipient: MemberId) -> None:
-        self._board = board
-        self._pair = (sender, recipient)
+    board: Switchboard
+    sender: MemberId
+    recipient: MemberId
 
-    def exchange(self, envelope: bytes) -> bytes:
-        return self._call(lambda member: member.exchange(envelope))
-
-    def snapshot_chunk(self, chunk: bytes) -> bytes:
-        return self._call(lambda member: member.receive_snapshot_chunk(chunk))
-
-    def _call(self, call: Callable[[CalledMember], bytes]) -> bytes:
-        member = self._board.members.get(self._pair[1])
-        if member is None or self._pair in self._board.cut:
+    def __call__(self, kind: int, request: bytes) -> bytes:
+        pair = self.sender, self.recipient
+        member = self.board.members.get(self.recipient)
+        if member is None or pair in self.board.cut:
             raise MemberUnreachableError("the line is cut")
-        assert isinstance(member, CalledMember), "it has a socket"
-        try:
-            reply = call(member)
-        except RuntimeError as e:  # closed in the middle of the call
-            raise MemberUnreachableError(str(e)) from e
-        if self._pair in self._board.deaf:
+        reply = member.answer(kind, request)
+        if pair in self.board.deaf:
             raise MemberUnreachableError("the reply is lost")
         return reply
 
@@ -106,7 +101,8 @@ class Line:
 class LocalCluster:
     """A cluster in one process. `stop` closes a member cleanly; `start` opens it on its directory."""
 
-    member_class: type[BlockingMember] = CalledMember
+    transport = Transport.RAY
+    """Its calls are function calls here."""
 
     def __init__(
         self,
@@ -119,7 +115,7 @@ class LocalCluster:
         """`spec`: of a cluster that is there already."""
         self.directory = directory
         spec = spec or make_spec(directory, nodes, timing or Timing(heartbeat_ms=30, election_ms=200))
-        self.spec = msgspec.structs.replace(spec, upkeep=upkeep)
+        self.spec = msgspec.structs.replace(spec, upkeep=upkeep, transport=self.transport)
         self.board = Switchboard()
         self.room: dict[MemberId, int] = {}
         """How many bytes a member may still write; as many as it likes if it is not in here."""
@@ -138,7 +134,7 @@ class LocalCluster:
 
     def start(self, member_id: MemberId) -> None:
         name = next(member.name for member in self.spec.members if member.id == member_id)
-        member = self.member_class(self.spec, name, measure_room=lambda _: self.room.get(member_id, 1 << 40))
+        member = BlockingMember(self.spec, name, measure_room=lambda _: self.room.get(member_id, 1 << 40))
         member.open()
         self.board.members[member_id] = member
         self.introduce()
@@ -146,8 +142,8 @@ class LocalCluster:
     def introduce(self) -> None:
         """What the supervisor does whenever a member was started: all learn how to call all."""
         for member_id, member in self.board.members.items():
-            assert isinstance(member, CalledMember), "it has a socket"
-            member.call_peers({peer.id: Line(self.board, member_id, peer.id) for peer in self.spec.members})
+            lines = [Line(self.board, member_id, peer.id) for peer in self.spec.members]
+            member.connect({line.recipient: MemoryAddress(line) for line in lines})
 
     def stop(self, member_id: MemberId) -> None:
         self.board.members[member_id].close()  # its peers are still answered: a leader hands over

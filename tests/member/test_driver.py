@@ -84,7 +84,7 @@ class NoStreams:
     def start(self, peers: Peers, peer: Peer) -> NoStreams:
         return self
 
-    def join(self, timeout: float) -> None:
+    def close(self) -> None:
         pass
 
 

@@ -10,6 +10,7 @@ import pytest
 
 from etcray.member.api import Outcome, ProposeReply, ReadReply, ReadRequest, decode_read_reply, encode
 from etcray.spec import Timing
+from etcray.transport.link import Kind, MemberUnreachableError
 from etcray_storage import limits
 from etcray_storage.commands import ReadKind, encode_batch
 from etcray_storage.proto.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
@@ -37,11 +38,11 @@ def test_a_single_member_serves_alone(tmp_path: Path) -> None:
 
 
 def test_a_member_that_is_not_open_has_nothing_to_say_to_its_peers(tmp_path: Path) -> None:
-    """An exception would be a story in the log of a peer that has only started earlier."""
     with LocalCluster(tmp_path, nodes=1) as cluster:
         member = cluster.leader()
         cluster.stop(member.spec.id)
-        assert member.exchange(b"whatever") == b""
+        with pytest.raises(MemberUnreachableError, match="is closed"):
+            member.answer(Kind.MESSAGES, b"whatever")
 
 
 def test_a_batch_that_arrives_twice_is_applied_once(tmp_path: Path) -> None:

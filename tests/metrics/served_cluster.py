@@ -10,11 +10,11 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
+from etcray.gateway.linked_member import LinkedMember
 from etcray.gateway.server import GatewayServer
 from etcray.spec import ClientTls
-from etcray.transport.addresses import Ways
-from etcray.transport.gateway_stream import StreamMemberChannel
-from etcray.transport.handshake import credentials_of
+from etcray.transport.carriers import carrier_of
+from etcray.transport.link import Links
 from etcray_storage.types import MemberId
 from tests.loop_thread import LoopThread
 from tests.transport.stream_cluster import StreamCluster, address_of
@@ -33,12 +33,12 @@ class ServedCluster(StreamCluster):
         return self._loop.run(work)
 
     async def _open_gateway(self) -> tuple[GatewayServer, str]:
-        self._streams = Ways(credentials_of(self.spec), StreamMemberChannel)
+        self._streams = Links(carrier_of(self.spec).async_link)
         self._streams.set_addresses({one.id: address_of(self.spec, one.id) for one in self.spec.members})
         endpoints: list[str] = []
         server = GatewayServer(
             self.spec.cluster_id,
-            self._streams.channels,
+            {member: LinkedMember(link) for member, link in self._streams.by_member.items()},
             endpoints,
             random.Random(1),
             client_tls=self._tls,
@@ -56,7 +56,7 @@ class ServedCluster(StreamCluster):
     async def _close_gateway(self) -> None:
         await self.server.stop(1.0)
         self._streams.close()
-        for channel in self._streams.channels.values():
+        for channel in self._streams.by_member.values():
             if channel._dialling is not None:
                 await asyncio.wait([channel._dialling])
 

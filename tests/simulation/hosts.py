@@ -2,29 +2,30 @@
 
 `Hosts` does what the supervisor does in production: it starts a member's process on its directory, tells
 all members how to call each other, and reports deaths, each with a delay. Real are: everything in
-`etcray.member.Member`, but for the streams. A host outlives its processes; its disk outlives it.
+`etcray.member.Member`, with the logic of the transport `ray`. A host outlives its processes; its disk
+outlives it.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
-from etcray.spec import ClusterSpec, MemberSpec, Timing, derive_cluster_id, derive_member_id
+from etcray.spec import ClusterSpec, MemberSpec, Timing, Transport, derive_cluster_id, derive_member_id
+from etcray.transport.calls import envelope_in_reply, envelope_in_request
+from etcray.transport.link import Kind, MemberUnreachableError
 from etcray_storage.errors import OperatingError, StorageCorruptError, StorageFatalError, StorageFullError
 from etcray_storage.types import MemberId
-from tests.member.called import CalledMember
+from tests.member.called import BlockingMember
 from tests.simulation import files
 from tests.simulation.disk import Disk
-from tests.simulation.network import Network
+from tests.simulation.network import Call, Network
 from tests.simulation.primitives import the
 from tests.simulation.scheduler import Killed, Process, World
-
-EXCHANGE_SECONDS = 0.5
-CHUNK_SECONDS = 5.0
 
 
 class MemberProcess(Process):
@@ -33,7 +34,7 @@ class MemberProcess(Process):
     def __init__(self, world: World, host: Host) -> None:
         super().__init__(world, host.name, host.clock_rate)
         self.host = host
-        self.member: CalledMember | None = None
+        self.member: BlockingMember | None = None
         """Once it is open."""
         self.is_being_introduced = False
         self.is_introduction_due = False
@@ -75,46 +76,37 @@ class Host:
         return process is not None and not process.is_dead and process.member is not None
 
 
+@dataclass(frozen=True)
 class Channel:
-    """How one member calls another: bound to one process, as an actor's handle is."""
+    """How one member calls another (`calls.Callee`): bound to one process, as an actor's handle is."""
 
-    def __init__(self, hosts: Hosts, source: str, target: MemberProcess) -> None:
-        self._hosts = hosts
-        self._source = source
-        self._target = target
+    hosts: Hosts
+    source: str
+    target: MemberProcess
 
-    def exchange(self, envelope: bytes) -> bytes:
-        process = the.process
+    def begin(self, kind: Kind, request: bytes) -> Call:
+        process, target, hosts = the.process, self.target, self.hosts
         assert isinstance(process, MemberProcess), "only members call members"
-        self._hosts.on_envelope(process.host, process, envelope)
-        return self._call(self._exchange(envelope), EXCHANGE_SECONDS)
+        is_envelope = kind == Kind.MESSAGES and bool(envelope_in_request(request))
+        if is_envelope:
+            hosts.on_envelope(process.host, process, envelope_in_request(request))
 
-    def _exchange(self, envelope: bytes) -> Callable[[CalledMember], bytes]:
-        def run(member: CalledMember) -> bytes:
-            reply = member.exchange(envelope)
-            if len(reply) > 1:  # an envelope
-                self._hosts.on_envelope(self._target.host, self._target, reply)
+        def run() -> bytes | None:
+            try:
+                reply = open_member(target).answer(kind, request)
+            except MemberUnreachableError as error:
+                if not isinstance(error.__cause__, RuntimeError | None):  # more than "not open"
+                    raise error.__cause__ from None
+                return None
+            if is_envelope and envelope_in_reply(reply):
+                hosts.on_envelope(target.host, target, envelope_in_reply(reply))
             return reply
 
-        return run
-
-    def snapshot_chunk(self, chunk: bytes) -> bytes:
-        return self._call(lambda member: member.receive_snapshot_chunk(chunk), CHUNK_SECONDS)
-
-    def _call(self, call: Callable[[CalledMember], bytes], patience_seconds: float) -> bytes:
-        target = self._target
-        self._hosts.world.note(target.name.encode())
-        reply: bytes = self._hosts.network.call(
-            self._source,
-            target.name,
-            target,
-            lambda: call(open_member(target)),
-            patience_seconds,
-        )
-        return reply
+        hosts.world.note(target.name.encode())
+        return Call(hosts.network, self.source, target.name, target, run)
 
 
-def open_member(process: MemberProcess) -> CalledMember:
+def open_member(process: MemberProcess) -> BlockingMember:
     if process.member is None:
         raise RuntimeError(f"{process.name} is not open")
     return process.member
@@ -159,7 +151,7 @@ class Hosts:
         process.spawn(lambda: self._open(host, process), "open")
 
     def _open(self, host: Host, process: MemberProcess) -> None:
-        member = CalledMember(self.spec_for(host), host.name, measure_room=files.free_bytes)
+        member = BlockingMember(self.spec_for(host), host.name, measure_room=files.free_bytes)
         try:
             member.open()
         except StorageCorruptError:
@@ -209,7 +201,7 @@ class Hosts:
         }
 
         def connect() -> None:
-            open_member(process).call_peers(channels)
+            open_member(process).connect(channels)
             process.is_being_introduced = False
             if process.is_introduction_due:
                 process.is_introduction_due = False
@@ -282,4 +274,5 @@ def make_spec(count: int, timing: Timing) -> ClusterSpec:
         ),
         gateways=(),
         timing=timing,
+        transport=Transport.RAY,
     )

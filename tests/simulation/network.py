@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import Any
 
 from etcray.tick_clock import TickClock
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.transport.link import MemberUnreachableError
 from tests.simulation.primitives import the
-from tests.simulation.scheduler import Process, World
+from tests.simulation.scheduler import Process, Task, World
 
 Deliver = Callable[[], None]
 
@@ -114,23 +114,42 @@ class Network:
         patience_seconds: float,
     ) -> Any:
         """The same for a task, which waits. Raises MemberUnreachableError."""
-        task = the.task
-        answers: list[Any] = []
-        is_over = False
-
-        def on_reply(value: Any) -> None:
-            if not is_over and not answers:
-                answers.append(value)
-                self._world.wake(task)
-
-        def is_answered(seconds: float) -> bool:
-            if not answers:
-                self._world.park(seconds)
-            return bool(answers)
-
-        self.cast(source, target, process, work, on_reply)
-        TickClock(task.process.monotonic).wait(is_answered, patience_seconds)
-        is_over = True
-        if not answers or answers[0] is None:
+        call = Call(self, source, target, process, work)
+        if not TickClock(the.process.monotonic).wait(call.has_ended, patience_seconds):
             raise MemberUnreachableError(f"{target} does not answer")
-        return answers[0]
+        return call.answer(0.0)
+
+
+class Call:
+    """One that is in flight (`calls.Pending`). The first reply counts."""
+
+    def __init__(
+        self, network: Network, source: str, target: str, process: Process | None, work: Callable[[], Any]
+    ) -> None:
+        self._target = target
+        self._replies: list[Any] = []
+        self._waiting: Task | None = None
+        network.cast(source, target, process, work, self._on_reply)
+
+    def _on_reply(self, value: Any) -> None:
+        self._replies.append(value)
+        task, self._waiting = self._waiting, None
+        if task is not None:
+            the.world.wake(task)
+
+    def has_ended(self, seconds: float) -> bool:
+        if not self._replies:
+            self._waiting = the.task
+            the.world.park(seconds)
+            self._waiting = None
+        return bool(self._replies)
+
+    def answer(self, seconds: float) -> Any:
+        if not self.has_ended(seconds):
+            return None
+        if self._replies[0] is None:
+            raise MemberUnreachableError(f"{self._target} has failed the call")
+        return self._replies[0]
+
+    def abandon(self) -> None:
+        """Its reply wakes nobody."""

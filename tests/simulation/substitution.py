@@ -31,7 +31,6 @@ from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.install import prepare_install
 from etcray_storage.mvcc.snapshot import SnapshotReceiver
 from etcray_storage.mvcc.tables import Tables
-from tests.member import called  # noqa: F401  # a module of a member's, too
 from tests.simulation import files, leader_log, primitives
 
 __all__ = ["etcray", "etcray_storage", "substituted"]
@@ -87,7 +86,7 @@ class Replacements:
             self._undo.pop()()
 
 
-MEMBER = ("etcray.member", "etcray_storage.log.writer", "etcray_storage.loading", "tests.member.called")
+MEMBER = ("etcray.member", "etcray_storage.log.writer", "etcray_storage.loading", "etcray.transport.calls")
 
 
 @contextmanager

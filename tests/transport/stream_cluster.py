@@ -8,12 +8,11 @@ from pathlib import Path
 import msgspec
 
 from etcray.authority import found
-from etcray.spec import ClientTls, ClusterSpec, Timing
+from etcray.spec import ClientTls, ClusterSpec, Timing, Transport
 from etcray.transport.addresses import StreamAddress, socket_path
 from etcray.transport.handshake import credentials_of
 from etcray.transport.member_calls import MemberCalls
 from etcray_storage.types import MemberId
-from tests.member.called import BlockingMember
 from tests.member.local_cluster import LocalCluster, make_spec
 
 
@@ -35,7 +34,7 @@ def calls_of(spec: ClusterSpec, member_id: MemberId, role: str = "history") -> M
 class StreamCluster(LocalCluster):
     """In one process, but for the messages between the members."""
 
-    member_class = BlockingMember
+    transport = Transport.DIRECT
 
     def __init__(self, directory: Path, nodes: int = 3, spec: ClusterSpec | None = None) -> None:
         super().__init__(directory, spec=spec or make_stream_spec(directory, nodes))

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from etcray.transport import gateway_stream
-from etcray.transport.addresses import MemberUnreachableError
 from etcray.transport.handshake import credentials_of
+from etcray.transport.link import Kind, MemberUnreachableError
 from tests.member.local_cluster import range_request
 
 from .stream_cluster import StreamCluster, address_of
@@ -32,9 +32,9 @@ def made(monkeypatch: pytest.MonkeyPatch) -> list:
 
 def test_a_call_that_is_awaited_late_takes_the_connection_that_is_there(tmp_path: Path, made: list) -> None:
     async def call_twice():
-        channel = gateway_stream.StreamMemberChannel(credentials, member, address_of(cluster.spec, member))
-        late = channel.read(range_request(b"key", linearizable=False))
-        await channel.status()
+        channel = gateway_stream.AsyncDirectLink(credentials, member, address_of(cluster.spec, member))
+        late = channel.call(Kind.READ, range_request(b"key", linearizable=False))
+        await channel.call(Kind.STATUS, b"")
         await late
         channel.close()
 
@@ -46,8 +46,8 @@ def test_a_call_that_is_awaited_late_takes_the_connection_that_is_there(tmp_path
 
 def test_it_may_be_closed_in_each_turn_of_dialling(tmp_path: Path, made: list) -> None:
     async def close_after(turns: int):
-        channel = gateway_stream.StreamMemberChannel(credentials, member, address_of(cluster.spec, member))
-        call = asyncio.ensure_future(channel.status())
+        channel = gateway_stream.AsyncDirectLink(credentials, member, address_of(cluster.spec, member))
+        call = asyncio.ensure_future(channel.call(Kind.STATUS, b""))
         for _ in range(turns):
             time.sleep(0.002)  # so that the member has mostly answered by the next turn
             await asyncio.sleep(0)

@@ -12,15 +12,16 @@ import pytest
 
 from etcray.member.envelope import decode_envelope
 from etcray.member.fence import Fence, Wellbeing
+from etcray.member.peer_links import PeerLinks
 from etcray.member.peers import Peers
 from etcray.raft.messages import AppendRequest, Message, TimeoutNow
 from etcray.transport.addresses import StreamAddress
+from etcray.transport.direct_carrier import DirectCarrier
 from etcray.transport.frames import FrameDecoder, Kind
-from etcray.transport.handshake import Credentials
 from etcray.transport.line import Line
-from etcray.transport.peer_stream import PeerStreams
 from etcray_storage.limits import OUTBOX_MESSAGES_MAX
 from etcray_storage.types import ClusterId, Entry, EntryKind, Incarnation, Index, MemberId, Term
+from tests.transport.stream_cluster import make_stream_spec
 
 ME, OTHER = MemberId(1), MemberId(2)
 THREADS, EACH = 4, 200
@@ -32,12 +33,12 @@ class Ends(NamedTuple):
 
 
 @pytest.fixture
-def ends(monkeypatch: pytest.MonkeyPatch) -> Iterator[Ends]:
+def ends(monkeypatch: pytest.MonkeyPatch, tmp_path) -> Iterator[Ends]:
     """Of a stream that is connected."""
     ours, theirs = socket.socketpair()
     theirs.settimeout(30.0)
     monkeypatch.setattr("etcray.transport.peer_stream.dial", lambda *_: ours)
-    streams = PeerStreams(Credentials(ClusterId(1), bytes(32)))
+    streams = PeerLinks(DirectCarrier(make_stream_spec(tmp_path)), lambda _: None)
     streams.set_addresses({OTHER: StreamAddress(hostname="", unix_path="")})
     fence = Fence(ClusterId(1), ME, Incarnation(1), lambda _: False, lambda: Wellbeing(Index(0), 0, 0))
     failures: list[BaseException] = []

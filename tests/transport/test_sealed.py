@@ -15,7 +15,7 @@ from etcray.authority import found
 from etcray.member import api
 from etcray.transport.addresses import MemberUnreachableError, dial
 from etcray.transport.frames import Kind
-from etcray.transport.gateway_stream import StreamMemberChannel
+from etcray.transport.gateway_stream import AsyncDirectLink
 from etcray.transport.handshake import credentials_of
 from etcray.transport.member_calls import MemberCalls
 from etcray.transport.sealed import SealedSocket
@@ -67,8 +67,8 @@ def test_calls_of_any_size_come_through(alone: SpreadCluster) -> None:
         assert len(calls._idle) == 1
 
     async def ask() -> list[bytes]:
-        channel = StreamMemberChannel(credentials, member, address)
-        statuses = await asyncio.gather(*(channel.status() for _ in range(20)))
+        channel = AsyncDirectLink(credentials, member, address)
+        statuses = await asyncio.gather(*(channel.call(Kind.STATUS, b"") for _ in range(20)))
         channel.close()
         return statuses
 

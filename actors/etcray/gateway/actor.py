@@ -20,6 +20,7 @@ from ray.exceptions import RayError
 
 from etcray.errors import OptionsError
 from etcray.event_log import EventLog, beside, own_output
+from etcray.gateway.linked_member import LinkedMember
 from etcray.gateway.operations.feed import SupervisorUnreachableError
 from etcray.gateway.own_certificate import ensure, hosts_of
 from etcray.gateway.request_notes import RequestNotes
@@ -36,9 +37,8 @@ from etcray.spec import (
     supervisor_actor_name,
 )
 from etcray.tls_files import TlsFileError
-from etcray.transport.addresses import StreamAddress, Ways
-from etcray.transport.gateway_stream import StreamMemberChannel
-from etcray.transport.handshake import credentials_of
+from etcray.transport.carriers import carrier_of
+from etcray.transport.link import Address, Links
 from etcray_storage.errors import ListenError
 from etcray_storage.types import MemberId
 
@@ -116,7 +116,7 @@ class GatewayActor:
         self._cluster: ClusterSpec = decode_spec(spec)
         self._spec: GatewaySpec = next(g for g in self._cluster.gateways if g.index == index)
         self._server: GatewayServer | None = None
-        self._streams = Ways(credentials_of(self._cluster), StreamMemberChannel)
+        self._links = Links(carrier_of(self._cluster).async_link)
         """To the members."""
         self._history: Any = None
         self._log = EventLog(beside(cluster_directory(self._cluster), self._spec.name), self._spec.name)
@@ -139,7 +139,7 @@ class GatewayActor:
                 await asyncio.to_thread(ensure, self._cluster.client_tls, self._cluster.authority, hosts)
             server = GatewayServer(
                 self._cluster.cluster_id,
-                self._streams.channels,
+                self._channels(),
                 [],
                 random.Random(os.urandom(16)),
                 tuning=self._cluster.tuning,
@@ -187,12 +187,15 @@ class GatewayActor:
         """Where its clients find each member. Who asks here is no user, but runs in the same Ray."""
         return {} if self._server is None else await self._server.members.client_urls(members)
 
-    async def set_streams(self, addresses: dict[int, StreamAddress]) -> None:
-        """Where all members listen; called again whenever one of them was created anew."""
-        self._streams.set_addresses(addresses)
+    async def set_streams(self, addresses: dict[int, Address]) -> None:
+        """Where all members are; called again whenever one of them was created anew."""
+        self._links.set_addresses(addresses)
         if self._server is not None:
-            self._server.dispatcher.set_channels(self._streams.channels)
-            self._server.dispatcher.delivery.beside = self._streams.members_here()
+            self._server.dispatcher.set_channels(self._channels())
+            self._server.dispatcher.delivery.beside = self._links.local_members()
+
+    def _channels(self) -> dict[MemberId, LinkedMember]:
+        return {member: LinkedMember(link) for member, link in self._links.by_member.items()}
 
     async def set_history(self, handle: Any) -> None:
         """The history actor, or None while it is away; called again whenever that changes."""
@@ -231,7 +234,7 @@ class GatewayActor:
             await self._server.stop(STOP_GRACE_SECONDS)
         if self._requests is not None:
             await self._requests.stop()
-        self._streams.close()
+        self._links.close()
         self._log.note("closed")
         await asyncio.to_thread(self._log.close)
 

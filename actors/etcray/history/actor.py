@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from etcray.history import api
 from etcray.history.streams import BlockingStreamChannel
 from etcray.spec import decode_spec
-from etcray.transport.addresses import StreamAddress, Ways
-from etcray.transport.handshake import credentials_of
+from etcray.transport.carriers import carrier_of
+from etcray.transport.link import Address, Links
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ class HistoryActor:
 
         cluster = decode_spec(spec)
         self._service: HistoryService = HistoryService(cluster)
-        self._streams = Ways(credentials_of(cluster), BlockingStreamChannel)
+        self._links = Links(carrier_of(cluster).link)
         """To the members."""
 
     def open(self) -> bytes:
@@ -40,10 +40,12 @@ class HistoryActor:
         self._service.open()
         return self.status()
 
-    def set_streams(self, addresses: dict[int, StreamAddress]) -> None:
-        """Where all members listen; called again whenever one of them was created anew."""
-        self._streams.set_addresses(addresses)
-        self._service.set_channels(self._streams.channels)
+    def set_streams(self, addresses: dict[int, Address]) -> None:
+        """Where all members are; called again whenever one of them was created anew."""
+        self._links.set_addresses(addresses)
+        self._service.set_channels(
+            {id: BlockingStreamChannel(link) for id, link in self._links.by_member.items()}
+        )
 
     def member_died(self, member: int) -> None:
         """The supervisor saw a member's process end."""

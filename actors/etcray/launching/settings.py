@@ -28,6 +28,7 @@ def settings_of(spec: ClusterSpec) -> dict[str, str]:
         "nodes": str(spec.nodes),
         "replicas": str(spec.replicas),
         "replace-after": f"{spec.replace_after_seconds:g}",
+        "transport": str(spec.transport),
         "durability": str(tuning["durability"]),
         "tune": ",".join(numbers),
         "heartbeat-interval": str(spec.timing.heartbeat_ms),

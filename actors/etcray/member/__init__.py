@@ -34,15 +34,15 @@ the leader stays. Nothing that has to be true depends on it. `leader_log` has wh
 `event_notes` what else people ask about.
 
 Modules: `member` is a member from outside, `opened` what has files and threads, `replica` what has neither (a
-simulation can run it), `recovery` reads the disk, `driver` performs the core's effects, `peers`, `envelope`
-and `exchange` carry messages, `fence` knows whose count, `applier` applies, `calls` are what gateways ask and
-`waiters` how a call waits, `reconfiguration` has the rules for changes of members, `renewals` asks who may
-renew, `reports` and `alarms` what members say of themselves and what comes of it (a full disk, a state that
-differs), `compactor` when old revisions go; the leader sees to both by `own_commands`. `snapshots` brings a
-lagging member back, `lessor` and `leases` end leases, `event_ring`, `history` and `watching` have events for
-watchers, `row_feed` all revisions for the history actor, `backups` makes files of etcd's, `counts` copies
-what was counted, `token_table` knows which auth tokens are in use, `api` says what may be asked, `actor` is
-the Ray shell, `serving` the one of streams.
+simulation can run it), `recovery` reads the disk, `driver` performs the core's effects, `peers`,
+`peer_links`, `envelope` and `exchange` carry messages, `fence` knows whose count, `applier` applies, `calls`
+are what gateways ask and `waiters` how a call waits, `reconfiguration` has the rules for changes of members,
+`renewals` asks who may renew, `reports` and `alarms` what members say of themselves and what comes of it (a
+full disk, a state that differs), `compactor` when old revisions go; the leader sees to both by
+`own_commands`. `snapshots` brings a lagging member back, `lessor` and `leases` end leases, `event_ring`,
+`history` and `watching` have events for watchers, `row_feed` all revisions for the history actor, `backups`
+makes files of etcd's, `counts` copies what was counted, `token_table` knows which auth tokens are in use,
+`api` says what may be asked, `actor` is the Ray shell, `serving` the table of its methods.
 
 What it leaves out
 ------------------

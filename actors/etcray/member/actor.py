@@ -1,9 +1,9 @@
 """A member as a Ray actor: the thin shell that gives `Member` its place in the cluster.
 
-Only the supervisor calls it; peers, gateways and the history come by streams (`serving`). The actor is a
-*threaded* one (plain methods, max_concurrency above 1): consensus here is a mutex and hand-overs between
-threads, so an event loop would have nothing to do. Ray gives no order between its calls, and may deliver one
-whose caller has given up. All of that is allowed for in the layers below.
+The supervisor controls it. Peers, gateways and the history call `exchange`, `call` and `probe`, unless the
+transport is `direct`. The actor is a *threaded* one (plain methods, max_concurrency above 1): consensus here
+is a mutex and hand-overs between threads, and a call costs half the CPU of one to an asyncio actor. Ray gives
+no order between its calls, and may deliver one whose caller has given up. The layers below allow for that.
 
 The supervisor imports this module, too. So the member itself, with DuckDB and Arrow, is imported only in the
 member's own process.
@@ -20,7 +20,8 @@ import ray
 
 from etcray.member import api
 from etcray.spec import ClusterSpec
-from etcray.transport.addresses import StreamAddress
+from etcray.transport.link import Address
+from etcray.transport.ray import joined
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
@@ -61,10 +62,27 @@ class MemberActor:
         calm_collector()
         return self.status()
 
-    def set_streams(self, addresses: dict[int, StreamAddress]) -> None:
-        """Where all members listen; called again whenever one of them was created, or created anew. Members
+    def set_streams(self, addresses: dict[int, Address]) -> None:
+        """Where all members are; called again whenever one of them was created, or created anew. Members
         that are not known yet, and ones that were removed, may be among them."""
         self._member.connect(addresses)
+
+    # Each of these three has threads of its own: requests that wait for consensus never keep it from running,
+    # nor a gateway from finding the leader.
+
+    @ray.method(concurrency_group="peers")
+    def exchange(self, *pieces: bytes) -> bytes:
+        """Raft messages."""
+        return self._member.answer(*joined(pieces))
+
+    @ray.method(concurrency_group="requests")
+    def call(self, *pieces: bytes) -> bytes:
+        """Any other member method."""
+        return self._member.answer(*joined(pieces))
+
+    def probe(self, *pieces: bytes) -> bytes:
+        """The status, for a gateway."""
+        return self._member.answer(*joined(pieces))
 
     def member_died(self, member: int) -> None:
         """The supervisor saw a member's process end."""

@@ -32,13 +32,13 @@ from etcray.member.api import (
     decode_hash_kv_request,
 )
 from etcray.member.opened import OpenMember
-from etcray.member.serving import listen_beyond, serve
+from etcray.member.peer_links import PeerLinks
+from etcray.member.serving import Serving
 from etcray.member.waiters import Steps, run
 from etcray.spec import ClusterSpec
-from etcray.transport.addresses import StreamAddress
-from etcray.transport.handshake import credentials_of
-from etcray.transport.peer_stream import PeerStreams
-from etcray.transport.server import StreamServer
+from etcray.transport.calls import WRITE_SECONDS_MAX, CallServer
+from etcray.transport.carriers import carrier_of
+from etcray.transport.link import Address, Listener, MemberUnreachableError
 from etcray_storage.disk_space import free_bytes
 from etcray_storage.errors import EtcdError, OperatingError, StorageFullError
 from etcray_storage.progress import Job
@@ -67,7 +67,7 @@ class Member:
         self._opened: OpenMember | None = None
         self._job: Job | None = None
         """Of the last `open`."""
-        self._server: StreamServer | None = None
+        self._server: Listener | None = None
         """While it is open."""
         self._opening = threading.Lock()
         self._hashing = threading.Lock()
@@ -85,21 +85,19 @@ class Member:
                 sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
                 self._job = opening = Job()
                 opening.begin("takes its directory")
-                streams = PeerStreams(credentials_of(self.cluster))
+                links = PeerLinks(carrier_of(self.cluster, self.spec), self._receive)
                 opened = OpenMember(
-                    self.cluster, self.spec, self._ray_node, self._measure_room, opening, streams
+                    self.cluster, self.spec, self._ray_node, self._measure_room, opening, links
                 )
                 self._opened = opened
-                self._server = serve(self, opened, streams)
+                self._server = links.carrier.listen(Serving(self, opened))
 
-    def connect(self, addresses: Mapping[int, StreamAddress]) -> None:
-        """Learn where other members listen, also ones that are not members yet; again whenever one of them
+    def connect(self, addresses: Mapping[int, Address]) -> None:
+        """Learn where other members are, also ones that are not members yet; again whenever one of them
         was created anew."""
         opened = self._require_open()
-        assert self._server is not None, "an open member listens"
-        opened.streams.set_addresses({MemberId(member): at for member, at in addresses.items()})
-        if any(at.hostname != self._server.address.hostname for at in addresses.values()):
-            listen_beyond(self, self._server)
+        opened.links.set_addresses(addresses)
+        opened.links.carrier.introduced(addresses)
         for member in addresses:
             opened.replica.peers.connect(MemberId(member))
         opened.driver.peers_found()
@@ -137,11 +135,18 @@ class Member:
             opened.fail(e)
             raise
 
+    def answer(self, kind: int, request: bytes) -> bytes:
+        """Any call that comes through Ray, on its own thread. Raises MemberUnreachableError."""
+        server = self._server
+        if not isinstance(server, CallServer):
+            raise MemberUnreachableError(f"member {self.spec.name} is not open for calls")
+        return server.answer(kind, request)
+
     # --- calls of peers -----------------------------------------------------------------------
 
     def hear(self, envelope: bytes) -> bytes | None:
         """Take a peer's messages; see `Exchange.take` for what is returned. What comes of them leaves by this
-        member's own streams. Call `settle` behind the last of those that came together."""
+        member's own links. Call `settle` behind the last of those that came together."""
         opened = self._opened
         return None if opened is None else opened.replica.exchange.take(envelope)
 
@@ -149,6 +154,11 @@ class Member:
         opened = self._opened
         if opened is not None:
             opened.replica.settle(write_seconds_max)
+
+    def _receive(self, envelope: bytes) -> None:
+        """A peer's reply that came back on this member's link."""
+        self.hear(envelope)
+        self.settle(WRITE_SECONDS_MAX)
 
     def receive_snapshot_chunk(self, payload: bytes) -> bytes:
         with self._in_use() as opened:

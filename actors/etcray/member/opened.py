@@ -20,6 +20,7 @@ from etcray.member.driver import Driver
 from etcray.member.event_notes import EventNotes
 from etcray.member.flusher import Flusher, Maintainer
 from etcray.member.leader_log import LeaderLog
+from etcray.member.peer_links import PeerLinks
 from etcray.member.recovery import RecoveredMember, founders_of, recover
 from etcray.member.replica import Replica, Surroundings
 from etcray.member.row_feed import RowFeed
@@ -29,7 +30,6 @@ from etcray.member.watching import WatchServer
 from etcray.raft.config import RaftConfig
 from etcray.spec import ClusterSpec, MemberSpec
 from etcray.tick_clock import TickClock, wall_ms
-from etcray.transport.peer_stream import PeerStreams
 from etcray_storage.data_directory import DataDirectory
 from etcray_storage.disk_space import Ballast
 from etcray_storage.errors import OperatingError, StorageCorruptError, StorageFullError
@@ -88,7 +88,7 @@ class OpenMember:
         ray_node: str,
         measure_room: Callable[[Path], int],
         opening: Job,
-        streams: PeerStreams,
+        links: PeerLinks,
     ) -> None:
         """Recover from disk, and begin to take part. `opening` is told how far that is."""
         begun = time.monotonic()
@@ -145,7 +145,7 @@ class OpenMember:
         """When to try again what found no room; 0 if the last flush was written."""
         self.sender = SnapshotSender(self)
         self.installer = SnapshotInstaller(self)
-        self.streams = streams
+        self.links = links
         self.replica = self._make_replica(recovered)
         self.replica.free_bytes = measure_room(self.directory.path)
         self.watching = WatchServer(spec.id, self, self.driver)
@@ -200,7 +200,7 @@ class OpenMember:
             on_state=self._notes.compare,
             upkeep=self.cluster.upkeep,
             live_bytes=lambda: self.tables.size_in_use_bytes,
-            streams=self.streams,
+            streams=self.links,
         )
         return Replica(
             self.cluster.cluster_id,
@@ -418,7 +418,6 @@ class OpenMember:
         self.replica.leases.close()
         self.replica.close()
         self.maintainer.close()  # a snapshot that is being installed still needs the writer
-        self.streams.close()
         self.writer.close()
         self.applier.close()
         self.flusher.close()

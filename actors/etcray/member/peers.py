@@ -1,11 +1,10 @@
 # etcray: compiled
 """The way to the other members: an outbox for each, and what carries it.
 
-Consensus puts messages into a peer's outbox, under the driver's mutex, and a stream brings out what has
-gathered there (`transport.peer_stream`). An answer is a message like any other, and leaves by the answerer's
-own stream.
+Consensus puts messages into a peer's outbox, under the driver's mutex, and `peer_links` sends what has
+gathered there.
 
-Raft tolerates loss, duplicates and reordering, so nothing here retries: a broken stream is reported to the
+Raft tolerates loss, duplicates and reordering, so nothing here retries: a broken link is reported to the
 driver, and consensus decides what to send again.
 
 Peers come and go with the cluster's members. One begins to exist when somebody tells of it; answers to
@@ -30,18 +29,6 @@ from etcray_storage.types import MemberId
 
 PEERS_MAX: Final = 64
 """Other members that one member keeps an outbox for, those that it only heard of included."""
-
-
-SNAPSHOT_CHUNK_TIMEOUT_SECONDS: Final = 30.0
-"""The last chunk's call returns after the whole snapshot is verified."""
-
-
-class SnapshotChannel(Protocol):
-    """A way to bring a peer a snapshot. Blocking; used by one snapshot thread."""
-
-    def snapshot_chunk(self, chunk: bytes) -> bytes:
-        """Deliver an encoded SnapshotChunk and return the SnapshotChunkReply. Raises
-        MemberUnreachableError."""
 
 
 class Peer:
@@ -97,11 +84,11 @@ class Peer:
 class Sender(Protocol):
     """What brings one peer whatever is in its outbox. It ends when the peer is closed."""
 
-    def join(self, timeout: float) -> None: ...
+    def close(self) -> None: ...
 
 
 class Streams(Protocol):
-    """What brings all peers their messages; see `transport.peer_stream.PeerStreams`."""
+    """What brings all peers their messages; see `peer_links.PeerLinks`."""
 
     mutex: AbstractContextManager[bool]
     """Guards the core. When it is let go of, messages leave."""
@@ -193,4 +180,4 @@ class Peers:
         for peer in peers.values():
             peer.close()
         for sender in senders.values():
-            sender.join(timeout=1.0)
+            sender.close()

@@ -22,7 +22,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from etcray.member.envelope import (
     SnapshotChunk,
@@ -31,11 +31,10 @@ from etcray.member.envelope import (
     decode_snapshot_chunk_reply,
     encode,
 )
-from etcray.member.peers import SnapshotChannel
 from etcray.member.recovery import machine_of
 from etcray.raft.messages import InstallSnapshotRequest, Message
 from etcray.raft.ready import SnapshotWanted
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.transport.link import Kind, MemberUnreachableError
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.limits import MAINTENANCE_RETRY_SECONDS, SNAPSHOT_CHUNK_BYTES
 from etcray_storage.mvcc.install import prepare_install
@@ -45,6 +44,9 @@ from etcray_storage.types import MemberId, SnapshotMeta
 
 if TYPE_CHECKING:
     from etcray.member.opened import OpenMember
+
+CHUNK_SECONDS: Final = 30.0
+"""Timeout for one chunk. The call with the last one returns after the whole snapshot is verified."""
 
 REFUSED = -1
 """As a chunk's reply: the recipient does not listen to this sender, the file came out damaged, or there
@@ -89,9 +91,8 @@ class SnapshotSender:
         member.replica.driver.snapshot_sent(wanted.member, index, ok)
 
     def _send(self, wanted: SnapshotWanted, file: SnapshotFile) -> bool:
-        channel = self._member.streams.snapshot_channel(wanted.member)
         try:
-            complete = self._send_chunks(channel, wanted.member, file)
+            complete = self._send_chunks(wanted.member, file)
         except MemberUnreachableError:
             return False
         if complete:
@@ -104,7 +105,7 @@ class SnapshotSender:
             self._member.replica.peers.send(request)
         return complete
 
-    def _send_chunks(self, channel: SnapshotChannel, recipient: MemberId, file: SnapshotFile) -> bool:
+    def _send_chunks(self, recipient: MemberId, file: SnapshotFile) -> bool:
         fence = self._member.replica.fence
         offset = 0
         with file.path.open("rb") as source:
@@ -121,7 +122,8 @@ class SnapshotSender:
                     offset,
                     source.read(SNAPSHOT_CHUNK_BYTES),
                 )
-                reply = decode_snapshot_chunk_reply(channel.snapshot_chunk(encode(chunk)))
+                answer = self._member.links.call(recipient, Kind.SNAPSHOT_CHUNK, encode(chunk), CHUNK_SECONDS)
+                reply = decode_snapshot_chunk_reply(answer)
                 if reply.next_offset == offset or not 0 <= reply.next_offset <= file.size_bytes:
                     return False
                 offset = reply.next_offset

@@ -10,7 +10,7 @@ A death, as it goes:
    and the gateways are told: if it led, they need not wait for time-outs.
 2. The actor is killed in Ray's books too, which frees its name and makes calls to it fail at once.
 3. A new actor of that name is created, on the node where the directory is, and told to open.
-4. When it has opened, it is told where all members listen, and all others where it does.
+4. When it has opened, it is told where all members are, and all others where it is.
 If the old process is not quite gone, the directory's lock refuses the new one, which is then tried again.
 """
 
@@ -79,6 +79,10 @@ class News:
     call: str
     answer: Any
     error: BaseException | None
+
+
+def _sockets_of(watched: Watched) -> object:
+    return watched.status.stream if isinstance(watched, WatchedMember) and watched.status else None
 
 
 class Keeper:
@@ -275,7 +279,7 @@ class Keeper:
         self._introduction += 1
 
     def _introduce(self, now: float) -> None:
-        """Tell everybody who serves where all members listen, and of the history, after each change, and one
+        """Tell everybody who serves where all members are, and of the history, after each change, and one
         introduction at a time.
 
         A member that opens later makes this due when it does, so it is not left out."""
@@ -289,7 +293,8 @@ class Keeper:
         ]
         if not untold:
             return
-        members = {int(m.spec.id): m.stream for m in members_of(self.watched) if m.stream is not None}
+        addresses = {int(m.spec.id): m.address(self._cluster().transport) for m in members_of(self.watched)}
+        members = {member: address for member, address in addresses.items() if address is not None}
         history = next((w.handle for w in serving if isinstance(w, WatchedHistory)), None)
         known = Known(members, history, client_urls(self.gateways()))
         for watched in untold:
@@ -352,9 +357,9 @@ class Keeper:
         self._on_news(news)
 
     def _answered(self, watched: Watched, status: Any) -> None:
-        stream = watched.stream if isinstance(watched, WatchedMember) else None
+        before = _sockets_of(watched)
         watched.answered(status)
-        if isinstance(watched, WatchedMember) and watched.stream != stream:
+        if _sockets_of(watched) != before:
             self.introduce_soon()  # it listens for other hosts now, too
 
     def _on_error(self, news: News, watched: Watched, error: BaseException) -> None:

@@ -25,18 +25,25 @@ from etcray.spec import (
     HistorySpec,
     MemberSpec,
     NodePin,
+    Transport,
     encode_spec,
     gateway_actor_name,
     history_actor_name,
     member_actor_name,
 )
 from etcray.status import ActorReport, GatewayReport, HistoryReport, MemberReport
-from etcray.transport.addresses import StreamAddress
+from etcray.transport.link import Address
+from etcray.transport.ray import RayAddress
 from etcray_storage.progress import Progress
 from etcray_storage.types import NOBODY, MemberId
 
 MEMBER_CONCURRENCY: Final = 16
-"""Threads for the supervisor's calls, some of which wait; all others come by streams."""
+"""Threads for the supervisor's calls, some of which wait, and for gateways that ask for the status."""
+
+MEMBER_THREADS: Final = {"peers": 8, "requests": 64}
+"""Of the transport `ray`: for Raft messages, and for calls of gateways and the history. A call holds its
+thread until it is answered; further calls wait in Ray.
+"""
 
 HISTORY_CONCURRENCY: Final = 48
 """Every query holds a thread of the actor, until its pool refuses more; the rest is for everybody else."""
@@ -50,8 +57,8 @@ supervisor's process to do."""
 class Known:
     """Whom the actors are told of."""
 
-    members: dict[int, StreamAddress]
-    """Where they listen, by their ids."""
+    members: dict[int, Address]
+    """By their ids."""
     history: Any
     """None while it does not serve."""
     client_urls: tuple[str, ...]
@@ -131,7 +138,10 @@ class Watched(ABC):
 class WatchedMember(Watched):
     """A member: its directory decides where it lives."""
 
-    options: ClassVar[dict[str, Any]] = {"max_concurrency": MEMBER_CONCURRENCY}
+    options: ClassVar[dict[str, Any]] = {
+        "max_concurrency": MEMBER_CONCURRENCY,
+        "concurrency_groups": MEMBER_THREADS,
+    }
     tells_progress: ClassVar[bool] = True
 
     def __init__(self, cluster: str, spec: MemberSpec, place: int) -> None:
@@ -161,9 +171,13 @@ class WatchedMember(Watched):
         known = msgspec.structs.replace(cluster, formed=self._is_formed(cluster))
         return encode_spec(known), self.name
 
-    @property
-    def stream(self) -> StreamAddress | None:
-        return self.status.stream if self.status is not None else None
+    def address(self, transport: Transport) -> Address | None:
+        """None until it has opened."""
+        if self.status is None:
+            return None
+        if transport is Transport.RAY:
+            return RayAddress(self.handle, self.status.ray_node)
+        return self.status.stream
 
     def opened(self, answer: Any) -> None:
         self.status = decode_status(answer)

@@ -1,4 +1,4 @@
-"""A gateway's way to one member: one connection on the gateway's loop, with many calls on their way.
+"""The link of an event loop over sockets: one connection, with many calls in flight.
 
 It is dialled when somebody calls, and again by the first call after it broke. Calls that were on their way
 then fail, and so do those that find no room because the member has not answered: whoever called decides what
@@ -28,49 +28,24 @@ from etcray_storage.types import MemberId
 ROLE: Final = "gateway"
 
 
-class StreamMemberChannel:
-    """`dispatcher.MemberChannel`; its methods are described there."""
+class AsyncDirectLink:
+    """See `link.AsyncLink`."""
 
     def __init__(self, credentials: Credentials, member: MemberId, address: StreamAddress) -> None:
         self._credentials = credentials
-        self._member = member
-        self.address = address
-        """Replaced when the member listens elsewhere; the next connection goes there."""
+        self.member: Final = member
+        self._address = address
         self._connection: _Connection | None = None
         self._dialling: asyncio.Task[_Connection] | None = None
         self._newest: _Connection | None = None
         """Also while it is dialled."""
         self._is_closed = False
 
-    def propose(self, batch: bytes) -> Awaitable[bytes]:
-        return self._call(Kind.PROPOSE, batch)
+    def redirect(self, address: StreamAddress) -> None:
+        self._address = address
 
-    def read(self, request: bytes) -> Awaitable[bytes]:
-        return self._call(Kind.READ, request)
-
-    def keep_alive(self, request: bytes) -> Awaitable[bytes]:
-        return self._call(Kind.KEEP_ALIVE, request)
-
-    async def watch(self, poll: bytes) -> bytes:
-        return await self._call(Kind.WATCH, poll)
-
-    async def history(self, request: bytes) -> bytes:
-        return await self._call(Kind.HISTORY, request)
-
-    async def status(self) -> bytes:
-        return await self._call(Kind.STATUS, b"")
-
-    async def transfer_leadership(self, request: bytes) -> bytes:
-        return await self._call(Kind.TRANSFER_LEADERSHIP, request)
-
-    async def hash_kv(self, request: bytes) -> bytes:
-        return await self._call(Kind.HASH_KV, request)
-
-    async def defragment(self) -> bytes:
-        return await self._call(Kind.DEFRAGMENT, b"")
-
-    async def backup(self, request: bytes) -> bytes:
-        return await self._call(Kind.BACKUP, request)
+    def is_local(self) -> bool:
+        return is_here(self._address)
 
     def close(self) -> None:
         """Calls that are on their way fail, and so do later ones."""
@@ -78,7 +53,7 @@ class StreamMemberChannel:
         if self._newest is not None:
             self._newest.cut()
 
-    def _call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
+    def call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
         """On an open connection it leaves at once, and no task has to run first."""
         connection = self._connection
         if connection is None or connection.is_cut:
@@ -104,10 +79,10 @@ class StreamMemberChannel:
 
     async def _dial(self) -> _Connection:
         if self._is_closed:
-            raise MemberUnreachableError(f"the way to member {self._member:x} is closed")
+            raise MemberUnreachableError(f"the link to member {self.member:x} is closed")
         loop = asyncio.get_running_loop()
-        address = self.address
-        connection = self._newest = _Connection(self._credentials, self._member)
+        address = self._address
+        connection = self._newest = _Connection(self._credentials, self.member)
         try:
             async with asyncio.timeout(STREAM_CONNECT_SECONDS):
                 if is_here(address):
@@ -121,7 +96,7 @@ class StreamMemberChannel:
                 await connection.admitted
         except (OSError, TimeoutError) as error:
             connection.cut()
-            raise MemberUnreachableError(f"member {self._member:x}: {error}") from error
+            raise MemberUnreachableError(f"member {self.member:x}: {error}") from error
         except BaseException:
             connection.cut()
             raise

@@ -1,0 +1,310 @@
+"""A carrier made of calls that return a value: Ray's actor calls (`ray`), or function calls (`memory`).
+
+A Ray call costs about a millisecond of CPU whatever it carries, so this makes as few as it can:
+
+- A member has one call in flight to each peer. What Raft produces meanwhile goes into the next one. That also
+  keeps messages in order, which Ray does not promise.
+- A follower's reply (an ack, a vote) is the return value of the call that asked for it. Only if its disk is
+  slow does the call return first, and the ack follow in a call of its own.
+
+Ray has no timeout for a call, and reports a silent node late. So a call that takes too long is abandoned, and
+the peer reported as lost. The call may still run: Raft and the sessions of gateways allow for that.
+"""
+
+from __future__ import annotations
+
+import queue
+import struct
+import threading
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, Protocol
+
+import msgspec
+
+from etcray.member import api
+from etcray.member.waiters import Steps
+from etcray.tick_clock import TickClock
+from etcray.transport.link import Address, Kind, MemberUnreachableError, Observer, Service
+from etcray_storage.limits import MIB
+from etcray_storage.types import NOBODY, MemberId
+
+WRITE_SECONDS_MAX: Final = 0.02
+"""A call's own thread writes the log while a write takes no longer than this."""
+
+BYTES_PER_SECOND_MIN: Final = 4 * MIB
+"""A large envelope gets as much more time as it needs at this rate."""
+
+RETRY_PAUSE_SECONDS: Final = 0.05
+"""After a failed call to a peer."""
+
+PING_SECONDS: Final = 5.0
+"""An idle link is tried this often. That keeps Ray's connection open for an election, and metrics current."""
+
+LOOK_SECONDS: Final = 1.0
+"""How often an idle link checks whether its peer was removed, and tries a peer that it has not reached."""
+
+_REQUEST: Final = struct.Struct("<Q")
+"""Before an envelope: whose messages to return. Alone, it is a ping."""
+_REPLY: Final = struct.Struct("<f?")
+"""Before the envelope that is returned, if any: seconds spent in the peer, and whether it is a rejection."""
+
+
+class Pending(Protocol):
+    """A call that was made."""
+
+    def answer(self, seconds: float) -> bytes | None:
+        """None if it has not returned within that time. Raises MemberUnreachableError."""
+
+    def abandon(self) -> None:
+        """Nobody will ask for the answer again."""
+
+
+class Callee(Protocol):
+    """The address of one process of a member. Both calls may raise MemberUnreachableError at once."""
+
+    def begin(self, kind: Kind, request: bytes) -> Pending:
+        """Never blocks."""
+
+    def call_async(self, kind: Kind, request: bytes) -> Awaitable[bytes]: ...
+
+    def is_local(self) -> bool: ...
+
+
+class CallCarrier:
+    """See `link.Carrier`. Its addresses are `Callee`s."""
+
+    def __init__(self, timeout_seconds: float) -> None:
+        """`timeout_seconds`: for a call that brings a peer Raft messages."""
+        self._timeout_seconds = timeout_seconds
+
+    def listen(self, service: Service) -> CallServer:
+        return CallServer(service)
+
+    def introduced(self, addresses: Mapping[int, Address]) -> None:
+        """Whoever has the address can call: there is nothing to open."""
+
+    def link(self, member: MemberId, address: Address, observer: Observer | None = None) -> CallLink:
+        return CallLink(member, address, observer, self._timeout_seconds)
+
+    def async_link(self, member: MemberId, address: Address) -> AsyncCallLink:
+        return AsyncCallLink(member, address)
+
+
+class _Calling:
+    def __init__(self, member: MemberId, address: Callee) -> None:
+        self.member: Final = member
+        self._callee = address
+        self._is_closed = False
+
+    def redirect(self, address: Callee) -> None:
+        if address != self._callee:  # an equal one does not know which calls are still in flight
+            self._callee = address
+
+    def is_local(self) -> bool:
+        return self._callee.is_local()
+
+    def close(self) -> None:
+        self._is_closed = True
+
+    def _open_callee(self) -> Callee:
+        if self._is_closed:
+            raise MemberUnreachableError(f"the link to member {self.member:x} is closed")
+        return self._callee
+
+
+class AsyncCallLink(_Calling):
+    """See `link.AsyncLink`."""
+
+    def call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
+        return self._open_callee().call_async(kind, request)
+
+
+class _Exchange(NamedTuple):
+    """One call with an envelope, or a ping."""
+
+    callee: Callee
+    pending: Pending | None
+    """None: it could not be made."""
+    began: float
+    size: int
+
+
+class CallLink(_Calling):
+    """See `link.Link`. Whoever sends makes the call; the link's thread waits for its return value."""
+
+    def __init__(
+        self, member: MemberId, address: Callee, observer: Observer | None, timeout_seconds: float
+    ) -> None:
+        super().__init__(member, address)
+        self._timeout_seconds = timeout_seconds
+        self.is_ready = observer is not None
+        self._exchanges: queue.SimpleQueue[_Exchange | None] = queue.SimpleQueue()
+        """At most one, and None to wake the thread."""
+        self._ping_at = 0.0
+        self._thread: threading.Thread | None = None
+        if observer is not None:
+            name = f"link-{member:x}"
+            self._thread = threading.Thread(target=self._run, args=(observer,), name=name, daemon=True)
+            self._thread.start()
+
+    def redirect(self, address: Callee) -> None:
+        if address != self._callee:
+            self._ping_at = 0.0
+        super().redirect(address)
+
+    def send(self, envelope: bytes, *, reply_to: MemberId) -> None:
+        if self.is_ready:
+            self.is_ready = False
+            self._exchanges.put(self._begin(_REQUEST.pack(reply_to) + envelope))
+
+    def call(self, kind: Kind, request: bytes, seconds: float) -> bytes:
+        callee = self._open_callee()
+        return self._wait(callee, callee.begin(kind, request), seconds)
+
+    def close(self) -> None:
+        super().close()
+        self.is_ready = False
+        if self._thread is not None:
+            self._exchanges.put(None)
+            self._thread.join(LOOK_SECONDS)
+
+    def _begin(self, request: bytes) -> _Exchange:
+        callee, began = self._callee, time.monotonic()
+        try:
+            return _Exchange(callee, callee.begin(Kind.MESSAGES, request), began, len(request))
+        except MemberUnreachableError:
+            return _Exchange(callee, None, began, 0)
+
+    def _wait(self, callee: Callee, pending: Pending, seconds: float) -> bytes:
+        """A pause of this whole machine does not count towards the timeout."""
+        answer: bytes | None = None
+
+        def is_over(seconds: float) -> bool:
+            nonlocal answer
+            answer = pending.answer(seconds)
+            return answer is not None or self._is_closed or callee is not self._callee
+
+        TickClock(time.monotonic).wait(is_over, seconds)
+        if answer is None:
+            pending.abandon()
+            raise MemberUnreachableError(f"member {self.member:x} did not answer within {seconds:g} s")
+        return answer
+
+    # --- the thread ---------------------------------------------------------------------------
+
+    def _run(self, observer: Observer) -> None:
+        try:
+            while not self._is_closed and not (observer.is_over and self.is_ready):
+                if self.is_ready and time.monotonic() >= self._ping_at:
+                    self._reply(self._begin(_REQUEST.pack(NOBODY)), observer)
+                with suppress(queue.Empty):
+                    exchange = self._exchanges.get(timeout=LOOK_SECONDS)
+                    if exchange is not None:
+                        self._finish(exchange, observer)
+        except BaseException as error:
+            observer.failed(error)
+            raise
+
+    def _finish(self, exchange: _Exchange, observer: Observer) -> None:
+        reply = self._reply(exchange, observer)
+        if self._is_closed:
+            return
+        if reply is None and exchange.callee is self._callee:
+            observer.lost()
+            time.sleep(RETRY_PAUSE_SECONDS)
+        # Before the reply is taken: what Raft makes of it leaves together with what has been waiting.
+        self.is_ready = True
+        if reply is not None and len(reply) > _REPLY.size:
+            _, is_rejection = _REPLY.unpack_from(reply)
+            (observer.rejected if is_rejection else observer.received)(envelope_in_reply(reply))
+        observer.flush()
+
+    def _reply(self, exchange: _Exchange, observer: Observer) -> bytes | None:
+        reply = None
+        if exchange.pending is not None:
+            with suppress(MemberUnreachableError):
+                seconds = self._timeout_seconds + exchange.size / BYTES_PER_SECOND_MIN
+                reply = self._wait(exchange.callee, exchange.pending, seconds)
+        now = time.monotonic()
+        self._ping_at = now + (LOOK_SECONDS if reply is None else PING_SECONDS)
+        observer.reached(reply is not None)
+        if reply is not None:
+            seconds_in_peer, _ = _REPLY.unpack_from(reply)
+            observer.round_trip(max(0.0, now - exchange.began - seconds_in_peer))
+        return reply
+
+
+def envelope_in_request(request: bytes) -> bytes:
+    """Of a call of kind MESSAGES; empty for a ping."""
+    return request[_REQUEST.size :]
+
+
+def envelope_in_reply(reply: bytes) -> bytes:
+    """Empty if there is none."""
+    return reply[_REPLY.size :]
+
+
+class CallServer:
+    """See `link.Listener`. Each call runs on the thread that brings it, and holds that thread as it waits."""
+
+    address: Final = None
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._is_closed = False
+
+    def close(self) -> None:
+        self._is_closed = True
+
+    def answer(self, kind: int, request: bytes) -> bytes:
+        """Raises MemberUnreachableError, with the reason, if the member could not answer."""
+        service = self._service
+        if self._is_closed:
+            raise MemberUnreachableError(f"member {service.member:x} is closed")
+        try:
+            if kind == Kind.MESSAGES:
+                return self._exchange(request)
+            if (begin := service.waiting_calls.get(kind)) is not None:
+                return api.encode(self._run(begin(request), settles=kind == Kind.PROPOSE))
+            if (call := service.calls.get(kind)) is not None:
+                return call(request)
+        except Exception as error:
+            raise MemberUnreachableError(f"{type(error).__name__}: {error}") from error
+        raise MemberUnreachableError(f"member {service.member:x} knows no call of kind {kind}")
+
+    def _run(self, steps: Steps[Any], *, settles: bool) -> Any:
+        try:
+            wait = next(steps)
+            if settles:
+                self._or_fail(self._service.settle, WRITE_SECONDS_MAX)
+            while True:
+                wait.waiter.wait(wait.seconds)
+                wait = next(steps)
+        except StopIteration as end:
+            return end.value
+
+    def _exchange(self, request: bytes) -> bytes:
+        began = time.monotonic()
+        (reply_to,) = _REQUEST.unpack_from(request)
+        if len(request) == _REQUEST.size:
+            return _REPLY.pack(0.0, False)
+        release = self._service.hold(reply_to)
+        try:
+            rejection = self._or_fail(self._service.hear, envelope_in_request(request))
+            self._or_fail(self._service.settle, WRITE_SECONDS_MAX)
+        finally:
+            messages = release()
+        return _REPLY.pack(time.monotonic() - began, rejection is not None) + (rejection or messages)
+
+    def _or_fail(self, step: Callable[[Any], bytes | None], argument: Any) -> bytes | None:
+        """An error inside consensus or the state machine ends the process."""
+        try:
+            return step(argument)
+        except msgspec.DecodeError:
+            raise  # no envelope: nothing was done
+        except Exception as error:
+            if not self._is_closed:
+                self._service.fail(error)
+            raise

@@ -1,0 +1,41 @@
+"""Members in one process, called as functions: for tests and the simulation."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+from etcray.transport.link import Kind
+
+Answering = Callable[[int, bytes], bytes]
+"""`Member.answer`, or something in front of it that loses and delays calls."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemoryAddress:
+    """See `calls.Callee`. A call runs on the thread that waits for it, so it cannot time out."""
+
+    answering: Answering
+
+    def is_local(self) -> bool:
+        return True
+
+    def begin(self, kind: Kind, request: bytes) -> _MemoryCall:
+        return _MemoryCall(self.answering, kind, request)
+
+    def call_async(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
+        return asyncio.get_running_loop().run_in_executor(None, self.answering, kind, request)
+
+
+@dataclass(frozen=True, slots=True)
+class _MemoryCall:
+    answering: Answering
+    kind: Kind
+    request: bytes
+
+    def answer(self, seconds: float) -> bytes:
+        return self.answering(self.kind, self.request)
+
+    def abandon(self) -> None:
+        """`answer` has returned or raised: nothing is left."""
