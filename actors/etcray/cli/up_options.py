@@ -93,7 +93,9 @@ class Launch(Options):
         "systems: a power loss can lose it then. Default: as stored, or synced.",
     )
     transport: str | None = _option(
-        "[streams]", "Without effect: members and gateways talk by sockets.", hidden=True
+        "[ray|direct]",
+        "What carries messages between the actors: Ray's actor calls, which need no port beside Ray's, or "
+        "sockets of their own, which are faster. Default: as stored, or ray.",
     )
     gateways_in: str | None = _option(
         "[actors|members]", "Without effect: gateways run beside members.", hidden=True

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from etcray.errors import OptionsError
-from etcray.launching import client_auth, client_tls, history_options, placement, upkeep
+from etcray.launching import client_auth, client_tls, history_options, placement, transports, upkeep
 from etcray.launching.client_auth import NO_AUTH_OPTIONS, ClientAuthOptions
 from etcray.launching.client_tls import NOTHING_SAID, ClientTlsOptions
 from etcray.launching.gateways import GATEWAYS_MAX, parse_client_urls, parse_listen
@@ -18,7 +18,7 @@ from etcray.launching.history_options import AS_STORED, BackupOptions
 from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.quantities import Limit, settled
 from etcray.spec import NAME, VOTERS, ClusterSpec, Timing, Upkeep
-from etcray.tuning import DEFAULT_TUNING, tuned, without_effect
+from etcray.tuning import DEFAULT_TUNING, tuned, unused_choices
 from etcray_storage.machine.members import REPLICAS_MAX
 
 NODES_DEFAULT: Final = 3
@@ -60,8 +60,9 @@ class LaunchOptions:
     durability: str | None = None
     """`synced` or `written`. None: as stored, or the default of `Tuning`."""
     transport: str | None = None
-    """Without effect, as is the next one."""
+    """`ray` or `direct`. None: as stored, or `ray` for a new cluster."""
     gateways_in: str | None = None
+    """Without effect."""
     tune: Mapping[str, int] = field(default_factory=dict)
     """Numbers of `Tuning`, by name; those that are left out stay."""
     heartbeat_interval: int | None = None
@@ -133,7 +134,8 @@ def check_options(options: LaunchOptions) -> tuple[str, int]:
     options.restore_options.check(has_source=options.has_past)
     history_options.check(options)
     tuned(DEFAULT_TUNING, options.durability, options.tune)
-    without_effect(options.transport, options.gateways_in, options.tune)
+    transports.chosen(transports.OF_NEW_CLUSTER, options.transport)
+    unused_choices(options.gateways_in, options.tune)
     parse_client_urls(options.advertise_client_urls)
     upkeep_of(options, upkeep.OF_NEW_CLUSTER)
     return parse_listen(options.listen, gateways)
@@ -150,6 +152,7 @@ def in_force(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> Clus
         placement=placement.chosen(spec.placement, options),
         client_tls=tls,
         client_auth=client_auth.chosen(spec.client_auth, options.client_auth),
+        transport=transports.chosen(spec.transport, options.transport),
         tuning=tuned(spec.tuning, options.durability, options.tune),
         timing=timed(options, spec.timing),
         upkeep=upkeep_of(options, spec.upkeep),
