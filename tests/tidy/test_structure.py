@@ -6,7 +6,7 @@ import ast
 import re
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Set
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -21,6 +21,8 @@ SOURCES = sorted(
 PRODUCT = [
     path for path in SOURCES if path.is_relative_to(ROOT / "actors") or path.is_relative_to(ROOT / "storage")
 ]
+
+KNOWN_CYCLES = Path(__file__).with_name("known_import_cycles.txt")
 
 RELATIVE = "."
 """Stands for what a relative import names."""
@@ -52,7 +54,7 @@ class Source(NamedTuple):
     essay: str
     imports: frozenset[str]
     imports_at_start: frozenset[str]
-    """Without those inside functions."""
+    """Without those inside functions or under a condition."""
     functions: tuple[tuple[str, int], ...]
     """With their lengths in lines."""
     classes_with_options: tuple[str, ...]
@@ -126,7 +128,8 @@ def test_duckdb_is_imported_only_by_the_engines() -> None:
 
 
 def test_ray_is_imported_only_by_shells() -> None:
-    shells = {"actor.py", "cluster.py", "launch.py", "ray_connection.py", "ray_runtime.py", "ray_settings.py"}
+    shells = {"actor.py", "cluster.py", "launch.py", "ray.py"}
+    shells |= {"ray_connection.py", "ray_runtime.py", "ray_settings.py"}
     assert not importers([path for path in PRODUCT if path.name not in shells], {"ray"})
 
 
@@ -147,22 +150,49 @@ def test_pure_modules_do_no_io_and_read_no_clock() -> None:
     assert not [(name_of(path), call) for path in pure for call in calls if call in source_of(path).text]
 
 
-def test_modules_import_each_other_without_circles() -> None:
-    edges = {
-        module: {name for name in source_of(path).imports_at_start if name in MODULES and name != module}
-        for module, path in MODULES.items()
+def imports_in_cycles(imports: Mapping[str, Set[str]]) -> set[str]:
+    """Each import from which further imports lead back to the importer, as `importer -> imported`."""
+
+    @cache
+    def reached_from(module: str) -> set[str]:
+        reached, waiting = set(), [module]
+        while waiting:
+            new = imports.get(waiting.pop(), set()) - reached
+            reached |= new
+            waiting += new
+        return reached
+
+    return {
+        f"{module} -> {other}"
+        for module, others in imports.items()
+        for other in others
+        if other != module and module in reached_from(other)
     }
-    done: set[str] = set()
 
-    def visit(module: str, trail: tuple[str, ...]) -> None:
-        assert module not in trail, " -> ".join((*trail, module))
-        if module not in done:
-            for other in sorted(edges[module]):
-                visit(other, (*trail, module))
-            done.add(module)
 
-    for module in sorted(MODULES):
-        visit(module, ())
+def test_there_is_no_import_cycle_but_the_known_ones() -> None:
+    """Imports inside functions and under TYPE_CHECKING count."""
+    found = imports_in_cycles({module: source_of(path).imports for module, path in MODULES.items()})
+    known = {line for line in KNOWN_CYCLES.read_text().splitlines() if not line.startswith("#")}
+    assert sorted(found - known) == [], "a new import cycle"
+    assert sorted(known - found) == [], f"no longer in a cycle: remove them from {KNOWN_CYCLES.name}"
+
+
+def test_no_import_cycle_runs_at_start() -> None:
+    assert not imports_in_cycles({name: source_of(path).imports_at_start for name, path in MODULES.items()})
+
+
+def test_a_cycle_is_seen_wherever_its_imports_stand(tmp_path: Path) -> None:
+    texts = {
+        "a": "import b, d",
+        "b": "def later():\n    import c",
+        "c": "if TYPE_CHECKING:\n    from a import A",
+        "d": "",
+    }
+    for name, text in texts.items():
+        (tmp_path / name).write_text(text)
+    found = imports_in_cycles({name: source_of(tmp_path / name).imports for name in texts})
+    assert found == {"a -> b", "b -> c", "c -> a"}
 
 
 def test_files_and_functions_fit_a_reader() -> None:
