@@ -9,6 +9,7 @@ import pytest
 from etcray.gateway.dispatch.delivery import (
     AWAY_SECONDS,
     BEHIND_SECONDS,
+    CATCH_UP_SECONDS,
     REQUEST_SECONDS,
     SILENCE_SECONDS,
     Delivery,
@@ -88,12 +89,14 @@ def test_a_member_on_this_host_answers_serializable_reads_unless_it_is_behind_or
     delivery = Delivery(MEMBERS)
     delivery.beside = frozenset({here})
     delivery.heard(leader, leader, Term(1))
+    delivery.returned(5)
     first = serializable_read_at(delivery, 0.0)
     assert first.member == here
-    assert delivery.behind(0.0, first)
+    assert delivery.behind(0.0, first, 4)
     (again,) = delivery.sends(0.0)
     assert (again.parcel, again.member) == (first.parcel, leader)
-    assert not delivery.behind(0.0, again), "there is nobody who would know more"
+    delivery.returned(6)
+    assert not delivery.behind(0.0, again, 5), "what was returned while the read was under way is no floor"
     assert serializable_read_at(delivery, BEHIND_SECONDS / 2).member == leader
     later = serializable_read_at(delivery, BEHIND_SECONDS)
     assert later.member == here
@@ -102,6 +105,24 @@ def test_a_member_on_this_host_answers_serializable_reads_unless_it_is_behind_or
     assert (again.parcel, again.member) == (later.parcel, leader)
     assert serializable_read_at(delivery, 2 * BEHIND_SECONDS).member == leader
     assert serializable_read_at(delivery, BEHIND_SECONDS + AWAY_SECONDS).member == here
+
+
+def test_without_a_leader_a_serializable_read_looks_for_a_member_that_is_not_behind() -> None:
+    delivery = Delivery(MEMBERS)
+    delivery.returned(5)
+    send, now, asked = serializable_read_at(delivery, 0.0), 0.0, set()
+    while delivery.behind(now, send, 4):
+        asked.add(send.member)
+        now += 0.25
+        assert delivery.should_probe(now), "a new leader is not behind for long"
+        (send,) = delivery.sends(now)
+    assert (asked, now) == (set(MEMBERS), CATCH_UP_SECONDS)
+    assert not delivery.behind(now, serializable_read_at(delivery, now), 4), (
+        "the next one does not wait again"
+    )
+    assert not delivery.behind(now, serializable_read_at(delivery, now), 5)
+    assert not delivery.behind(now, serializable_read_at(delivery, now), 0), "a list of members has none"
+    assert delivery.behind(now, serializable_read_at(delivery, now), 4), "another outage"
 
 
 def test_a_leader_on_this_host_is_asked_itself() -> None:

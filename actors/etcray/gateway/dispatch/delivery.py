@@ -16,6 +16,10 @@ applies a batch once. So the rules are simple:
   another member leads in a higher term, the parcel goes there without waiting for the old call;
 - no reply for `RESEND_SECONDS` although the addressee leads: sent there again (the call may be lost).
 
+A serializable read has a floor: the highest revision that the gateway had returned when the read left. An
+answer below it is dropped, and the read goes to the next member. Only when no member has reached the floor
+for `CATCH_UP_SECONDS`, as after the loss of a majority, is an older answer accepted.
+
 The race that the rule about terms prevents: 1. A leads in term 4, is cut off, and we learn that B leads
 in term 5. 2. A, which does not know, still answers a poll with "I lead in term 4". 3. Without the
 rule we would send everything back to A, and hang until A steps down.
@@ -39,6 +43,8 @@ BEHIND_SECONDS: Final = 0.25
 """A member on this host that was behind is not asked for so long: by then it has heard what is committed."""
 AWAY_SECONDS: Final = 5.0
 """The same, if it did not answer at all."""
+CATCH_UP_SECONDS: Final = 2.0
+"""How long reads wait for a member that has the gateway's highest revision: enough for an election."""
 PAUSE_SECONDS: Final = 0.02
 """Before a parcel goes again to a member that refused it: busy, or not the leader it was said to be."""
 
@@ -63,10 +69,11 @@ class Send(NamedTuple):
 
 
 class _Parcel:
-    __slots__ = ("attempt", "data", "lane", "member", "not_before", "number", "sent_at")
+    __slots__ = ("attempt", "data", "floor", "lane", "member", "not_before", "number", "sent_at")
 
-    def __init__(self, number: int, lane: Lane, data: bytes) -> None:
+    def __init__(self, number: int, lane: Lane, data: bytes, floor: int) -> None:
         self.number = number
+        self.floor = floor
         self.lane = lane
         self.data = data
         """Byte-identical in every attempt."""
@@ -102,6 +109,11 @@ class Delivery:
         self._near: MemberId = NOBODY
         """The one of them that answers serializable reads now, so that these need not go to another host."""
         self._near_not_before = 0.0
+        self.highest_revision = 0
+        """The highest that this gateway has returned to any client."""
+        self._awaited_floor = 0
+        self._awaited_until = 0.0
+        """The floor that reads wait for, or 0, and when they stop waiting."""
 
     def set_members(self, members: Sequence[MemberId]) -> None:
         self._members = tuple(sorted(members))
@@ -119,7 +131,7 @@ class Delivery:
         """Returns its number."""
         number = self.next_number
         self.next_number += 1
-        parcel = _Parcel(number, lane, data)
+        parcel = _Parcel(number, lane, data, self.highest_revision)
         self._parcels[number] = parcel
         self._waiting[number] = parcel
         return number
@@ -199,14 +211,33 @@ class Delivery:
     def busy(self, now: float, send: Send) -> None:
         self._again(now, send, PAUSE_SECONDS)
 
-    def behind(self, now: float, send: Send) -> bool:
-        """It has answered a serializable read with less than clients were told before. Whether the leader is
-        asked instead."""
-        if self.leader in (NOBODY, send.member) or send.member not in self.beside:
+    def behind(self, now: float, send: Send, revision: int) -> bool:
+        """A member answered a serializable read at this revision; 0 if the answer names none. True if that is
+        below the read's floor and it is sent again."""
+        parcel = self._parcels.get(send.parcel)
+        if parcel is None or not revision:
             return False
-        self._leave_near(now, BEHIND_SECONDS)
-        self._again(now, send, 0.0)
+        if revision >= parcel.floor:
+            if revision >= self._awaited_floor:
+                self._awaited_floor = 0
+            return False
+        if self.leader not in (NOBODY, send.member):
+            self._leave_near(now, BEHIND_SECONDS)
+            self._again(now, send, 0.0)
+            return True
+        if parcel.floor > self._awaited_floor:
+            self._awaited_floor, self._awaited_until = parcel.floor, now + CATCH_UP_SECONDS
+        if now >= self._awaited_until:
+            return False
+        self._rotate()
+        self._again(now, send, PAUSE_SECONDS)
         return True
+
+    def returned(self, revision: int) -> int:
+        """A client is told of this revision. Returns the highest so far."""
+        if revision > self.highest_revision:
+            self.highest_revision = revision
+        return self.highest_revision
 
     def unreachable(self, now: float, send: Send) -> None:
         """The call failed. Whether the member received it is unknown."""
@@ -278,7 +309,8 @@ class Delivery:
 
     def _is_stuck(self, parcel: _Parcel, now: float) -> bool:
         if parcel.member == NOBODY:
-            return self._addressee(parcel.lane) == NOBODY
+            is_retried_read = parcel.lane is Lane.READ_SERIALIZABLE and parcel.attempt > 0
+            return is_retried_read or self._addressee(parcel.lane) == NOBODY
         return now - parcel.sent_at >= SILENCE_SECONDS
 
     def tick(self, now: float) -> None:

@@ -155,8 +155,6 @@ class Dispatcher:
         self._probed: set[MemberId] = set()
         """Members that are being asked who leads."""
         self._leader_confirmed_at = float("-inf")
-        self.highest_revision = 0
-        """The highest that any client was answered from here: what a new watch starts behind."""
         self.note: Callable[..., None] = lambda event, **fields: None
         """What a person may ask about later: see `event_log`."""
         self._stopped = False
@@ -213,6 +211,11 @@ class Dispatcher:
     def channel(self, member: MemberId) -> MemberChannel | None:
         """The way to a member, for calls that are not about a batch."""
         return self._channels.get(member)
+
+    @property
+    def highest_revision(self) -> int:
+        """The highest that this gateway has returned to any client. A new watch starts after it."""
+        return self.delivery.highest_revision
 
     @property
     def members(self) -> list[MemberId]:
@@ -400,10 +403,8 @@ class Dispatcher:
         if reply.outcome is api.Outcome.ANSWERED:
             if send.lane is Lane.READ_LINEARIZABLE:
                 self._confirm_leader()
-            else:
-                is_behind = min(reply.revisions, default=0) < self.highest_revision
-                if is_behind and self.delivery.behind(self.clock(), send):
-                    return
+            elif self.delivery.behind(self.clock(), send, min(filter(None, reply.revisions), default=0)):
+                return
             reads = next((one for one in self.reads.values() if one.is_asking(send.parcel)), None)
             if reads is None:
                 return
@@ -438,8 +439,7 @@ class Dispatcher:
 
     def _settle(self, settled: list[Settled]) -> None:
         for one in settled:
-            if one.revision > self.highest_revision:
-                self.highest_revision = one.revision
+            self.delivery.returned(one.revision)
             ticket: Ticket = one.ticket
             one.ticket = None  # it may keep the reply, and would keep itself
             if ticket.is_over():

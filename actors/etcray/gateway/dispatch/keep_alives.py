@@ -66,11 +66,12 @@ class KeepAlives(Questions[_KeepAlive]):
             return []
         self._delivery.answered(parcel, reply.member, reply.leader, reply.term)
         errors = reply.errors or [0] * len(batch)
+        revision = self._delivery.returned(reply.revision)
         return [
             Settled(
                 keep_alive.ticket,
                 error_by_number(error) if error else None,
-                reply.revision,
+                revision,
                 wire.varint_field(2, keep_alive.lease) + wire.varint_field(3, ttl),
                 reply.member,
                 reply.term,

@@ -1,10 +1,14 @@
 """etcdserverpb.Maintenance: the status of the cluster, its alarms, hashes, defragmentation, snapshots, and
 the leader's hand-over.
 
-In etcd such a call is about the member whose endpoint it was sent to. So it is here, by the rules of
-`client_urls`; an only gateway shows the leader, or else any member that answers. Defragment is done by all
-who share the port, one after the other. Alarms are the cluster's, and the leadership is moved whoever is
-asked. A snapshot is a file of etcd's own format, which a member makes when it is asked for one.
+As in etcd, such a call is about the member whose endpoint received it: see `client_urls`. A single gateway
+shows the leader, or else any member that answers. Defragment runs on all members that share the port, one at
+a time. Alarms and MoveLeader concern the whole cluster. A snapshot is a file in etcd's format, which a member
+writes on request.
+
+The member behind an endpoint can change, or lag. The revision in the header of Status is therefore at least
+the highest that the gateway has returned; the Raft indexes are the member's own. A hash belongs to the
+member's revision, so Hash and HashKV first wait for it to catch up.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from typing import Final
 
+from etcray.gateway.dispatch.delivery import CATCH_UP_SECONDS
 from etcray.gateway.dispatch.dispatcher import MemberChannel
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.framing import parse_message
@@ -105,8 +110,9 @@ class MaintenanceService:
         """Of everything that the member has applied, however little of it is left: the state hash."""
         parse_message(rpc.HashRequest, request)
         await self._context.demand(call, Right.ADMIN)
-        status = (await self.asked())[0]
+        status = await self._caught_up()
         response = rpc.HashResponse(header=self._header(status), hash=status.state_hash & _UINT32)
+        response.header.revision = status.revision
         return response.SerializeToString()
 
     async def hash_kv(self, request: bytes, call: Call) -> bytes:
@@ -114,6 +120,7 @@ class MaintenanceService:
         await self._context.demand(call, Right.ADMIN)
         encoded = api.encode(api.HashKVRequest(message.revision))
         reason = UNHEALTHY
+        await self._caught_up()
         async for channel in self._reachable():
             try:
                 async with asyncio.timeout(LONG_CALL_SECONDS_MAX):
@@ -129,6 +136,7 @@ class MaintenanceService:
     def _hash_kv_response(self, reply: api.HashKVReply) -> bytes:
         if reply.error:
             raise error_by_number(reply.error)
+        self._context.dispatcher.delivery.returned(reply.revision)
         return rpc.HashKVResponse(
             header=rpc.ResponseHeader(
                 cluster_id=self._context.cluster_id,
@@ -253,6 +261,15 @@ class MaintenanceService:
             raise error_by_number(UNHEALTHY.number)
         return answering
 
+    async def _caught_up(self) -> api.MemberStatus:
+        """The asked member's status, once it has the highest revision that the gateway has returned, or after
+        `CATCH_UP_SECONDS`."""
+        dispatcher = self._context.dispatcher
+        floor, deadline = dispatcher.highest_revision, dispatcher.clock() + CATCH_UP_SECONDS
+        while (status := (await self.asked())[0]).revision < floor and dispatcher.clock() < deadline:
+            await asyncio.sleep(RETRY_SECONDS)
+        return status
+
     async def _reachable(self) -> AsyncIterator[MemberChannel]:
         """The way to each of them."""
         for status in await self.asked():
@@ -264,7 +281,7 @@ class MaintenanceService:
         return rpc.ResponseHeader(
             cluster_id=self._context.cluster_id,
             member_id=status.member,
-            revision=status.revision,
+            revision=self._context.dispatcher.delivery.returned(status.revision),
             raft_term=status.term,
         )
 

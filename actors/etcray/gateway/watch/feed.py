@@ -52,6 +52,7 @@ class WatchFeed:
         self._loop = asyncio.get_running_loop()
         self._dispatcher = dispatcher
         self.hub = WatchHub(cluster_id, rng, self._schedule, progress_seconds)
+        self.hub.highest_revision = lambda: dispatcher.highest_revision
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._polling = False
@@ -137,6 +138,7 @@ class WatchFeed:
             if reply is not None and reply.outcome is api.Outcome.ANSWERED:
                 pause = 0.0
                 self.hub.polled(reply)
+                self._dispatcher.delivery.returned(reply.revision)
                 if reply.auth_changes != self._auth_changes:
                     self._auth_changes = reply.auth_changes
                     self.when_auth_changed()

@@ -93,6 +93,8 @@ class WatchHub:
         self._rng = rng
         self.schedule = schedule
         self._progress_seconds = progress_seconds
+        self.highest_revision: Callable[[], int] = lambda: 0
+        """The highest that the gateway has returned to any client."""
         self.index = WatchIndex()
         self.catch_ups = CatchUps(self)
         self.identity = Identity(cluster_id, 0, 0)
@@ -231,9 +233,8 @@ class WatchHub:
         watcher = stream.watchers.get(watch_id)
         if watcher is not None:
             self._drop(watcher)
-            self._answer(
-                stream, responses.canceled(self.identity, self.position or 0, watch_id, reason=reason)
-            )
+            current = max(self.position or 0, self.highest_revision())
+            self._answer(stream, responses.canceled(self.identity, current, watch_id, reason=reason))
 
     def request_progress(self, stream: WatchStream) -> None:
         """Say how far the whole stream is, if all its watchers are there; else say nothing, as etcd."""
