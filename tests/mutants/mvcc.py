@@ -140,7 +140,7 @@ MUTANTS = (
         "M3",
         (
             Edit(
-                "needed_revisions",
+                "is_needed",
                 "NOT arg_max(tombstone, rowid) OR max(main) = {compact_revision}",
                 "NOT arg_max(tombstone, rowid)",
             ),

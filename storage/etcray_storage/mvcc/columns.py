@@ -22,7 +22,7 @@ from etcray_storage.mvcc.rows import Point, RevisionRow
 CHUNK_ROWS: Final = 2_048
 CHUNK_BYTES: Final = 1 * MIB
 """A chunk ends with so many rows, which is DuckDB's own unit, or when its keys and values are so large."""
-_FIXED_BYTES: Final = 57
+ROW_BYTES: Final = 57
 """Of a row's numbers and offsets."""
 
 
@@ -155,7 +155,7 @@ class Chunk:
     def bytes_before(self, row: i64) -> i64:
         """What the rows in front of this one take, about."""
         keys, values = self.columns[2][0], self.columns[3][0]
-        return i64(read_i32_le(keys, row * 4)) + i64(read_i32_le(values, row * 4)) + row * _FIXED_BYTES
+        return i64(read_i32_le(keys, row * 4)) + i64(read_i32_le(values, row * 4)) + row * ROW_BYTES
 
 
 def _text(column: tuple[bytes, ...], row: i64) -> bytes:

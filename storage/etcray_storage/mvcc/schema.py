@@ -109,20 +109,25 @@ _decode_membership = msgspec.msgpack.Decoder(Membership).decode
 
 def needed_revisions(engine: Engine, compact_revision: int, through: int) -> str:
     """Select the rows of revisions up to `through` that a compaction at this revision leaves, in order.
-    `through` is written, and not below the compact revision. To be run on this connection.
+    `through` is written, and not below the compact revision. To be run on this connection."""
+    return f"{REVISIONS} {is_needed(engine, compact_revision, through)}"
 
-    Below it each key keeps its newest row, because a read at the compact revision still finds it. A
-    deleted key keeps nothing, except when its tombstone *is* the compact revision: a watcher may
+
+def is_needed(engine: Engine, compact_revision: int, through: int) -> str:
+    """The condition of `needed_revisions`.
+
+    Below the compact revision each key keeps its newest row, because a read at that revision still finds it.
+    A deleted key keeps nothing, except when its tombstone *is* the compact revision: a watcher may
     start there and must see the deletion (etcd lost such events, issues 18089 and 19179).
     """
     if compact_revision < 0:
-        return f"{REVISIONS} main <= {through}"
+        return f"main <= {through}"
     among, keep = (
         f"main <= {compact_revision}",
         f"NOT arg_max(tombstone, rowid) OR max(main) = {compact_revision}",
     )
     newer = f"main > {compact_revision} AND main <= {through}"
-    return f"{REVISIONS} {_newest_rows(engine, 'revisions', 'key', among, keep, newer)}"
+    return _newest_rows(engine, "revisions", "key", among, keep, newer)
 
 
 def newest_rows(engine: Engine, revision: int) -> str:

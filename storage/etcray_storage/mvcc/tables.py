@@ -53,7 +53,7 @@ from etcray_storage.mvcc.loading import NewestValues, loaded_rows
 from etcray_storage.mvcc.rewrite import Rewrite
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem
 from etcray_storage.mvcc.schema import Meta
-from etcray_storage.mvcc.space import NOTHING_UNREAD, Space, count_garbage_share
+from etcray_storage.mvcc.space import NOTHING_UNREAD, Space
 from etcray_storage.mvcc.staged import first_of, insert_staged, rows_between
 from etcray_storage.mvcc.table_file import TableFile
 from etcray_storage.mvcc.verification import FindDifference, Verifier
@@ -65,6 +65,9 @@ TABLES_WAL_BYTES: Final = 64 * MIB
 work, and about as long to replay at the next start. DuckDB has it in memory until then."""
 BUSY_BYTES: Final = 8 * MIB
 """Behind a write of this size DuckDB keeps its memory for the next one; behind any other it gives it back."""
+COUNTED_AT_OPEN_BYTES: Final = 16 * MIB
+"""Larger tables are counted in the background, so that a member starts sooner: it takes about a second for a
+million rows."""
 
 _EMPTY_BYTES: Final = 12 * KIB
 """What DuckDB needs for a file without rows."""
@@ -90,13 +93,15 @@ class Tables:
         self._staged_lock = Lock()
         self._write_lock = Lock()
         self._maintenance_lock = Lock()
-        self._space = Space(file.writer, self._meta.applied_index)
         ((newest,),) = file.writer.query("SELECT coalesce(max(main), 0) FROM revisions")
         if newest > self._meta.revision:
             raise StorageCorruptError(
                 f"{file.path} holds revision {newest}, its meta row says {self._meta.revision}: "
                 "rebuild this member from its peers"
             )
+        self._space = Space(file.writer, self._meta)
+        if self.size_bytes <= COUNTED_AT_OPEN_BYTES:
+            self._space.count(file.writer)
 
     @classmethod
     def open(cls, directory: Path, memory_limit_mib: int = MEMORY_LIMIT_MIB) -> Tables:
@@ -153,10 +158,15 @@ class Tables:
         return self._current.size_bytes()
 
     @property
+    def live_bytes(self) -> int:
+        """The uncompressed size of all that is not compacted: see `space`."""
+        return self._space.live_bytes
+
+    @property
     def size_in_use_bytes(self) -> int:
-        """About what `maintain(force=True)` would leave; never 0, which an API would leave out."""
-        size = self.size_bytes
-        return max(size - self._space.garbage_bytes(size), min(size, _EMPTY_BYTES))
+        """What the quota counts: `live_bytes`, or the size on disk if compression makes that smaller. Never
+        0, which an API would leave out."""
+        return min(max(self.live_bytes, _EMPTY_BYTES), self.size_bytes)
 
     def bootstrap(self, membership: Membership) -> None:
         """Store the founders of a cluster, before its first entry."""
@@ -246,9 +256,8 @@ class Tables:
             schema.insert_meta(engine, meta)
         # The first commit after a checkpoint creates the WAL's file; its name must last, too.
         sync_directory(self._directory)
-        for flush in staged:
-            self._space.wrote(flush.items)
         self._meta = meta
+        self._space.wrote(staged)
         with self._staged_lock:
             self._staged = self._staged[len(staged) :]
 
@@ -346,7 +355,12 @@ class Tables:
 
     # --- maintenance ----------------------------------------------------------------------------
 
-    def maintain(self, force: bool = False, read_through: int = NOTHING_UNREAD) -> None:
+    def count_space(self) -> None:
+        """Bring `live_bytes` up to date after `open` or a compaction, as `maintain` does. Writes nothing."""
+        with self._maintenance_lock, self._file.cursor() as engine:
+            self._space.count(engine)
+
+    def maintain(self, force: bool = False, read_through: int = NOTHING_UNREAD, quota_bytes: int = 0) -> None:
         """Checkpoint, or give space back to the disk, if either is worth its work; `force` gives back
         what there is at once. What follows revision `read_through` stays, although it was compacted, for
         whoever copies all revisions (see `space`).
@@ -355,28 +369,22 @@ class Tables:
         for the instant in which the file changes. On StorageFullError the old file stays in use.
         """
         with self._maintenance_lock:
-            compact_revision = self._rewrite_at(read_through, force)
+            read_through = max(read_through, self._complete_from)
+            with self._file.cursor() as engine:
+                compact_revision = self._space.rewrite_at(
+                    engine, self.size_bytes, read_through, quota_bytes, force
+                )
             if compact_revision is not None:
                 self._rewrite(compact_revision, force)
             elif self._file.wal_bytes() >= TABLES_WAL_BYTES:
                 with self._write_lock:
                     self._current.checkpoint()
 
-    def _rewrite_at(self, read_through: int, force: bool) -> int | None:
-        def count_share(compact_revision: int) -> float:
-            with self._file.cursor() as engine:
-                return count_garbage_share(engine, compact_revision, self.size_bytes)
-
-        read_through = max(read_through, self._complete_from)
-        return self._space.rewrite_at(
-            self.size_bytes, self.compact_revision, read_through, count_share, force
-        )
-
     def _rewrite(self, compact_revision: int, force: bool) -> None:
         old = self._file
         with old.cursor() as source:
             size_bytes = old.size_bytes() - old.wal_bytes()
-            left = 1.0 - count_garbage_share(source, compact_revision, size_bytes)
+            left = 1.0 - self._space.garbage_share(source, compact_revision)
             check_room(self._directory, int(left * size_bytes))
             rewrite = Rewrite(self._directory, source, compact_revision)
             try:
@@ -397,12 +405,10 @@ class Tables:
         try:
             number = publish(building, self._directory)
             file = TableFile(self._directory, number, self._file.memory_limit_mib)
-            space = Space(file.writer, self.applied_index)
+            self._space.rewritten(file.writer, self.applied_index, compact_revision, force)
         except Exception as e:
             raise StorageFatalError(f"rewritten tables cannot be taken into use: {e}") from e
-        space.rewritten(compact_revision, self.compact_revision, force)
         self._complete_from = max(compact_revision, 1)
-        self._space = space
         self._current.replace(file)
 
     def export_snapshot(self, directory: Path) -> snapshot.SnapshotFile:
