@@ -156,6 +156,6 @@ def check_directory(member: MemberSpec) -> None:
         raise refusal(path, error) from error
     if not is_there:
         raise QuarantinedError(
-            f"the data of {member.name} in {path} is missing. It must not start empty: restore the "
+            f"the data of {member.name} in {path} is gone. It must not start empty: restore the "
             "directory, or replace the member"
         )
