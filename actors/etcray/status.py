@@ -171,6 +171,8 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """What is being done about the membership, in words; empty when nothing is."""
     next_name: str = ""
     """For a member that is to be added: one that no member has or had."""
+    transport: str = "direct"
+    """What carries messages between the actors: `ray` or `direct`."""
     tuning: Tuning = Tuning()
     client_tls: ClientTls | None = None
     """None: clients speak without."""

@@ -42,6 +42,7 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
         warning="" if alarms else warn_of_quota(statuses),
         membership=membership,
         next_name=next_name,
+        transport=spec.transport.value,
         tuning=spec.tuning,
         client_tls=spec.client_tls,
         authority=_authority_of(spec),
