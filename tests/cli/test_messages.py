@@ -114,7 +114,7 @@ def test_who_asks_for_a_cluster_that_is_not_there_is_told_of_others(
     monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path))
     monkeypatch.setattr(ray_connection, "started_here", lambda: "")
     monkeypatch.setattr(ray_connection, "is_connected", lambda: False)
-    with pytest.raises(ClusterNotFoundError, match="`etcray up --name lost` starts it"):
+    with pytest.raises(ClusterNotFoundError, match="`etcray up --name lost --data-dir DIRECTORY`"):
         finding.places("lost", None)
     run_file.write(
         run_file.RunRecord(
@@ -125,5 +125,5 @@ def test_who_asks_for_a_cluster_that_is_not_there_is_told_of_others(
             is_command=True,
         )
     )
-    with pytest.raises(ClusterNotFoundError, match="These run: here; choose one by its name"):
+    with pytest.raises(ClusterNotFoundError, match=r"Running clusters: here\. Choose one by its name"):
         finding.places("lost", None)

@@ -151,7 +151,7 @@ def test_what_stops_a_member_is_told_while_it_is_tried_again() -> None:
 
 def test_damaged_disks_without_a_majority_are_for_a_recovery() -> None:
     damaged = msgspec.structs.replace(member(1, "refused", problem="it is damaged"), quarantined=True)
-    with pytest.raises(NotReadyError, match=r"damaged\. `etcray recover --name c` says what can be saved"):
+    with pytest.raises(NotReadyError, match=r"damaged\. `etcray recover --name c --data-dir \S+` says what"):
         Waiting("c", now=0.0).is_over(cluster(damaged), 1.0)
 
 

@@ -6,6 +6,7 @@ import math
 import os
 import socket
 import stat
+import tempfile
 import threading
 from contextlib import closing, suppress
 from pathlib import Path
@@ -285,6 +286,25 @@ def test_a_run_directory_with_a_long_path_is_not_used(
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / ("y" * 100)))
     with pytest.raises(DataDirectoryError, match="ETCRAY_RUN_DIR"):
         socket_path(MemberId(1), "/data/m1")
+
+
+def test_a_socket_that_was_deleted_with_its_directory_comes_back(monkeypatch, tmp_path):
+    with tempfile.TemporaryDirectory() as run:  # a short path
+        monkeypatch.setenv("ETCRAY_RUN_DIR", run)
+        with StreamCluster(tmp_path, nodes=1) as cluster:
+            (member,) = cluster.board.members
+            address = address_of(cluster.spec, member)
+            for _ in range(2):
+                Path(address.unix_path).parent.rename(tempfile.mkdtemp(dir=run))
+                wait_for(lambda: can_dial(address, cluster, member), "the socket")
+                assert stat.S_IMODE(Path(address.unix_path).parent.stat().st_mode) == 0o700
+
+
+def can_dial(address, cluster, member):
+    with suppress(MemberUnreachableError):
+        dial(address, credentials_of(cluster.spec), member, "member").close()
+        return True
+    return None
 
 
 def test_members_on_other_hosts_are_reached_by_tcp(tmp_path: Path) -> None:

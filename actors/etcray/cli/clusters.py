@@ -7,6 +7,8 @@ import signal
 import time
 from typing import Final
 
+import typer
+
 from etcray.cli.options import Running
 from etcray.cli.screen import describe
 from etcray.errors import NotReadyError
@@ -15,15 +17,19 @@ from etcray.launching.run_file import RunRecord
 from etcray.status import as_json
 
 DOWN_SECONDS: Final = 90.0
+EXIT_NOT_SERVING: Final = 3
 
 
 def status(at: Running) -> None:
-    """Raises ClusterNotFoundError if nothing of that name runs."""
+    """Exits with `EXIT_NOT_SERVING` if the cluster has no leader or lacks its gateways. Raises
+    ClusterNotFoundError if none of that name runs."""
     record = run_file.read(at.name)
     with at.connected() as cluster:
         report = cluster.status()
     directory = record.data_directory if record is not None else ""
     at.answer({"data_directory": directory, **as_json(report)}, describe(report, directory))
+    if not report.serving:
+        raise typer.Exit(EXIT_NOT_SERVING)
 
 
 def down(at: Running) -> None:

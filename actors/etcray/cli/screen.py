@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import TYPE_CHECKING, Final, Protocol, TextIO
 
@@ -32,11 +33,11 @@ MISSING_SECONDS: Final = 5.0
 
 
 ENDPOINTS_SHOWN: Final = 3
-"""In examples: whoever knows so many finds one that serves."""
+"""In example commands: enough for a client to find one that serves."""
 
 
 class Screen(Protocol):
-    """Where `up` shows how it goes. `close` is called once, last."""
+    """Where `up` shows its progress. `close` is called once, last."""
 
     def step(self, text: str) -> None: ...
 
@@ -79,7 +80,7 @@ class LineScreen:
         self._was = status
 
     def _tell_missing(self, missing: str, now: float) -> None:
-        """How far a long start is, now and then."""
+        """Progress of a long start, at intervals."""
         if missing != self._missing and now >= self._missing_told_at + MISSING_SECONDS:
             self._missing, self._missing_told_at = missing, now
             self._print(f"waiting: {missing}")
@@ -100,7 +101,8 @@ class JsonScreen:
         self._was: ClusterStatus | None = None
 
     def step(self, text: str) -> None:
-        """Steps are for people."""
+        """On standard error, so that no warning is lost."""
+        print(f"{time.strftime('%H:%M:%S')} {text}", file=sys.stderr, flush=True)
 
     def show(self, status: ClusterStatus) -> None:
         if self._was is None and not status.serving:
@@ -129,7 +131,10 @@ class LiveScreen:
         self._started = time.monotonic()
 
     def step(self, text: str) -> None:
-        self._console.print(f"[dim]{time.monotonic() - self._started:5.1f} s[/]  {text}", highlight=False)
+        from rich.markup import escape
+
+        seconds = time.monotonic() - self._started
+        self._console.print(f"[dim]{seconds:5.1f} s[/]  {escape(text)}", highlight=False)
         self._live.refresh()
 
     def show(self, status: ClusterStatus) -> None:
@@ -185,7 +190,7 @@ def how_to_connect(status: ClusterStatus) -> list[str]:
 
 
 def files_to_show(tls: ClientTls | None) -> tuple[str, str]:
-    """For command lines, and for Python. A client may believe the gateway's certificate itself."""
+    """For command lines, and for Python. A client can trust the gateway's certificate directly."""
     if tls is None:
         return "", ""
     files = {"cacert": tls.cert_file}
@@ -196,7 +201,7 @@ def files_to_show(tls: ClientTls | None) -> tuple[str, str]:
 
 
 def is_spread(status: ClusterStatus) -> bool:
-    """Over several Ray nodes: then it is said of everything where it runs."""
+    """Whether it runs on several Ray nodes; then each actor is shown with its node."""
     return len({status.supervisor.node, *(actor.node for actor in status.actors)}) > 1
 
 
@@ -218,7 +223,7 @@ def member_cells(member: MemberReport) -> list[str]:
 
 
 def role_of(member: MemberReport) -> str:
-    """With how far a member is behind that does not count for a majority."""
+    """For a non-voting member, with its lag."""
     if not member.learner or member.role != "follower":
         return member.role
     return ("replica" if member.replica else "learner") + (f", {member.lag} behind" if member.lag else "")
@@ -325,7 +330,7 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
 
 
 def deviations(tuning: Tuning) -> list[str]:
-    """What differs from the defaults, in one line; and another for what has to be said loudly."""
+    """What differs from the defaults, in one line, and the warning about durability."""
     chosen = [
         f"{name} {value}"
         for name, value in msgspec.to_builtins(tuning).items()
@@ -340,7 +345,7 @@ def changes(before: ClusterStatus | None, now: ClusterStatus) -> list[str]:
     lines: list[str] = []
     known = {actor.name: actor for actor in before.actors} if before else {}
     gone = known.keys() - {actor.name for actor in now.actors}
-    lines += [f"{name} is no part of it any more" for name in sorted(gone)]
+    lines += [f"{name} is no longer part of the cluster" for name in sorted(gone)]
     for actor in now.actors:
         was = known.get(actor.name)
         moved = was is not None and actor.process_id and was.process_id and actor.process_id != was.process_id

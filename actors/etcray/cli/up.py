@@ -1,20 +1,25 @@
-"""`etcray up`: a cluster in the foreground, or the same process in the background.
+"""`etcray up`: run a cluster in the foreground, or start the same command in the background.
 
-Signals while it starts are remembered and obeyed at the next step; starting Ray is one step, and is not
-left half done. From then on Ctrl-C, SIGTERM and SIGHUP mean: stop cleanly. Once that has begun they
-are ignored.
+Ctrl-C, SIGTERM and SIGHUP stop the cluster cleanly. During start-up they take effect at the next step;
+starting Ray is one step. Further signals are ignored.
 
-What Ray prints on the standard output of whoever connected to it goes to the log file in the cluster's
-directory, as does all output of a detached cluster.
+If the raylet or GCS of the cluster's own Ray dies, Ray and the cluster are started again in this process. If
+that keeps happening, the command fails, and leaves the rest to the service manager.
+
+What Ray prints on the driver's standard output goes to `up.log` in the cluster's directory, as does all
+output of a detached cluster.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
 import time
+from collections import deque
+from dataclasses import replace
 from pathlib import Path
 from types import FrameType
 from typing import Final
@@ -22,17 +27,29 @@ from typing import Final
 import typer
 
 from etcray.cli.output import print_json
-from etcray.cli.screen import Screen, open_screen
+from etcray.cli.screen import Screen, headline, open_screen
 from etcray.cluster import Cluster
-from etcray.errors import ClusterNotFoundError, NotReadyError
+from etcray.errors import ClusterNotFoundError, NotReadyError, OptionsError
 from etcray.launching import run_file, state_file
 from etcray.launching.options import LaunchOptions, check_options
+from etcray.launching.platforms import check_platform
+from etcray.launching.ray_connection import RayDiedError
+from etcray.launching.systemd import Notifier
 from etcray.status import ClusterStatus
 from etcray_storage.compiled import is_compiled
 
 LOG_NAME: Final = "up.log"
 REFRESH_SECONDS: Final = 0.5
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+RAY_RESTARTS_MAX: Final = 3
+RAY_RESTARTS_SECONDS: Final = 600.0
+"""Ray is restarted at most `RAY_RESTARTS_MAX` times within this time."""
+ERROR_LINES_MAX: Final = 20
+"""Shown of a detached command that crashed."""
+EXIT_USAGE: Final = 2
+
+_STEP: Final = re.compile(r"\d\d:\d\d:\d\d ")
+_ERROR: Final = "Error: "
 
 
 class _StopRequested(Exception):
@@ -40,23 +57,21 @@ class _StopRequested(Exception):
 
 
 class _Signals:
-    """Remembers that one came."""
+    """Remembers that a stop signal came."""
 
     def __init__(self) -> None:
         self.came = False
-        self._ray_runs = False
-        self.install()
+        self.install(ray_runs=False)
 
-    def install(self) -> None:
-        """Again after Ray has started: it takes SIGTERM for itself.
+    def install(self, *, ray_runs: bool) -> None:
+        """Call it again after Ray has started, because Ray replaces the SIGTERM handler.
 
-        Ignored signals stay ignored in the processes that are started, and a closing terminal
-        signals all of them. So SIGHUP is ignored until Ray's processes run, and obeyed then."""
+        A closing terminal sends SIGHUP to all processes, and children inherit ignored signals. So SIGHUP is
+        ignored while Ray's processes start, and handled afterwards."""
         for number in SIGNALS:
             signal.signal(number, self._on_signal)
-        if not self._ray_runs:
+        if not ray_runs:
             signal.signal(signal.SIGHUP, signal.SIG_IGN)
-        self._ray_runs = True
 
     def check(self) -> None:
         if self.came:
@@ -79,6 +94,7 @@ def cluster_directory(options: LaunchOptions) -> Path:
 
 def run(options: LaunchOptions, as_json: bool) -> None:
     """In the foreground. Returns after a clean stop; raises ClusterError or OperatingError."""
+    check_platform()
     check_options(options)
     directory = cluster_directory(options)
     state_file.make_directory(directory)
@@ -89,7 +105,7 @@ def run(options: LaunchOptions, as_json: bool) -> None:
         if terminal.isatty() or as_json:
             sys.stdout = log
         try:
-            _run(options, screen, signals)
+            _run(options, screen, signals, Notifier())
         except _StopRequested:
             screen.step("stopped before the cluster was up")
         finally:
@@ -97,34 +113,74 @@ def run(options: LaunchOptions, as_json: bool) -> None:
             sys.stdout = terminal
 
 
-def _run(options: LaunchOptions, screen: Screen, signals: _Signals) -> None:
+def _run(options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Notifier) -> None:
+    if not is_compiled():
+        screen.step("not compiled: puts take more CPU; `pip install .` compiles if there is a C compiler")
+    restarts: deque[float] = deque(maxlen=RAY_RESTARTS_MAX)
+    while (died := _serve(options, screen, signals, systemd)) is not None:
+        if len(restarts) == RAY_RESTARTS_MAX and time.monotonic() < restarts[0] + RAY_RESTARTS_SECONDS:
+            minutes = RAY_RESTARTS_SECONDS / 60
+            raise NotReadyError(
+                f"Ray's {died.process} died, after {RAY_RESTARTS_MAX} restarts of Ray within {minutes:.0f} "
+                "minutes. The data is intact; check the machine's memory and its kernel log"
+            ) from died
+        restarts.append(time.monotonic())
+        options = _continuing(options)
+        signals.install(ray_runs=False)
+    screen.step("stopped")
+
+
+def _continuing(options: LaunchOptions) -> LaunchOptions:
+    """Without what applies to the first start only: a restore, and a size that may have changed since."""
+    return replace(
+        options,
+        nodes=None,
+        replicas=None,
+        from_snapshot=None,
+        from_backup=None,
+        bump_revision=0,
+        mark_compacted=False,
+        accept_data_loss=False,
+    )
+
+
+def _serve(
+    options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Notifier
+) -> RayDiedError | None:
+    """Launch the cluster, show it until it has to end, and stop it. Returns the error if its Ray died."""
+
     def tell(step: str) -> None:
         signals.check()
         screen.step(step)
 
-    if not is_compiled():
-        screen.step("not compiled: puts take more CPU; `pip install .` compiles where there is a C compiler")
-    cluster = Cluster.launch_with(options, tell=tell)
-    signals.install()
-
-    def show(status: ClusterStatus | None) -> None:
+    def watch(status: ClusterStatus | None) -> None:
+        signals.check()
         if status is not None:
             screen.show(status)
 
-    def watch(status: ClusterStatus | None) -> None:
-        signals.check()
-        show(status)
-
+    cluster = Cluster.launch_with(options, tell=tell)
+    signals.install(ray_runs=True)
+    died = None
     try:
-        cluster.wait_ready(watch=watch)
+        systemd.ready(headline(cluster.wait_ready(watch=watch)))
         while not signals.wait(REFRESH_SECONDS):
-            show(cluster.look())
+            if (status := cluster.look()) is not None:
+                screen.show(status)
+                systemd.status(headline(status))
+    except RayDiedError as error:
+        # A signal to the whole process group ends Ray too, and may reach this process a moment later.
+        died = None if signals.wait(REFRESH_SECONDS) else error
     except ClusterNotFoundError:
-        screen.step("the cluster was stopped from elsewhere")
+        screen.step("the cluster was stopped by another process")
     finally:
-        screen.step("stopping: members write what they hold")
+        if died is None:
+            systemd.stopping()
+            screen.step("stopping: members flush their data")
+        else:
+            systemd.status(f"Ray's {died.process} died")
+            screen.step(f"warning: Ray's {died.process} died; stopping the cluster to start it again")
         cluster.stop()
-    screen.step("stopped")
+    return died
 
 
 # --- in the background ------------------------------------------------------------------------
@@ -133,7 +189,9 @@ def _run(options: LaunchOptions, screen: Screen, signals: _Signals) -> None:
 def run_detached(options: LaunchOptions, as_json: bool, words: list[str]) -> None:
     """Start `etcray up` with these words in a session of its own, and return when its cluster serves.
 
-    Raises NotReadyError with what it said if it does not."""
+    Its progress and warnings are copied to standard error. If it fails, raises its error: OptionsError or
+    NotReadyError, for the same exit code."""
+    check_platform()
     check_options(options)
     directory = cluster_directory(options)
     state_file.make_directory(directory)
@@ -161,7 +219,7 @@ def run_detached(options: LaunchOptions, as_json: bool, words: list[str]) -> Non
         "log": str(path),
         "data_directory": str(directory),
     }
-    # The child goes on after this process: nobody will ask for its exit code.
+    # The child goes on after this process: its exit code is never collected.
     child.returncode = 0
     if as_json:
         print_json(content)
@@ -172,24 +230,46 @@ def run_detached(options: LaunchOptions, as_json: bool, words: list[str]) -> Non
 
 
 def _wait_for_record(child: subprocess.Popen[bytes], name: str, log: Path, begin: int) -> tuple[str, ...]:
-    """The child knows how long to wait. A person sees meanwhile what it tells."""
-    with log.open("rb") as told:
-        told.seek(begin)
+    """The child limits the waiting."""
+    with log.open(errors="replace") as file:
+        file.seek(begin)
+        output = _ChildOutput()
         while child.poll() is None:
             record = run_file.read(name)
+            output.add(file.read())
             if record is not None and record.process_id == child.pid and record.endpoints:
                 return record.endpoints
-            if sys.stderr.isatty():
-                sys.stderr.write(told.read().decode(errors="replace"))
-                sys.stderr.flush()
             time.sleep(0.05)
-    raise NotReadyError(_last_words(log, begin) or f"it ended with exit code {child.returncode}")
+        output.add(file.read(), is_last=True)
+    problem = output.problem or f"the background process ended with exit code {child.returncode}"
+    raise OptionsError(problem) if child.returncode == EXIT_USAGE else NotReadyError(problem)
 
 
-def _last_words(log: Path, begin: int) -> str:
-    """What the child wrote: its error, or else all of it."""
-    with log.open("rb") as file:
-        file.seek(begin)
-        lines = file.read().decode(errors="replace").strip().splitlines()
-    errors = [line.removeprefix("Error: ") for line in lines if line.startswith("Error: ")]
-    return errors[-1] if errors else "\n".join(lines[-20:])
+class _ChildOutput:
+    """Copies a child's lines to standard error, from its first step up to its error message. What comes
+    before the first step is about the options, and this process has printed it too."""
+
+    def __init__(self) -> None:
+        self._unfinished = ""
+        self._is_copying = False
+        self._has_failed = False
+        self._withheld: deque[str] = deque(maxlen=ERROR_LINES_MAX)
+
+    def add(self, text: str, *, is_last: bool = False) -> None:
+        *lines, self._unfinished = (self._unfinished + text).split("\n")
+        for line in [*lines, self._unfinished] if is_last and self._unfinished else lines:
+            if line.startswith(_ERROR):
+                self._has_failed, self._is_copying = True, False
+                self._withheld.clear()
+            elif _STEP.match(line) and not self._has_failed:
+                self._is_copying = True
+                self._withheld.clear()
+            if self._is_copying:
+                print(line, file=sys.stderr, flush=True)
+            else:
+                self._withheld.append(line.removeprefix(_ERROR))
+
+    @property
+    def problem(self) -> str:
+        """Its error message, or what it printed if it crashed before its first step."""
+        return "\n".join(self._withheld).strip()

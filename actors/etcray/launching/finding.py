@@ -14,11 +14,12 @@ GATEWAY_SECONDS: Final = 2.0
 
 
 def places(name: str, address: str | None) -> list[tuple[str, str]]:
-    """Where to look for a cluster, one after the other: Ray's address, and its token's path if it has one of
-    our own. Raises ClusterNotFoundError if there is no such place."""
+    """Where to look for a cluster, in order: a Ray address, and the path of its token if etcray generated
+    one. Raises ClusterNotFoundError if there is nowhere to look."""
     record = run_file.read(name)
-    if record is None or not record.ray_address or (record.ray_directory and not record.launcher_lives):
-        record = None
+    if record is not None:
+        may_run = record.launcher_lives or (record.is_from_this_boot and not record.ray_directory)
+        record = record if may_run and record.ray_address else None
     if address is not None:
         return [(address, record.token_path if record and record.ray_address == address else "")]
     # Another thread may end this process's connection before it is shared: so the record, which has the
@@ -30,14 +31,20 @@ def places(name: str, address: str | None) -> list[tuple[str, str]]:
     if not found and (started := ray_connection.started_here()):
         found.append((started, ""))
     if not found:
-        known = ", ".join(r.name for r in run_file.read_all() if r.launcher_lives)
-        way = (
-            f"These run: {known}; choose one by its name" if known else f"`etcray up --name {name}` starts it"
-        )
-        raise ClusterNotFoundError(
-            f"no cluster named {name!r} runs on this machine. {way}, or give the address of its Ray"
-        )
+        raise ClusterNotFoundError(f"no cluster named {name!r} is running on this machine. {advice(name)}")
     return found
+
+
+def advice(name: str) -> str:
+    """What to do about a cluster that was not found."""
+    record = run_file.read(name)
+    if record is not None and record.launcher_lives and not record.ray_address:
+        return f"It is still starting, in process {record.process_id}"
+    if record is not None:
+        return f"To start it again with its data: `etcray up {record.options}`"
+    if running := ", ".join(record.name for record in run_file.read_all() if record.launcher_lives):
+        return f"Running clusters: {running}. Choose one by its name, or give the address of its Ray"
+    return f"Start it with `etcray up --name {name} --data-dir DIRECTORY`, or give the address of its Ray"
 
 
 def client_urls(status: ClusterStatus) -> dict[MemberId, tuple[str, ...]]:

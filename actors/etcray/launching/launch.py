@@ -1,14 +1,13 @@
-"""Starting a cluster: from options to a supervisor that keeps it alive.
+"""Starting a cluster: from options to a supervisor that keeps it running.
 
-In this order, so that whatever can be refused is refused before anything runs:
-options, directory and its lock, stored cluster, run record of the same name, ports; then Ray; then the
-name in that Ray; then the state file; then the supervisor, which does the rest. When a step fails, the
-ones before it are undone.
+Whatever can be refused is refused before anything runs. The order: platform, options, the directory and its
+lock, the stored cluster, other data beside it, a run record of the same name, ports; then Ray; the name in
+that Ray; the state file; and the supervisor, which does the rest. When a step fails, the earlier ones are
+undone.
 
-A data directory remembers its cluster: name, token, members and their places. A second launch on it
-continues that cluster, and options that would make it another one are refused. Gateways and their
-ports are not part of it; they are what the launch says. On a Ray of several machines each of them may
-remember: the newest of what they remember is continued, so that no machine is needed for a cold start.
+A data directory stores its cluster's name, token, members and their placement. A later launch continues that
+cluster, and refuses options that contradict it. Gateways and their ports are chosen anew by each launch. On a
+multi-node Ray every node may have a copy: the newest is used, so a cold start needs no particular node.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ import secrets
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,13 +25,17 @@ import msgspec
 
 from etcray.errors import ClusterRunningError
 from etcray.launching import (
+    client_auth,
     client_tls,
+    existing_data,
     ray_connection,
+    ray_directory,
     ray_protection,
     ray_runtime,
     restoring,
     run_file,
     state_file,
+    transports,
 )
 from etcray.launching.gateways import check_ports, parse_client_urls, plan_gateways
 from etcray.launching.options import (
@@ -42,8 +45,10 @@ from etcray.launching.options import (
     check_options,
     in_force,
 )
+from etcray.launching.periodic import Periodic
 from etcray.launching.placement import chosen, pin_of, place_members, suited
-from etcray.launching.processes import process_started
+from etcray.launching.platforms import check_platform
+from etcray.launching.processes import boot_id, process_started
 from etcray.launching.ray_connection import RaySession
 from etcray.launching.run_file import RunRecord
 from etcray.launching.settings import changes
@@ -56,15 +61,17 @@ from etcray.spec import (
     encode_spec,
     supervisor_actor_name,
 )
-from etcray.tuning import WRITTEN_WARNING, Durability, without_effect
+from etcray.tuning import WRITTEN_WARNING, Durability, unused_choices
 
 SUPERVISOR_CONCURRENCY: Final = 16
 COPIES_SECONDS: Final = 30.0
 """How long other machines may take to say what their directories hold."""
+RECORD_SECONDS: Final = 2.0
+"""A deleted run record is back within this time."""
 
 
 _launching: Final = threading.Lock()
-"""One after the other: what one thread finds free, another one does not take."""
+"""Serializes launches, so that two threads do not both find a port or a name free."""
 
 
 @dataclass(slots=True)
@@ -77,10 +84,21 @@ class Launched:
     session: RaySession
     supervisor: Any
     record: RunRecord
+    _keeping_record: Periodic = field(init=False)
+
+    def __post_init__(self) -> None:
+        place = run_file.run_directory()
+
+        def keep_record() -> bool:
+            if self.lock.is_held:
+                run_file.restore(self.record, place)
+            return self.lock.is_held
+
+        self._keeping_record = Periodic("etcray-run-record", RECORD_SECONDS, keep_record)
 
     def release(self) -> None:
-        """Leave Ray (our own is stopped), and let others launch on the directory. The supervisor is
-        stopped already."""
+        """Leave Ray (an own Ray is stopped) and unlock the directory. The supervisor is stopped already."""
+        self._keeping_record.stop()
         ray_connection.leave(self.session)
         run_file.remove(self.spec.name)
         self.lock.release()
@@ -123,6 +141,7 @@ def launch(
 
     `tell` hears of each step that takes time. Raises ClusterError or DataDirectoryError.
     """
+    check_platform()
     host, port = check_options(options)
     directory = Path(options.data_dir).expanduser().absolute() / options.name
     state_file.make_directory(directory)
@@ -131,18 +150,20 @@ def launch(
         undo.callback(lock.release)
         restoring.clear(directory)
         stored, new = checked(options, directory)
-        before = _check_run_record(options.name)
+        before = _check_run_record(options.name, directory, tell)
         if not options.address and not ray_connection.is_connected():
             check_ports(plan_gateways(options.gateways, host, port, (), None, ())[0])
         if options.has_past:
             undo.callback(restoring.clear, directory)
-            restoring.restore(options.from_snapshot or options.from_backup, new, directory, tell)
+            source = options.from_snapshot or options.from_backup
+            restoring.restore(source, new, directory, tell, options.restore_options)
         record = RunRecord(
             name=options.name,
             data_directory=str(directory),
             process_id=os.getpid(),
             process_started=process_started(os.getpid()),
             is_command=options.is_command,
+            boot_id=boot_id(),
         )
         run_file.write(record)
         if before is None:
@@ -164,6 +185,8 @@ def checked(options: LaunchOptions, directory: Path) -> tuple[ClusterSpec | None
         check_against_stored(options, stored)
     elif not options.has_past:
         state_file.refuse_etcds(directory.parent)
+        if options.address is None:  # in a joined Ray, other nodes may have this cluster
+            existing_data.check_new(options, directory.parent, existing_data.found_in(directory.parent))
     new = _new_spec(options, directory)
     in_force(stored or new, options, directory)
     return stored, new
@@ -173,7 +196,8 @@ def _open_session(options: LaunchOptions, tell: Callable[[str], None]) -> RaySes
     if options.address is not None or ray_connection.is_connected():
         tell(f"joining Ray at {options.address or 'the address of this program'}")
         return ray_connection.join(options.address or "auto", for_new_cluster=True)
-    tell("starting Ray on this machine")
+    for line in (*ray_directory.warnings(), "starting Ray on this machine"):
+        tell(line)
     return ray_connection.start_own(dashboard=options.dashboard)
 
 
@@ -189,19 +213,21 @@ def _start(
     factories: Factories,
 ) -> Launched:
     nodes = [] if session.is_own else ray_runtime.nodes_from_here()
-    stored = _newest_anywhere(options.name, directory, stored, nodes)
+    stored = _newest_anywhere(options.name, directory, stored, nodes, tell)
     if stored is not None:
         check_against_stored(options, stored)
     if find_supervisor(options.name) is not None:
         raise ClusterRunningError(
-            f"a cluster named {options.name!r} runs in this Ray already. Use another --name, "
+            f"a cluster named {options.name!r} is running already in this Ray. Use another --name, "
             f"or `etcray down --name {options.name}` first"
         )
+    if stored is None and not options.has_past:
+        _check_empty_start(options, directory, nodes, tell)
     host, port = check_options(options)
     client_urls = parse_client_urls(options.advertise_client_urls)
     placement = chosen((stored or new).placement, options)
     spec = stored or place_members(new, nodes, placement, first_is_here=options.has_past)
-    spec = in_force(spec, options, directory)
+    spec = transports.kept_private(in_force(spec, options, directory), options.transport, session, tell)
     machines = [pin_of(node) for node in suited(nodes, placement.gateways_on)]
     here = pin_of(nodes[0]) if nodes else None
     gateways, plan = plan_gateways(options.gateways, host, port, client_urls, here, machines)
@@ -232,8 +258,9 @@ def _start(
     for line in changes(stored, spec) if stored is not None else ():
         tell(line)
     for line in (
-        *without_effect(options.transport, options.gateways_in, options.tune),
+        *unused_choices(options.gateways_in, options.tune),
         *client_tls.notes(spec),
+        *client_auth.notes(spec),
         *ray_protection.notes(session),
     ):
         tell(line)
@@ -270,17 +297,42 @@ def living_nodes() -> list[NodePin]:
 
 
 def _newest_anywhere(
-    name: str, directory: Path, stored: ClusterSpec | None, nodes: list[dict[str, Any]]
+    name: str,
+    directory: Path,
+    stored: ClusterSpec | None,
+    nodes: list[dict[str, Any]],
+    tell: Callable[[str], None],
 ) -> ClusterSpec | None:
     """The newest spec that this machine or any other of the Ray cluster has. The launcher may have run
     elsewhere before, and the membership may have changed while this machine was away."""
-    if not nodes:
-        return stored
-    elsewhere = {pin_of(node): str(node["NodeID"]) for node in nodes}
-    elsewhere.pop(pin_of(nodes[0]), None)
-    tasks = [ray_runtime.run_on(node, state_file.load, directory, name) for node in elsewhere.values()]
-    found = [stored, *ray_runtime.wait_for(tasks, COPIES_SECONDS)]
-    return max((spec for spec in found if spec is not None), key=lambda spec: spec.age, default=None)
+    tasks = [ray_runtime.run_on(node, state_file.load, directory, name) for node in _other_machines(nodes)]
+    answers = ray_runtime.wait_for(tasks, COPIES_SECONDS)
+    if len(answers) < len(tasks):
+        tell(
+            f"warning: {len(tasks) - len(answers)} of {len(tasks)} other Ray nodes did not report what they "
+            f"have in {directory}; if they hold a newer state of this cluster, it is not used"
+        )
+    found = [spec for spec in (stored, *answers) if spec is not None]
+    return max(found, key=lambda spec: spec.age, default=None)
+
+
+def _other_machines(nodes: list[dict[str, Any]]) -> list[str]:
+    """One node id for each machine but that of the first node."""
+    return list({pin_of(node): node["NodeID"] for node in nodes if pin_of(node) != pin_of(nodes[0])}.values())
+
+
+def _check_empty_start(
+    options: LaunchOptions, directory: Path, nodes: list[dict[str, Any]], tell: Callable[[str], None]
+) -> None:
+    """As `existing_data.check_new`, with what all machines have. Raises OptionsError."""
+    data = directory.parent
+    tasks = [ray_runtime.run_on(node, existing_data.found_in, data) for node in _other_machines(nodes)]
+    answers = [existing_data.found_in(data), *ray_runtime.wait_for(tasks, COPIES_SECONDS)]
+    found = [one for answer in answers for one in answer]
+    running = {one.name for one in found if one.is_running or find_supervisor(one.name) is not None}
+    existing_data.check_new(options, data, [one._replace(is_running=one.name in running) for one in found])
+    beside = ", ".join(sorted({one.name for one in found}))
+    tell(f"new empty cluster in {directory}" + (f", beside the data of {beside}" if beside else ""))
 
 
 def _new_spec(options: LaunchOptions, directory: Path) -> ClusterSpec:
@@ -293,14 +345,15 @@ def _new_spec(options: LaunchOptions, directory: Path) -> ClusterSpec:
         members=compose_members(options.name, token, str(directory), pins),
         gateways=(),
         upkeep=OF_NEW_CLUSTER,
+        transport=transports.OF_NEW_CLUSTER,
     )
     return restoring.founded_by_first(new) if options.has_past else new
 
 
-def _check_run_record(name: str) -> RunRecord | None:
-    """Commands find clusters by name, so a user runs only one of a name; and a launcher that was killed could
-    not remove what it left. A cluster in a Ray that is not its launcher's may run without it: its record is
-    returned, and holds again if this launch fails."""
+def _check_run_record(name: str, directory: Path, tell: Callable[[str], None]) -> RunRecord | None:
+    """Refuse a name that this user is running already, and clean up after a launcher that was killed.
+    Returns the earlier record, which is put back if this launch fails: its cluster may still run in a joined
+    Ray, or the record may be needed to find the data after a crash."""
     record = run_file.read(name)
     if record is None:
         return None
@@ -310,8 +363,8 @@ def _check_run_record(name: str) -> RunRecord | None:
             f"a cluster named {name!r} is running already, launched by process {record.process_id}, with "
             f"its data in {record.data_directory}. Use another --name, or `etcray down --name {name}` first"
         )
-    if record.ray_address and not is_in_own_ray:
-        return record
-    ray_connection.remove_directory(record.ray_directory)
-    run_file.remove(name)
-    return None
+    before = Path(record.data_directory)
+    if before != directory and os.path.exists(before / state_file.FILE_NAME):
+        tell(f"warning: {name!r} last ran with its data in {before}; to serve that, use {record.options}")
+    ray_directory.remove(record.ray_directory)
+    return record

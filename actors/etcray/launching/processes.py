@@ -1,12 +1,11 @@
-"""Processes of this machine: is one alive, and tell me at once when it ends.
+"""Processes on this machine: whether one is alive, and waiting for one to end.
 
-Ray reports a death within about a second; the kernel does it in microseconds, through a file
-descriptor that becomes readable when the process ends (pidfd, Linux 5.3). It is exact where a process id
-is not: it stays with its process, so that an id that is used again, or a dead process that its parent
-has not collected yet, does not pass for a living one.
+Ray reports a death within about a second; the kernel does it in microseconds through a pidfd (Linux 5.3),
+which becomes readable when the process ends. Unlike a process id, a pidfd never mistakes a zombie or a later
+process with the same id for the living one.
 
-Older kernels have no such thing, and strict containers refuse it. There a process is told by its id and
-the time of its start, and looked at again and again.
+Older kernels, strict containers and some Python builds have no pidfd. There a process is identified by its id
+and start time, and polled.
 """
 
 from __future__ import annotations
@@ -27,6 +26,14 @@ def process_started(process_id: int) -> float:
     """When the process started, in clock ticks since boot; 0.0 if it is gone or this is not Linux."""
     fields = stat_fields(process_id)
     return float(fields[19]) if fields else 0.0
+
+
+def boot_id() -> str:
+    """Changes with every boot of the kernel; empty if it is not known."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return ""
 
 
 def process_lives(process_id: int, started: float = 0.0) -> bool:

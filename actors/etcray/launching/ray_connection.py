@@ -1,15 +1,12 @@
-"""This process's connection to Ray: to a local one of our own, or to one that runs already.
+"""This process's connection to Ray: to a local Ray that etcray starts (its "own"), or to a running one.
 
-A process has one connection at a time, and all clusters that the program holds share it. It is ended when
-the last of them is let go of; a Ray of our own, when the last cluster that was launched in it has stopped. A
-connection that the program has made itself, or was born with as a Ray task is, is used and never ended.
+A process has one connection at a time, shared by all clusters that the program holds. It ends when the last
+of them is released; an own Ray stops when the last cluster launched in it has stopped. A connection that the
+program made itself, or has as a Ray task, is used and never ended.
 
-Our own Ray listens on the loopback interface only, asks for an authentication token that lies in its
-private directory, has no dashboard unless asked, and runs its workers at normal priority (Ray's default
-is nice 15, which starves members beside anything else). Whatever the user has set already is left alone.
-
-Its directory is a new one in the system's temporary directory, not in the data directory: Ray puts Unix
-sockets there, whose paths may have at most 107 bytes. It goes away when Ray is stopped.
+An own Ray listens on loopback only, requires a token that is in its private `ray_directory`, has no dashboard
+unless asked, and runs its workers at normal priority (Ray's default, nice 15, starves members on a busy
+machine). Settings that the user has made are kept.
 """
 
 from __future__ import annotations
@@ -17,12 +14,8 @@ from __future__ import annotations
 import logging
 import os
 import re
-import secrets
-import shutil
-import signal
 import socket
 import sys
-import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -34,8 +27,8 @@ from typing import Any, Final
 from weakref import WeakSet
 
 from etcray.errors import ClusterNotFoundError, RayError
-from etcray.launching import ray_settings
-from etcray.launching.processes import descendants, wait_until_gone
+from etcray.launching import ray_directory, ray_settings
+from etcray.launching.processes import descendants, process_lives, wait_until_gone
 from etcray.spec import RAY_NAMESPACE
 
 RAY_OLDEST: Final = (2, 52)
@@ -49,10 +42,8 @@ INLINE_BYTES: Final = 4 * 1024 * 1024
 REACH_SECONDS: Final = 5.0
 CALLS_SECONDS: Final = 5.0
 """For the calls of other threads to end, before this process disconnects."""
-OPEN_DIRECTORY: Final = "r"
-"""In our own Ray's directory, and all that it is told of: it lets everybody write in what it is given."""
-SOCKET_PATH_MAX: Final = 107
-SESSION_PATH_LENGTH: Final = len("/session_2026-01-01_00-00-00_000000_4194304/sockets/plasma_store.12345")
+VITAL_PROCESSES: Final = ("raylet", "gcs_server")
+"""Without either, Ray can start no actor."""
 
 _OWN_SETTINGS: Final = {
     "RAY_worker_niceness": "0",
@@ -92,16 +83,22 @@ class RaySession:
         return is_connected() and _worker() == self.worker
 
 
+class RayDiedError(RayError):
+    """A vital process of an own Ray has died."""
+
+    process = ""
+
+
 class _Connection:
-    """One that was made here."""
+    """A connection that etcray made."""
 
     def __init__(self, ray: RaySession) -> None:
         self.ray = ray
-        """Nobody's session, but like all of them."""
+        """The template of its sessions."""
         self.uses = 0
         self.sessions: WeakSet[RaySession] = WeakSet()
-        """Who forgets a session without leaving goes on using the connection, maybe by Ray's own functions,
-        but does not stand in the way of another one."""
+        """Weak: a session that is dropped without `leave` keeps the connection open, but does not prevent
+        a switch to another Ray."""
 
     def share(self) -> RaySession:
         session = replace(self.ray)
@@ -111,8 +108,8 @@ class _Connection:
 
 
 class _Calls:
-    """Into Ray, by any thread. One that is under way while the process disconnects hangs, and one that comes
-    later starts a new Ray: that is how Ray's functions are."""
+    """Calls into Ray from any thread. Ray hangs in a call during which the process disconnects, and starts a
+    new instance for a call after that."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -124,7 +121,7 @@ class _Calls:
         with self._changed:
             if self._are_refused or not session.is_connected:
                 raise ClusterNotFoundError(
-                    "this program has let go of the cluster, or called ray.shutdown(): use Cluster.connect"
+                    "this program has closed the cluster or called ray.shutdown(): use Cluster.connect"
                 )
             self._running += 1
         try:
@@ -158,11 +155,18 @@ _own_ray_ended: Final = threading.Event()
 
 @contextmanager
 def calls(session: RaySession) -> Iterator[Any]:
-    """Ray, for as long as the block lasts: the process does not disconnect meanwhile. Raises
-    ClusterNotFoundError if it has."""
+    """The `ray` module; the process does not disconnect during the block. Raises ClusterNotFoundError if it
+    already has, and RayDiedError."""
     with _calls.one(session):
         import ray
 
+        if dead := _dead_process(session):
+            error = RayDiedError(
+                f"the {dead} of the cluster's own Ray has died, so no process can be restarted. The data is "
+                "intact: stop the cluster and start it again"
+            )
+            error.process = dead
+            raise error
         yield ray
 
 
@@ -196,14 +200,24 @@ def _new_session(is_own: bool = False, directory: str = "", token_path: str = ""
 
 
 def is_lost(session: RaySession) -> bool:
-    """Whether the program has ended the connection, or a Ray of our own has not all its processes any more.
-    Calls into such a one may take minutes to fail."""
-    if not session.is_connected:
-        return True
+    """Whether the program has ended the connection, or an own Ray has lost a vital process. Calls may then
+    take minutes to fail."""
+    return not session.is_connected or bool(_dead_process(session))
+
+
+def _dead_process(session: RaySession) -> str:
+    """The name of one in an own Ray, or nothing. Does not reap it: workers exit once their raylet is reaped,
+    and until then they serve."""
+    if not session.is_own:
+        return ""
     import ray._private.worker as worker
 
     node: Any = worker._global_node
-    return session.is_own and bool(node.dead_processes())
+    started = {} if node is None else node.all_processes
+    for name in VITAL_PROCESSES:
+        if not all(process_lives(info.process.pid) for info in started.get(name, ())):
+            return name
+    return ""
 
 
 # --- get it -----------------------------------------------------------------------------------
@@ -221,18 +235,18 @@ def start_own(*, dashboard: bool = False) -> RaySession:
         _check_version()
         if dashboard:
             _check_dashboard()
-        directory = _new_directory()
+        directory = ray_directory.create()
         try:
             return _opened(_start_in(directory, dashboard))
         except RayError as error:
-            _end_processes_of(directory)
+            _discard(directory)
             if _TOO_SLOW not in str(error):
                 raise
-        directory = _new_directory()
+        directory = ray_directory.create()
         try:
             return _opened(_start_in(directory, dashboard))
         except RayError:
-            _end_processes_of(directory)
+            _discard(directory)
             raise
 
 
@@ -270,14 +284,19 @@ def _check_dashboard() -> None:
     try:
         import ray.dashboard.optional_deps  # noqa: F401
     except ImportError as error:
-        raise RayError("--dashboard needs more of Ray: pip install 'etcray[dashboard]'") from error
+        raise RayError(
+            "--dashboard needs the packages of Ray's dashboard: pip install 'etcray[dashboard]'"
+        ) from error
 
 
 def _start_in(directory: Path, dashboard: bool) -> RaySession:
     changes: ray_settings.Changes = {n: v for n, v in _OWN_SETTINGS.items() if n not in os.environ}
+    # Ray ends a driver on the spot if a message to the raylet fails and the process named here is dead. It
+    # defaults to the parent, which counts as dead under systemd or in the background. Workers get their own.
+    changes["RAY_RAYLET_PID"] = str(os.getpid())
     token_path = ""
     if not _has_chosen_authentication():
-        token_path = str(_write_token(directory))
+        token_path = str(ray_directory.write_token(directory))
         changes.update(_with_token(token_path))
     start = partial(
         _initialize,
@@ -290,7 +309,7 @@ def _start_in(directory: Path, dashboard: bool) -> RaySession:
         object_store_memory=OBJECT_STORE_BYTES,
         # Ray's choice, unless a strict container does not let it write there.
         _plasma_directory=None if os.access("/dev/shm", os.W_OK) else str(directory),
-        _temp_dir=str(directory / OPEN_DIRECTORY),
+        _temp_dir=str(directory / ray_directory.OPEN_DIRECTORY),
     )
     try:
         if threading.current_thread() is threading.main_thread():
@@ -420,14 +439,17 @@ def _end(ours: _Connection) -> None:
     if ours.ray.is_connected:
         import ray
 
+        has_failed = bool(_dead_process(ours.ray))
         processes = _own_processes() if ours.ray.is_own else []
         with _calls.none():
             ray.shutdown()
+        if has_failed:
+            ray_directory.end_processes(ours.ray.directory)
         wait_until_gone(processes, 10.0)
     _own_ray_ended.set()
     if not is_connected():
         ray_settings.put_back()
-    remove_directory(ours.ray.directory)
+    ray_directory.remove(ours.ray.directory)
 
 
 def _own_processes() -> list[int]:
@@ -444,45 +466,13 @@ def _own_processes() -> list[int]:
 _TOO_SLOW: Final = "timed out during startup"
 
 
-def _end_processes_of(directory: Path) -> None:
-    """Those of a Ray that did not come up: children of this process, told by their command lines."""
-    for process_id in descendants(os.getpid()):
-        with suppress(OSError):
-            if os.fsencode(directory) in Path(f"/proc/{process_id}/cmdline").read_bytes():
-                os.kill(process_id, signal.SIGKILL)
-    shutil.rmtree(directory, ignore_errors=True)
+def _discard(directory: Path) -> None:
+    """What is left of a Ray that did not start."""
+    ray_directory.end_processes(str(directory))
+    ray_directory.remove(str(directory))
 
 
-# --- its directory ----------------------------------------------------------------------------
-
-_PREFIX: Final = "etcray-ray-"
-
-
-def _new_directory() -> Path:
-    chosen = "/tmp"
-    try:
-        chosen = os.environ.get("ETCRAY_RAY_DIR") or tempfile.gettempdir()
-        if len(os.fsencode(chosen)) + len(_PREFIX) + 11 + SESSION_PATH_LENGTH > SOCKET_PATH_MAX:
-            chosen = "/tmp"
-        return Path(tempfile.mkdtemp(prefix=_PREFIX, dir=chosen))
-    except OSError as error:
-        raise RayError(
-            f"cannot create a directory for Ray in {chosen}: {error.strerror}. Set ETCRAY_RAY_DIR to one "
-            "that can be written, with a short path"
-        ) from error
-
-
-def remove_directory(directory: str) -> None:
-    """Remove what a Ray of our own left behind; only ever a directory that `start_own` made."""
-    if directory and Path(directory).name.startswith(_PREFIX):
-        shutil.rmtree(directory, ignore_errors=True)
-
-
-def _write_token(directory: Path) -> Path:
-    path = directory / "auth_token"
-    path.touch(mode=0o600)
-    path.write_text(secrets.token_hex(32))
-    return path
+# --- its token --------------------------------------------------------------------------------
 
 
 def _has_chosen_authentication() -> bool:

@@ -1,4 +1,4 @@
-"""What a Ray that was joined keeps from strangers. Its own ports are behind every door of the cluster."""
+"""Warnings about a joined Ray without authentication or TLS: its ports bypass the cluster's own security."""
 
 from __future__ import annotations
 
@@ -10,26 +10,26 @@ from etcray.launching.ray_connection import RaySession, is_loopback
 
 
 def notes(session: RaySession) -> Iterator[str]:
-    """A sentence for a person, if something is open that others can reach. While connected: a process whose
-    settings are others than Ray's is not let in, so its own tell."""
+    """A warning if other hosts can reach an unsecured Ray. Only while connected: Ray admits only processes
+    with its own security settings, so this process's settings are Ray's."""
     if session.is_own or is_loopback(session.address.rpartition(":")[0].strip("[]")):
         return
     if found := open_doors(asks_for_token=ray_settings.ask_for_token(), is_encrypted=_is_encrypted()):
-        yield found
+        yield f"warning: {found}"
 
 
 def open_doors(*, asks_for_token: bool, is_encrypted: bool) -> str:
-    """Empty if there are none."""
-    unencrypted = "SQL's questions and answers, and the cluster's keys, travel in the clear"
+    """What is unsecured, or nothing."""
+    unencrypted = "SQL queries, their results and the cluster's keys are sent unencrypted"
     if not asks_for_token:
         also = "" if is_encrypted else f"; and {unencrypted}"
         return (
-            "this Ray asks for no token: whoever reaches its ports can run programs in it, and owns every "
-            f"cluster there{also}. RAY_AUTH_MODE=token and RAY_USE_TLS=1 close it, for all of Ray's processes"
+            "this Ray asks for no token: anyone who reaches its ports can run code in it and controls every "
+            f"cluster there{also}. Set RAY_AUTH_MODE=token and RAY_USE_TLS=1 for all of Ray's processes"
         )
     if is_encrypted:
         return ""
-    return f"this Ray encrypts nothing: {unencrypted}. RAY_USE_TLS=1 ends that, for all of Ray's processes"
+    return f"this Ray encrypts nothing: {unencrypted}. Set RAY_USE_TLS=1 for all of Ray's processes"
 
 
 def _is_encrypted() -> bool:

@@ -8,6 +8,8 @@ dies and begins anew, again and again, is not waited for, and neither are electi
 
 from __future__ import annotations
 
+import shlex
+from pathlib import Path
 from typing import Final
 
 from etcray.errors import NotReadyError
@@ -87,7 +89,8 @@ def hopeless(status: ClusterStatus) -> str:
     reasons = "; ".join(f"{member.name}: {member.problem}" for member in refused)
     way_out = ""
     if any(member.quarantined for member in refused):
-        way_out = f". `etcray recover --name {status.name}` says what can be saved"
+        data = shlex.quote(str(Path(refused[0].data_directory).parent.parent))
+        way_out = f". `etcray recover --name {status.name} --data-dir {data}` says what can be saved"
     return f"{len(refused)} of {len(status.members)} members cannot be opened: {reasons}{way_out}"
 
 

@@ -178,6 +178,10 @@ class LaunchLock:
         os.ftruncate(self._file, 0)
         os.pwrite(self._file, f"{os.getpid()}\n".encode(), 0)
 
+    @property
+    def is_held(self) -> bool:
+        return self._file >= 0
+
     def release(self) -> None:
         """Idempotent."""
         if self._file >= 0:

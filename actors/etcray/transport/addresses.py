@@ -85,7 +85,8 @@ def _make_private(directory: Path) -> None:
 
 
 def listen_unix(path: Path) -> socket.socket:
-    """Take the name over, whoever had it."""
+    """Take the name over, whoever had it. Raises OSError, DataDirectoryError."""
+    _make_private(path.parent)
     path.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:

@@ -25,7 +25,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, final
+from typing import Any, Final, final
 
 import msgspec
 
@@ -36,14 +36,13 @@ from etcray.transport.addresses import StreamAddress, listen_tcp, listen_unix, p
 from etcray.transport.frames import Frame, FrameDecoder, FrameError, Kind, header
 from etcray.transport.handshake import NONCE_BYTES, Credentials, StrangerError, admit, challenge
 from etcray.transport.line import Line
+from etcray.transport.link import Service
 from etcray.transport.sealed import SealedSocket, Wire, context_of
+from etcray_storage.errors import DataDirectoryError
 from etcray_storage.limits import STREAM_CALLS_MAX, STREAM_REQUEST_BYTES_MAX
 
 STREAM_HANDSHAKE_SECONDS: Final = 2.0
 """How long somebody may take to prove that he belongs to the cluster."""
-
-if TYPE_CHECKING:
-    from etcray.member.serving import Serving
 
 STREAM_CONNECTIONS_MAX: Final = 256
 """Connections to one member; one more is closed at once."""
@@ -152,7 +151,7 @@ class _Suspension:
 class StreamServer:
     """Listens from its creation until `close`."""
 
-    def __init__(self, served: Serving, credentials: Credentials, path: Path) -> None:
+    def __init__(self, served: Service, credentials: Credentials, path: Path) -> None:
         """`path` of the Unix socket; whoever listened there before does not any more."""
         self._served = served
         self._credentials = credentials
@@ -165,7 +164,9 @@ class StreamServer:
         self._closed = threading.Event()
         self.address = StreamAddress(hostname=socket.gethostname(), unix_path=str(path))
         """Replaced when it begins to listen for other hosts, too."""
-        self._accept_on(listen_unix(path))
+        self._unix = listen_unix(path)
+        self._accept_on(self._unix)
+        self._listen_problem = ""
         threading.Thread(target=self._sweep, name="stream-sweep", daemon=True).start()
 
     def listen_beyond(self, host: str) -> None:
@@ -206,7 +207,8 @@ class StreamServer:
             try:
                 connection, _ = listener.accept()
             except OSError as error:
-                if self._closed.wait(0.1):  # closed; otherwise no descriptors: there may be some later
+                # Closed or replaced; otherwise out of descriptors, and there may be some later.
+                if self._closed.wait(0.1) or listener not in self._listeners:
                     return
                 sys.stderr.write(f"member {self._served.member:x} cannot accept: {error}\n")
                 continue
@@ -223,6 +225,26 @@ class StreamServer:
     def _sweep(self) -> None:
         while not self._closed.wait(SWEEP_SECONDS):
             self.suspension.sweep(time.monotonic())
+            if not os.path.exists(self._path):
+                self._listen_again()
+
+    def _listen_again(self) -> None:
+        """The host's housekeeping has deleted the socket, so no restarted actor could connect."""
+        with self._lock:
+            if self.is_closed:
+                return
+            try:
+                old, self._unix = self._unix, listen_unix(self._path)
+            except (OSError, DataDirectoryError) as error:
+                if str(error) != self._listen_problem:
+                    sys.stderr.write(f"{self._path} was deleted and cannot be created again: {error}\n")
+                self._listen_problem = str(error)
+                return
+            self._listeners[self._listeners.index(old)] = self._unix
+        with suppress(OSError):
+            old.shutdown(socket.SHUT_RDWR)
+        old.close()
+        threading.Thread(target=self._accept, args=(self._unix,), name="stream-accept", daemon=True).start()
 
     # --- for its connections ------------------------------------------------------------------
 

@@ -1,0 +1,24 @@
+"""A background thread for the small repairs that keep a cluster's files through the host's housekeeping."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+
+
+class Periodic:
+    """Calls `action` every so many seconds until it returns False or `stop` is called. It must not raise."""
+
+    def __init__(self, name: str, seconds: float, action: Callable[[], bool]) -> None:
+        self._stopped = threading.Event()
+        self._thread = threading.Thread(target=self._run, args=(seconds, action), name=name, daemon=True)
+        self._thread.start()
+
+    def _run(self, seconds: float, action: Callable[[], bool]) -> None:
+        while not self._stopped.wait(seconds) and action():
+            pass
+
+    def stop(self) -> None:
+        """No call is running or will follow when this returns. Idempotent."""
+        self._stopped.set()
+        self._thread.join()

@@ -1,0 +1,101 @@
+"""One real cluster in the background, through what its host does to it over months."""
+
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from etcray import Client
+from etcray.launching import run_file
+from etcray.launching.processes import descendants, wait_until_gone
+
+pytestmark = pytest.mark.cluster
+
+PATIENCE_SECONDS = 120.0
+
+
+def etcray(*words):
+    command = [sys.executable, "-m", "etcray.cli", *words]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def titles(launcher):
+    found = {}
+    for process_id in descendants(launcher):
+        with suppress(OSError):
+            found[process_id] = Path(f"/proc/{process_id}/comm").read_text().strip()
+    return found
+
+
+def wait_for(condition):
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+
+
+@pytest.fixture
+def systemd(tmp_path, monkeypatch):
+    """The notification socket, in a login session on a machine with 24 cores."""
+    (tmp_path / "sitecustomize.py").write_text("import os; os.cpu_count = lambda: 24")
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(tmp_path), *filter(None, sys.path)]))
+    monkeypatch.delenv("ETCRAY_RUN_DIR")
+    for name in ("XDG_STATE_HOME", "XDG_RUNTIME_DIR"):
+        (tmp_path / name).mkdir()
+        monkeypatch.setenv(name, str(tmp_path / name))
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
+        listener.bind("")
+        listener.settimeout(PATIENCE_SECONDS)
+        monkeypatch.setenv("NOTIFY_SOCKET", "@" + listener.getsockname()[1:].decode())
+        yield listener
+
+
+def hear(systemd, message):
+    while message not in systemd.recv(1000).decode().splitlines():
+        pass
+
+
+def test_it_survives_a_logout_and_the_death_of_its_ray(tmp_path, systemd):
+    name = f"--name=service-{os.getpid()}"
+    options = ["--nodes=1", "--no-history", "--listen=127.0.0.1:0", "--durability=written"]
+    started = etcray("up", name, f"--data-dir={tmp_path / 'data'}", *options, "--detach", "--json")
+    assert started.returncode == 0, started.stderr
+    answer = json.loads(started.stdout)
+    launcher = answer["process_id"]
+    try:
+        assert "starting Ray" in started.stderr
+        assert "WARNING: durability" in started.stderr
+        hear(systemd, "READY=1")
+        assert sum(title.startswith("ray::") for title in titles(launcher).values()) <= 4
+        with Client(answer["endpoints"], timeout=PATIENCE_SECONDS) as kv:
+            kv.put("kept", "yes")
+
+        shutil.rmtree(tmp_path / "XDG_RUNTIME_DIR")
+        (run_file.run_directory() / f"{answer['name']}.json").unlink()
+        wait_for(lambda: run_file.read(answer["name"]))
+        assert etcray("status", name).returncode == 0
+
+        for victim in ("raylet", "gcs_server"):
+            before, directory = titles(launcher), run_file.read(answer["name"]).ray_directory
+            os.kill(next(process for process, title in before.items() if title == victim), signal.SIGKILL)
+            hear(systemd, f"STATUS=Ray's {victim} died")
+            hear(systemd, "READY=1")
+            assert (wait_until_gone(list(before), 5.0), os.path.exists(directory)) == ([], False)
+            with Client(run_file.read(answer["name"]).endpoints, timeout=PATIENCE_SECONDS) as kv:
+                assert kv.get("kept").text == "yes"
+
+        assert etcray("down", name).returncode == 0
+        hear(systemd, "STOPPING=1")
+        assert etcray("status", name).returncode == 1
+    finally:
+        if wait_until_gone([launcher], 0.0):
+            os.kill(launcher, signal.SIGTERM)
+            wait_until_gone([launcher], PATIENCE_SECONDS)
