@@ -24,6 +24,17 @@ from tests.cluster.writers import (
 pytestmark = pytest.mark.cluster
 
 
+on_both_transports = pytest.mark.parametrize("victim", ["ray", "direct"], indirect=True)
+
+
+@pytest.fixture
+def victim(request, tmp_path):
+    options = {"data_dir": str(tmp_path), "transport": getattr(request, "param", "ray"), "history": False}
+    with Cluster.launch(nodes=3, name="failover", listen="127.0.0.1:0", **options) as launched:
+        yield launched
+
+
+@on_both_transports
 def test_the_leader_is_killed_and_no_client_sees_an_error(victim: Cluster) -> None:
     """Twice; before the second time, the supervisor."""
     with Writers(victim.endpoints[0]) as writers:
@@ -58,6 +69,7 @@ def kill_supervisor(cluster: Cluster) -> None:
     wait_for(has_found_them, "a successor with the same members")
 
 
+@on_both_transports
 def test_the_leader_stands_still_and_no_client_sees_an_error(victim: Cluster) -> None:
     with Writers(victim.endpoints[0]) as writers:
         leader = leader_of(victim)

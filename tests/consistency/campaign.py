@@ -68,6 +68,7 @@ class Plan:
     """Of each client, after an answer."""
     nodes: int = 3
     gateways: int = 2
+    transport: str = "ray"
     rest_operations: int = 1_000
     """Calls between two moments of rest, at each of which a window for the search begins."""
     mistake: str = ""
@@ -113,7 +114,7 @@ class Campaign:
         self.plan = plan
         self._tell = tell
         self.result = Result(plan.seed)
-        self.cluster = RunningCluster(directory, plan.nodes, plan.gateways, plan.mistake)
+        self.cluster = RunningCluster(directory, plan.nodes, plan.gateways, plan.mistake, plan.transport)
         self.clients = Clients(
             self.cluster.endpoints, plan.seed, plan.clients, pause_seconds=plan.pause_seconds
         )

@@ -11,13 +11,17 @@ from tests.consistency import campaign, kill_cycles
 pytestmark = pytest.mark.cluster
 
 
-def test_a_history_under_faults_is_strictly_serializable(tmp_path: Path, is_long: bool) -> None:
+@pytest.mark.parametrize("transport", ["ray", "direct"])
+def test_a_history_under_faults_is_strictly_serializable(
+    tmp_path: Path, is_long: bool, transport: str
+) -> None:
     faults = ("kill", "pause", "cut", "gateway", "gateway-cut", "deposed", "broken-disk", "compaction")
     plan = campaign.Plan(
         seed=1,
         operations=20_000 if is_long else 8_000,
         faults=faults,
         clients=64,
+        transport=transport,
         pause_seconds=0.0 if is_long else 0.1,
     )
     result = campaign.run_campaign(plan, tmp_path / "results.jsonl")

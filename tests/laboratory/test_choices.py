@@ -100,7 +100,8 @@ def test_the_list_names_every_experiment_with_its_variables() -> None:
         (["run", "nothing"], "no experiment 'nothing'"),
         (["run", "versus-etcd"], "a command of its own"),
         (["run", "failover", "--etcd", "/nowhere/etcd"], "no etcd"),
-        (["run", "transport"], "is answered: "),
+        (["run", "pipeline"], "is answered: "),
+        (["versus-etcd", "--transport", "pigeon"], "ray, direct or ray,direct"),
         (["report", "nowhere.duckdb"], "no results file"),
     ],
 )

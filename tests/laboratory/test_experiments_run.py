@@ -38,6 +38,7 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "history-lag": {},
     "members": {"members": (1,), "clients": (4,)},
     "keys": {"keys": (1_000,), "clients": (4,)},
+    "transport": {"transport": ("direct",), "clients": (4,)},
     "batching": {"batch_requests": (16,), "batches_in_flight": (4,), "clients": (4,)},
     "history-queries": {"clients": (4,)},
     "history-rebuild": {"files": ("lost",)},

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import gc
 import os
+import time
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -94,7 +95,9 @@ class MemberActor:
     def transfer_leadership(self, request: bytes) -> bytes:
         return api.encode(self._member.transfer_leadership(request))
 
-    def status(self) -> bytes:
+    def status(self, after_seconds: float = 0.0) -> bytes:
+        """A caller that has it wait learns from Ray at once if the process ends meanwhile."""
+        time.sleep(after_seconds)
         return api.encode(self._member.status())
 
     def stop(self) -> None:

@@ -6,7 +6,7 @@ queue. What is heard of an actor that was replaced since is dropped by its gener
 
 A death, as it goes:
 1. A member's process ends. Its pidfd becomes readable and wakes the loop, microseconds later. (On
-   another node Ray's error from the next status call tells it, about a second later.) The other members
+   another node Ray's error from a status call tells it.) The other members
    and the gateways are told: if it led, they need not wait for time-outs.
 2. The actor is killed in Ray's books too, which frees its name and makes calls to it fail at once.
 3. A new actor of that name is created, on the node where the directory is, and told to open.
@@ -29,7 +29,7 @@ from etcray.launching import ray_runtime
 from etcray.launching.placement import choose_node, pin_of
 from etcray.launching.processes import ProcessWatch, wait_until_gone
 from etcray.launching.ray_runtime import Failure, failure_of, problem_of
-from etcray.spec import ClusterSpec, GatewaySpec, client_urls
+from etcray.spec import ClusterSpec, GatewaySpec, Transport, client_urls
 from etcray.supervisor.supervision import Charge, Phase, Supervision
 from etcray.supervisor.watched import (
     ActorFactory,
@@ -311,7 +311,10 @@ class Keeper:
         if answers and is_time and not watched.is_asked:
             watched.asked_at = now
             watched.is_asked = True
-            self.call(watched, "status", watched.handle.status)
+            # Without sockets nobody sees the end of a member on another node, except by a call in flight.
+            is_remote_member = member_id_of(watched) != NOBODY and not watched.is_placed_on(self.node)
+            waits = is_remote_member and phase is Phase.SERVING and self._cluster().transport is Transport.RAY
+            self.call(watched, "status", watched.handle.status, *([STATUS_INTERVAL_SECONDS] if waits else []))
 
     def call(self, watched: Watched, call: str, method: Any, *arguments: Any) -> None:
         """Call an actor; how it ends comes back as news."""

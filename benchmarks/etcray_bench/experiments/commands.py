@@ -116,7 +116,9 @@ def versus_etcd(
     etcray_endpoints: Given = "",
     etcd_endpoints: Given = "",
     markdown: Annotated[bool, typer.Option("--markdown", help="Print the table as Markdown.")] = False,
-    transport: Annotated[str, typer.Option("--transport", hidden=True, help="Without effect.")] = "",
+    transport: Annotated[
+        str, typer.Option("--transport", help="Of etcray: ray or direct. Default: both.", show_default=False)
+    ] = "",
     *,
     wishes: Wishes,
 ) -> None:
@@ -124,7 +126,9 @@ def versus_etcd(
     from etcray_bench.experiments import running
 
     endpoints = {"etcray": etcray_endpoints, "etcd": etcd_endpoints}
-    running.versus_etcd(",".join(load) if load else None, wishes, endpoints, markdown=markdown)
+    running.versus_etcd(
+        ",".join(load) if load else None, wishes, endpoints, markdown=markdown, transport=transport
+    )
 
 
 Source = Annotated[

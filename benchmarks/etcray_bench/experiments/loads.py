@@ -14,7 +14,7 @@ from etcray_bench.experiments.experiment import (
     Variable,
 )
 from etcray_bench.results.records import Sample
-from etcray_bench.systems.spec import SystemSpec
+from etcray_bench.systems.spec import TRANSPORTS, SystemSpec
 from etcray_bench.systems.system import System
 
 CLIENTS: Final = Variable("clients", (1, 64, 256), quick=(64,))
@@ -169,6 +169,23 @@ class Durability(Experiment):
     caption = (
         "`written` loses acknowledged writes if a majority of the machines lose power: do not use it for "
         "data that matters."
+    )
+
+
+class Transport(Experiment):
+    """Messages between the actors travel by Ray's actor calls, or by sockets."""
+
+    name = "transport"
+    question = "How much faster are sockets between the actors than Ray's actor calls?"
+    variables = (
+        Variable("transport", TRANSPORTS, in_turns=True),
+        Variable("workload", ("put", "range"), quick=("put",)),
+        Variable("clients", (1, 16, 64, 256, 1024), quick=(1, 64)),
+    )
+    plots = (
+        Plot("tradeoff", x="clients", lines=("transport",)),
+        Plot("bars", x="clients", lines=("transport",)),
+        Plot("percentiles", lines=("transport",)),
     )
 
 

@@ -25,7 +25,6 @@ ANSWERED: Final = {
     "pipeline": "four appends to a peer on their way at once are as good as sixteen, and better than one",
     "steps": "a put waits for one message to the leader, one to a follower, and the follower's synced write; "
     "`parts` measures that write",
-    "transport": "a Ray call costs half a millisecond of CPU on each side, so the actors talk by sockets",
 }
 """Questions that need no cluster any more."""
 

@@ -22,6 +22,7 @@ from etcray_bench.results.environment import describe_environment
 from etcray_bench.results.reading import parse_source, read_runs, read_source
 from etcray_bench.results.records import Plan, Value, canonical
 from etcray_bench.results.store import ResultsWriter
+from etcray_bench.systems.spec import ETCD, ETCRAY
 
 WARMUP_SECONDS: Final = 2.0
 QUICK_WARMUP_SECONDS: Final = 0.5
@@ -169,7 +170,9 @@ def plan_of(
     )
 
 
-def versus_etcd(load: str | None, wishes: Wishes, endpoints: Mapping[str, str], *, markdown: bool) -> None:
+def versus_etcd(
+    load: str | None, wishes: Wishes, endpoints: Mapping[str, str], *, markdown: bool, transport: str = ""
+) -> None:
     """Sweep, then print the tables. `endpoints` are by system, and empty for one that is to be started. Exits
     with 1 if points have failed."""
     from etcray_bench.report import versus
@@ -177,6 +180,12 @@ def versus_etcd(load: str | None, wishes: Wishes, endpoints: Mapping[str, str], 
 
     experiment = VersusEtcd()
     chosen = {} if load is None else {"load": experiment.parse_loads(load)}
+    if endpoints.get(ETCRAY):
+        if transport:
+            raise LaboratoryError("--transport is for a cluster that is started here: give no endpoints")
+        chosen["system"] = (ETCD, ETCRAY)
+    elif transport:
+        chosen["system"] = experiment.parse_transports(transport)
     try:
         given = {system: parse_endpoints(text) for system, text in endpoints.items() if text}
     except ValueError as error:

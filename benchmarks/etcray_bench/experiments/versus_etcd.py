@@ -10,7 +10,7 @@ from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, S
 from etcray_bench.experiments.faults import measure_failover
 from etcray_bench.experiments.versus_etcd_watch import measure_creations
 from etcray_bench.results.records import Sample
-from etcray_bench.systems.spec import ETCD, ETCRAY, SystemSpec
+from etcray_bench.systems.spec import ETCD, ETCRAY, TRANSPORTS, SystemSpec
 from etcray_bench.systems.system import System
 from etcray_storage.limits import FLUSH_INTERVAL_SECONDS
 
@@ -46,6 +46,8 @@ KILLS: Final = 50
 LONG_LOADS: Final = ("put-256-1M-keys", FAILOVER)
 """Not run unless they are asked for: writing the keys, and killing often enough, take minutes each."""
 
+OLDER_TRANSPORTS: Final = {"calls": "ray", "streams": "direct", "unlent": "direct", "members": "direct"}
+
 
 class VersusEtcd(Experiment):
     name = "versus-etcd"
@@ -53,14 +55,14 @@ class VersusEtcd(Experiment):
     question = "How does etcray compare with a three-member etcd on the same machine, under the same loads?"
     variables = (
         Variable("load", LOADS, quick=("put-1", "put-64", "range-64"), others=True),
-        Variable("system", ("etcd", "etcray streams"), in_turns=True, others=True),
+        Variable("system", ("etcd", "etcray ray", "etcray direct"), in_turns=True, others=True),
     )
     plots = (
         Plot("ratios", x="load", lines=("system",)),
         Plot("percentiles", lines=("system",)),
     )
     quick_repetitions = 2
-    caption = "Values of 256 bytes. Both clusters run throughout, and are loaded alternately."
+    caption = "Values of 256 bytes. All clusters run throughout, and are loaded alternately."
 
     def repetitions_of(self, point: PointValues, settings: Settings) -> int:
         """A median of pauses needs more of them than one of rates."""
@@ -70,7 +72,10 @@ class VersusEtcd(Experiment):
 
     def spec(self, point: PointValues) -> SystemSpec:
         keys = LARGE_STORE if str(point["load"]).endswith("-1M-keys") else 0
-        return SystemSpec(system=ETCD if point["system"] == ETCD else ETCRAY, preload_keys=keys)
+        system, _, transport = str(point["system"]).partition(" ")
+        if system == ETCD:
+            return SystemSpec(system=ETCD, preload_keys=keys)
+        return SystemSpec(transport=transport or "ray", preload_keys=keys)
 
     def load(self, point: PointValues) -> dict[str, Any]:
         workload, clients = parse_load(str(point["load"]))
@@ -89,6 +94,13 @@ class VersusEtcd(Experiment):
             tell("waiting for the tables to be flushed")  # which would take the processor from etcd's turn
             time.sleep(FLUSH_INTERVAL_SECONDS)
         return sample
+
+    def parse_transports(self, text: str) -> tuple[str, ...]:
+        """The systems to compare: etcd, and etcray with each of these transports. Raises LaboratoryError."""
+        names = [OLDER_TRANSPORTS.get(part.strip(), part.strip()) for part in text.split(",")]
+        if set(names) - set(TRANSPORTS):
+            raise LaboratoryError(f"--transport is ray, direct or ray,direct, not {text!r}")
+        return (ETCD, *(f"{ETCRAY} {name}" for name in dict.fromkeys(names)))
 
     def parse_loads(self, text: str) -> tuple[str, ...]:
         """Names with commas between, or all. Raises LaboratoryError."""

@@ -196,6 +196,7 @@ def options_of(spec: Mapping[str, Any]) -> LaunchOptions:
         listen=f"{host}:0",
         address=address or None,
         history=spec["history"],
+        transport=spec["transport"],
         durability=spec["durability"],
         tune=dict(spec["tune"]),
     )

@@ -7,6 +7,7 @@ from typing import Final
 
 ETCRAY: Final = "etcray"
 ETCD: Final = "etcd"
+TRANSPORTS: Final = ("ray", "direct")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,6 +21,7 @@ class SystemSpec:
     learners: int = 0
     """Besides the members, added one after the other once these serve."""
     history: bool = True
+    transport: str = "ray"
     durability: str = "synced"
     """Or written."""
     tune: tuple[tuple[str, int], ...] = ()
@@ -40,6 +42,7 @@ class SystemSpec:
             parts += [f"{self.gateways} gateways"] if self.gateways > 1 else []
             parts += [f"{self.learners} learners"] if self.learners else []
             parts += [] if self.history else ["no history"]
+            parts += [self.transport] if self.transport != "ray" else []
             parts += [self.durability] if self.durability != "synced" else []
             parts += [f"{name} {value}" for name, value in self.tune]
         parts += [f"{self.preload_keys:,} keys"] if self.preload_keys else []

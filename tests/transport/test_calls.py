@@ -1,0 +1,172 @@
+"""The carrier by calls makes few of them, and does not wait for one for ever."""
+
+from __future__ import annotations
+
+import queue
+import threading
+from concurrent.futures import Future, wait
+from contextlib import closing
+
+import pytest
+
+from etcray.member.envelope import decode_envelope
+from etcray.raft.messages import AppendResponse
+from etcray.spec import Timing
+from etcray.transport import calls
+from etcray.transport.calls import CallCarrier, envelope_in_reply, envelope_in_request
+from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.transport.ray import ABANDONED_CALLS_MAX, PIECE_BYTES, RayAddress, joined
+from tests.member import local_cluster
+from tests.member.local_cluster import LocalCluster, wait_for
+
+PATIENT = Timing(heartbeat_ms=1_000, election_ms=20_000)
+EMPTY_REPLY = calls._REPLY.pack(0.0, False)
+
+
+@pytest.fixture
+def acks(monkeypatch):
+    """How each acknowledgement travels: as a "return value", or in a "call"."""
+    seen = []
+
+    def note(how, envelope):
+        if envelope and any(isinstance(one, AppendResponse) for one in decode_envelope(envelope).messages):
+            seen.append(how)
+
+    class Noted(local_cluster.Line):
+        def __call__(self, kind, request):
+            note("call", envelope_in_request(request))
+            reply = super().__call__(kind, request)
+            note("return value", envelope_in_reply(reply))
+            return reply
+
+    monkeypatch.setattr(local_cluster, "Line", Noted)
+    return seen
+
+
+def put_some(cluster):
+    cluster.open_session(1)
+    for number in range(1, 21):
+        cluster.put(1, number, b"key", b"%d" % number)
+    assert cluster.wait_until_equal() == {b"key": b"20"}
+
+
+def test_an_ack_is_the_return_value_of_its_append(tmp_path, monkeypatch, acks):
+    monkeypatch.setattr(calls, "WRITE_SECONDS_MAX", 60.0)
+    with LocalCluster(tmp_path, timing=PATIENT) as cluster:
+        put_some(cluster)
+        assert acks.count("return value") >= 20
+        assert acks.count("call") <= 4, "only while the log's own thread writes what the election left"
+
+
+def test_with_a_slow_disk_the_ack_follows_in_a_call_of_its_own(tmp_path, monkeypatch, acks):
+    monkeypatch.setattr(calls, "WRITE_SECONDS_MAX", 1e-9)
+    with LocalCluster(tmp_path, timing=PATIENT) as cluster:
+        put_some(cluster)
+        assert "call" in acks
+
+
+class Silent:
+    """A callee that answers pings, and whatever else the test resolves."""
+
+    def __init__(self):
+        self.begun = queue.SimpleQueue()
+
+    def begin(self, kind, request):
+        call = Call()
+        if kind == Kind.MESSAGES and not envelope_in_request(request):
+            call.future.set_result(EMPTY_REPLY)
+        else:
+            self.begun.put(call)
+        return call
+
+
+class Call:
+    def __init__(self):
+        self.future = Future()
+        self.abandoned = threading.Event()
+
+    def answer(self, seconds):
+        return self.future.result() if wait([self.future], seconds).done else None
+
+    def abandon(self):
+        self.abandoned.set()
+
+
+class Observer:
+    is_over = has_messages = False
+
+    def __init__(self):
+        self.events = []
+
+    def __getattr__(self, name):
+        return lambda *arguments: self.events.append((name, *arguments))
+
+
+def test_one_envelope_is_in_flight_and_its_reply_is_received():
+    callee, observer = Silent(), Observer()
+    with closing(CallCarrier(60.0).link(2, callee, observer)) as link:
+        link.send(b"first", reply_to=1)
+        assert not link.is_ready
+        link.send(b"lost", reply_to=1)
+        callee.begun.get().future.set_result(EMPTY_REPLY + b"ack")
+        wait_for(lambda: ("flush",) in observer.events or None, "a link that is ready")
+        assert link.is_ready
+        assert ("received", b"ack") in observer.events
+        assert callee.begun.empty()
+
+
+def test_a_silent_peer_is_reported_and_tried_again():
+    callee, observer = Silent(), Observer()
+    with closing(CallCarrier(0.05).link(2, callee, observer)) as link:
+        link.send(b"envelope", reply_to=1)
+        wait_for(lambda: ("flush",) in observer.events or None, "a link that is ready")
+        assert callee.begun.get().abandoned.is_set()
+        assert ("lost",) in observer.events
+        with pytest.raises(MemberUnreachableError, match="did not answer within"):
+            link.call(Kind.STATUS, b"", 0.01)
+
+
+def test_the_next_process_of_a_peer_does_not_wait_for_a_call_to_the_one_before():
+    before, observer = Silent(), Observer()
+    with closing(CallCarrier(3_600.0).link(2, before, observer)) as link:
+        link.send(b"envelope", reply_to=1)
+        link.redirect(Silent())
+        wait_for(lambda: link.is_ready or None, "a link that is ready")
+        assert ("lost",) not in observer.events, "that would say that the new process is dead"
+
+
+class Handle:
+    """In place of an actor's, and of its methods and references."""
+
+    def __init__(self):
+        self.call = self
+        self.arguments, self.futures = [], []
+
+    def remote(self, *pieces):
+        self.arguments.append(pieces)
+        return self
+
+    def future(self):
+        self.futures.append(Future())
+        return self.futures[-1]
+
+
+@pytest.mark.parametrize("size", [0, PIECE_BYTES - 1, PIECE_BYTES, 3 * PIECE_BYTES + 7])
+def test_no_argument_is_so_large_that_ray_would_use_its_object_store(size):
+    handle, request = Handle(), bytes(range(256)) * (size // 256) + bytes(size % 256)
+    RayAddress(handle, "node").begin(Kind.READ, request)
+    (pieces,) = handle.arguments
+    assert max(map(len, pieces)) < 100 * 1024
+    assert joined(pieces) == (Kind.READ, request)
+
+
+def test_calls_do_not_pile_up_at_a_paused_member():
+    handle = Handle()
+    address = RayAddress(handle, "node")
+    for _ in range(ABANDONED_CALLS_MAX):
+        address.begin(Kind.READ, b"").abandon()
+    with pytest.raises(MemberUnreachableError, match="has not answered"):
+        address.begin(Kind.READ, b"")
+    handle.futures[0].set_result(b"late")
+    address.begin(Kind.READ, b"")
+    assert len(handle.arguments) == ABANDONED_CALLS_MAX + 1
