@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import random
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -237,6 +238,35 @@ def test_an_interrupted_copy_continues(
     assert target.get(MARKER) is not None
     migrate(source, target)
     assert_identical(source, target)
+
+
+def test_a_copy_that_ended_before_its_compaction_is_compacted(
+    source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(source)
+    with monkeypatch.context() as patch:
+        patch.setattr(writer.Writer, "compact", lambda _: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            migrate(source, target)
+    migrate(source, target)
+    with pytest.raises(CompactedError):
+        target.get(MARKER, revision=5)
+
+
+def test_a_cluster_is_not_migrated_to_itself(etcd: Client) -> None:
+    refusal = pytest.raises(CommandFailedError, match="name the same cluster")
+    with Proxy(etcd.endpoints[0]) as proxy, Client(proxy.address) as same, refusal:
+        migrate(etcd, same)
+
+
+def test_an_interrupt_before_the_verification_warns(
+    source: Client, target: Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(Migration, "_verify", lambda *_: signal.raise_signal(signal.SIGINT))
+    run(source, target, overwrite=False, once=False, as_json=False)
+    out, errors = capsys.readouterr()
+    assert "can be moved" not in out
+    assert errors.startswith("warning: the target is not verified")
 
 
 def test_a_compaction_during_a_read_starts_it_again(

@@ -24,7 +24,7 @@ from tests.migration.support import Proxy, assert_identical, revisions
 
 WAIT_SECONDS = 120
 SHORT_TTL = 2
-SEEDS = [0, 1]
+SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))]
 RELEASES = [pytest.param(one.etcd, id=one.version) for one in distributions() if one.etcd]
 
 

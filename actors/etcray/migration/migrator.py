@@ -88,7 +88,9 @@ class Migration:
         self._progress_at = time.monotonic() + PROGRESS_SECONDS
 
     def __enter__(self) -> Self:
-        self._source.revision()
+        source, target = (set(side.call(side.client.members)) for side in (self._source, self._target))
+        if source == target:
+            raise CommandFailedError("--from and --endpoints name the same cluster")
         self._leases.start()
         return self
 
@@ -113,6 +115,9 @@ class Migration:
         self._writer.reset()
         if self._is_source_at(self._writer.revision):
             self.revision = self._writer.revision
+            with suppress(CompactedError):
+                if self._target.get(plan.MARKER, self.revision - 1) is not None:
+                    self._writer.compact()  # an earlier run ended between its copy and this step
             self._tell(f"the target equals the source at revision {self.revision}, and goes on from there")
         else:
             self._copy(overwrite=overwrite)
