@@ -15,7 +15,10 @@ from pathlib import Path
 from typing import Final
 
 CLIENT: Final = Path(__file__).parents[1] / "actors" / "etcray" / "client"
-SOURCES: Final = tuple(f"asynchronous{part}" for part in ("", "_auth", "_calls", "_lease", "_lock", "_login"))
+SOURCES: Final = (
+    *(f"asynchronous{part}" for part in ("", "_auth", "_calls", "_lease", "_lock", "_login")),
+    *(f"objects/asynchronous_{part}" for part in ("base", "queue", "sync", "values")),
+)
 
 WORDS: Final = (
     # Sentences of docstrings: what they say of tasks alone has a line of its own.

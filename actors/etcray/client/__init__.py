@@ -1,52 +1,50 @@
-"""The Python client: a strongly consistent key-value store in a few lines.
+"""The Python client.
 
     from etcray.client import Client, Put, Version
 
     with Client("127.0.0.1:2379") as kv:
         kv.put("/jobs/17/state", "running")
         state = kv.get("/jobs/17/state")                   # KeyValue, or None
-        jobs = kv.get_prefix("/jobs/", limit=100)          # RangeResult
         free = Version("/jobs/18/owner") == 0
         taken = kv.txn().compare(free).then(Put("/jobs/18/owner", "worker-3")).commit()
 
-`AsyncClient` has the same methods as coroutines. Both speak plain etcd v3, so they work with a real etcd as
-well; only `sql` and `watchers` are etcray's own. README.md, beside this file, has examples of everything, and
-what is promised.
+`AsyncClient` has the same methods as coroutines. Both speak plain etcd v3, so they also work with a real
+etcd; only `sql` and `watchers` need etcray. The manual is actors/docs/python-client.md.
 
-How it retries
---------------
-The rules are those of etcd's Go client. A read that failed with Unavailable is sent again, to the next
-endpoint, with a growing pause once all endpoints have failed. A write is sent again only if it provably
-reached nobody: there was no connection, the server refused it unseen, or a part of it has not left
-(`errors.Reach`). Any other Unavailable leaves the outcome of a write open; the client then raises
-`NotAnsweredError` and does not guess. The steps of locks and elections can be repeated without harm.
+Retries
+-------
+The rules are those of etcd's Go client. A read that fails with Unavailable is sent to the next endpoint, with
+a growing pause once all endpoints have failed. A write is resent only if it provably reached no server: there
+was no connection, the server refused it unread, or it was not sent completely (`errors.Reach`). Otherwise its
+outcome is unknown, and the client raises `NotAnsweredError`. Locks, elections and `objects` resend safely.
 
-How it is built
----------------
+Modules
+-------
     calls        one call: method, request bytes, how to read the answer, whether it writes
-    requests, results, compare, values      arguments to messages, and messages to plain frozen results
-    users        the same for users and roles; identity: a client's own user, and its token (pure)
-    watching     one watch and where it resumes; all watches of a client on one stream (pure)
+    requests, results, compare, values      arguments to messages, and messages to frozen results
+    users        the same for users and roles; identity: the client's own user and token (pure)
+    watching     watches that resume, all on one stream (pure)
     keeping      when leases are renewed and when they are lost (pure)
     recipes      locks and elections as generators of steps (pure)
-    sql          queries over HTTP, and their results; watchers: how many there are
-    retry        endpoints in turn, and what to do after a failure (pure: time is an argument)
+    objects      dictionaries, counters, semaphores, barriers, queues and actor state
+    sql          queries over HTTP, and their results; watchers: watcher counts
+    retry        endpoint rotation and backoff (pure: time is an argument)
     errors       the exceptions, and which one a status code and text become
     http2        gRPC on one connection (pure); sockets: an endpoint's addresses; tls: certificates
-    forks        what a forked child must not share with its parent; time_zone: the one of this process
+    forks        what a forked child must not share with its parent; time_zone: the local time zone
 
-Around this, the asyncio client. The blocking one is made from it by `.build/blocking_client.py`:
+The asyncio client is built on these, and `.build/blocking_client.py` generates the blocking one from it:
 
     asynchronous, asynchronous_auth, asynchronous_calls, asynchronous_lease, asynchronous_lock and
     asynchronous_login are edited; blocking, blocking_auth, blocking_calls, blocking_lease, blocking_lock
-    and blocking_login are made
+    and blocking_login are generated
 
-What waits for sockets, or beside the calls, is written twice, as threads need locks for it and tasks do not:
-asynchronous_channels and blocking_channels (connections), asynchronous_watch and blocking_watch (the stream
-of watches), asynchronous_keeper and blocking_keeper (the renewal of leases).
+Socket I/O and background work are written twice, because threads need locks there and tasks do not:
+asynchronous_channels and blocking_channels (connections), asynchronous_watch and blocking_watch (the watch
+stream), asynchronous_keeper and blocking_keeper (lease renewal).
 
-gRPC's own library is not used: a child of a process that has used it cannot, and its errors do not say
-whether a request has left. Not here: fragments of a watch's messages: the events of one revision come in one.
+grpcio is not used: it is not fork-safe, and its errors do not say whether a request was sent. Watch
+fragmentation is not supported: the events of one revision arrive in one message.
 """
 
 from etcray.client.asynchronous import AsyncClient, AsyncTxn
@@ -79,6 +77,15 @@ from etcray.client.errors import (
     UnavailableError,
     WatchCancelledError,
 )
+from etcray.client.objects.asynchronous_queue import AsyncMessage, AsyncQueue
+from etcray.client.objects.asynchronous_sync import AsyncBarrier, AsyncPermit, AsyncSemaphore
+from etcray.client.objects.asynchronous_values import AsyncCounter, AsyncDict, AsyncDictWatch, AsyncState
+from etcray.client.objects.blocking_queue import Message, Queue
+from etcray.client.objects.blocking_sync import Barrier, Permit, Semaphore
+from etcray.client.objects.blocking_values import Counter, Dict, DictWatch, State
+from etcray.client.objects.errors import BarrierBrokenError, CodecError, FencedError, ValueTooLargeError
+from etcray.client.objects.queue_items import DeadLetter, QueueStats
+from etcray.client.objects.updates import DictChange
 from etcray.client.requests import Delete, Nested, Put, Range
 from etcray.client.results import (
     CompactResult,
@@ -98,25 +105,43 @@ from etcray.client.watching import WatchBatch, WatchEvent, WatchOptions
 __all__ = [
     "AccessDeniedError",
     "AsyncAuth",
+    "AsyncBarrier",
     "AsyncClient",
+    "AsyncCounter",
+    "AsyncDict",
+    "AsyncDictWatch",
     "AsyncElection",
     "AsyncGrantedLease",
     "AsyncLock",
+    "AsyncMessage",
+    "AsyncPermit",
+    "AsyncQueue",
+    "AsyncSemaphore",
     "AsyncSession",
+    "AsyncState",
     "AsyncTxn",
     "AsyncWatch",
     "Auth",
     "AuthStatus",
+    "Barrier",
+    "BarrierBrokenError",
     "Client",
+    "CodecError",
     "CompactResult",
     "CompactedError",
     "CorruptError",
+    "Counter",
     "CreateRevision",
+    "DeadLetter",
     "Delete",
     "DeleteResult",
+    "Dict",
+    "DictChange",
+    "DictWatch",
     "Election",
     "EtcrayError",
     "ExhaustedError",
+    "FencedError",
     "FutureRevisionError",
     "GrantedLease",
     "InvalidRequestError",
@@ -127,21 +152,27 @@ __all__ = [
     "LockLostError",
     "LockTimeoutError",
     "Member",
+    "Message",
     "ModRevision",
     "Nested",
     "NotAnsweredError",
     "NotFoundError",
     "NotLeaderError",
     "Permission",
+    "Permit",
     "PreconditionError",
     "Put",
     "PutResult",
+    "Queue",
+    "QueueStats",
     "Range",
     "RangeResult",
     "Role",
+    "Semaphore",
     "Session",
     "SqlError",
     "SqlResult",
+    "State",
     "StatusResult",
     "TimeToLiveResult",
     "Txn",
@@ -149,6 +180,7 @@ __all__ = [
     "UnavailableError",
     "User",
     "Value",
+    "ValueTooLargeError",
     "Version",
     "Watch",
     "WatchBatch",

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Self, Unpack
+import builtins
+from typing import Any, Self, Unpack
 
 from etcray.client import calls, results
 from etcray.client.asynchronous_auth import AsyncAuth
@@ -11,6 +12,12 @@ from etcray.client.asynchronous_lease import AsyncGrantedLease, AsyncSession, fi
 from etcray.client.asynchronous_lock import AsyncElection, AsyncLock
 from etcray.client.asynchronous_watch import AsyncWatch
 from etcray.client.keeping import LeaseOrId, OnLost, id_of
+from etcray.client.objects import queue_calls
+from etcray.client.objects.asynchronous_base import run
+from etcray.client.objects.asynchronous_queue import AsyncQueue
+from etcray.client.objects.asynchronous_sync import AsyncBarrier, AsyncSemaphore
+from etcray.client.objects.asynchronous_values import AsyncCounter, AsyncDict, AsyncState
+from etcray.client.objects.codecs import Codec
 from etcray.client.requests import (
     DeleteOptions,
     FilterOptions,
@@ -115,6 +122,53 @@ class AsyncClient(AsyncCaller):
         """An election of that name. Without a session it has a lease of `ttl` seconds."""
         return AsyncElection(self, name, ttl, session)
 
+    def dict(self, prefix: str, codec: Codec = "json") -> AsyncDict[Any]:
+        """The keys below `prefix` as a dictionary of Python values. `codec="pickle"` stores any object, and
+        lets whoever can write these keys run code in this process."""
+        return AsyncDict(self, prefix, codec)
+
+    def counter(self, name: str) -> AsyncCounter:
+        """An integer that stays exact under retries and failover."""
+        return AsyncCounter(self, name)
+
+    def state(self, name: str, codec: Codec = "json") -> AsyncState[Any]:
+        """The state of a Ray actor: `load` it in the constructor and `save` it after changes. Writes of an
+        earlier incarnation are refused."""
+        return AsyncState(self, name, codec)
+
+    def semaphore(
+        self, name: str, permits: int, ttl: int = 10, timeout: float | None = None
+    ) -> AsyncSemaphore:
+        """A fair semaphore. A dead holder's permit returns after `ttl` seconds. `async with` waits at most
+        `timeout` seconds for a permit, and then raises LockTimeoutError."""
+        return AsyncSemaphore(self, name, permits, ttl, timeout)
+
+    def barrier(
+        self, name: str, parties: int, ttl: int = 10, join_timeout: float | None = 300
+    ) -> AsyncBarrier:
+        """A reusable barrier. It breaks `ttl` seconds after a participant has died, or when fewer than
+        `parties` have joined after `join_timeout` seconds of waiting."""
+        return AsyncBarrier(self, name, parties, ttl, join_timeout)
+
+    def queue(
+        self,
+        name: str,
+        codec: Codec = "json",
+        *,
+        ttl: int = 10,
+        max_attempts: int = 5,
+        retry_delay: float = 0,
+        keep_revisions: int | None = None,
+    ) -> AsyncQueue[Any]:
+        """A durable work queue. A dead consumer's messages return after `ttl` seconds, and rejected ones
+        after `retry_delay`; an item that fails `max_attempts` times becomes a dead letter. With
+        `keep_revisions`, consumers compact the whole store, keeping at least so many revisions."""
+        return AsyncQueue(self, name, codec, ttl, max_attempts, retry_delay, keep_revisions)
+
+    async def queues(self) -> list[str]:
+        """The names of all queues that have items or consumers, or were written to in the last minutes."""
+        return await run(self, queue_calls.names(self._objects))
+
     async def sql(
         self,
         query: str,
@@ -152,7 +206,7 @@ class AsyncClient(AsyncCaller):
     async def members(self) -> tuple[results.Member, ...]:
         return await self._call(calls.members())
 
-    async def watchers(self, depth: int = 1) -> dict[str | None, int]:
+    async def watchers(self, depth: int = 1) -> builtins.dict[str | None, int]:
         """How many watchers there are below each prefix of so many '/'-separated parts, at all gateways that
         answer; "" is all keys, and None those that are no text. Only etcray tells."""
         urls = [url for member in await self.members() for url in member.client_urls]

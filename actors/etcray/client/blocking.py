@@ -3,7 +3,8 @@
 
 from __future__ import annotations
 
-from typing import Self, Unpack
+import builtins
+from typing import Any, Self, Unpack
 
 from etcray.client import calls, results
 from etcray.client.blocking_auth import Auth
@@ -12,6 +13,12 @@ from etcray.client.blocking_lease import GrantedLease, Session, find, grant
 from etcray.client.blocking_lock import Election, Lock
 from etcray.client.blocking_watch import Watch
 from etcray.client.keeping import LeaseOrId, OnLost, id_of
+from etcray.client.objects import queue_calls
+from etcray.client.objects.blocking_base import run
+from etcray.client.objects.blocking_queue import Queue
+from etcray.client.objects.blocking_sync import Barrier, Semaphore
+from etcray.client.objects.blocking_values import Counter, Dict, State
+from etcray.client.objects.codecs import Codec
 from etcray.client.requests import (
     DeleteOptions,
     FilterOptions,
@@ -111,6 +118,49 @@ class Client(Caller):
         """An election of that name. Without a session it has a lease of `ttl` seconds."""
         return Election(self, name, ttl, session)
 
+    def dict(self, prefix: str, codec: Codec = "json") -> Dict[Any]:
+        """The keys below `prefix` as a dictionary of Python values. `codec="pickle"` stores any object, and
+        lets whoever can write these keys run code in this process."""
+        return Dict(self, prefix, codec)
+
+    def counter(self, name: str) -> Counter:
+        """An integer that stays exact under retries and failover."""
+        return Counter(self, name)
+
+    def state(self, name: str, codec: Codec = "json") -> State[Any]:
+        """The state of a Ray actor: `load` it in the constructor and `save` it after changes. Writes of an
+        earlier incarnation are refused."""
+        return State(self, name, codec)
+
+    def semaphore(self, name: str, permits: int, ttl: int = 10, timeout: float | None = None) -> Semaphore:
+        """A fair semaphore. A dead holder's permit returns after `ttl` seconds. `with` waits at most
+        `timeout` seconds for a permit, and then raises LockTimeoutError."""
+        return Semaphore(self, name, permits, ttl, timeout)
+
+    def barrier(self, name: str, parties: int, ttl: int = 10, join_timeout: float | None = 300) -> Barrier:
+        """A reusable barrier. It breaks `ttl` seconds after a participant has died, or when fewer than
+        `parties` have joined after `join_timeout` seconds of waiting."""
+        return Barrier(self, name, parties, ttl, join_timeout)
+
+    def queue(
+        self,
+        name: str,
+        codec: Codec = "json",
+        *,
+        ttl: int = 10,
+        max_attempts: int = 5,
+        retry_delay: float = 0,
+        keep_revisions: int | None = None,
+    ) -> Queue[Any]:
+        """A durable work queue. A dead consumer's messages return after `ttl` seconds, and rejected ones
+        after `retry_delay`; an item that fails `max_attempts` times becomes a dead letter. With
+        `keep_revisions`, consumers compact the whole store, keeping at least so many revisions."""
+        return Queue(self, name, codec, ttl, max_attempts, retry_delay, keep_revisions)
+
+    def queues(self) -> list[str]:
+        """The names of all queues that have items or consumers, or were written to in the last minutes."""
+        return run(self, queue_calls.names(self._objects))
+
     def sql(
         self,
         query: str,
@@ -145,7 +195,7 @@ class Client(Caller):
     def members(self) -> tuple[results.Member, ...]:
         return self._call(calls.members())
 
-    def watchers(self, depth: int = 1) -> dict[str | None, int]:
+    def watchers(self, depth: int = 1) -> builtins.dict[str | None, int]:
         """How many watchers there are below each prefix of so many '/'-separated parts, at all gateways that
         answer; "" is all keys, and None those that are no text. Only etcray tells."""
         urls = [url for member in self.members() for url in member.client_urls]

@@ -52,6 +52,8 @@ class OwnedLease(Belonging):
         """Seconds that the server granted."""
         self.deadline = deadline
         """When it is over if nothing more is done, on this process's monotonic clock."""
+        self.is_abandoned = False
+        """Set it to stop the renewals. Unlike `revoke`, that is safe in a finalizer."""
         self._on_lost: list[OnLost] = []
 
     def tell_when_lost(self, on_lost: OnLost) -> None:
@@ -159,7 +161,8 @@ class KeepAliveSchedule:
                 kept.next_renewal = now + RETRY_SECONDS
             elif ttl <= 0:
                 del self._kept[lease_id]
-                lost.append(kept.lease)
+                if not kept.lease.is_abandoned:
+                    lost.append(kept.lease)
             else:
                 kept.ttl = ttl
                 kept.deadline = kept.lease.deadline = sent_at + ttl
@@ -168,6 +171,7 @@ class KeepAliveSchedule:
 
     def take_expired(self, now: float) -> list[OwnedLease]:
         """The leases whose time ran out; they are kept no longer."""
+        self._kept = {number: kept for number, kept in self._kept.items() if not kept.lease.is_abandoned}
         expired = [kept.lease for kept in self._kept.values() if kept.deadline <= now]
         for lease in expired:
             del self._kept[lease.id]

@@ -1,0 +1,31 @@
+"""Distributed objects for Ray programs: dictionaries, counters, semaphores, barriers, queues, actor state.
+
+The manual is actors/docs/ray-programs.md. Everything is built from ranges, transactions, leases and watches,
+so it works with a real etcd, and one permission on an object's prefix covers it.
+
+What it promises
+----------------
+- A request whose answer is lost is sent again, and takes effect once, even if the first copy arrives late.
+  Either the transaction's own comparison ensures that, or a receipt does (`steps.once`).
+- Safety rests on comparisons in the store. Clocks only order queue items and time their delays.
+- Nothing is unpickled unless the reader chose that codec.
+- No `put`, `get`, `ack` or `acquire` lists a queue's items or a semaphore's waiters.
+
+Modules
+-------
+Protocols are pure generators of `steps`, which tests interleave under a seed:
+
+    updates          dictionaries, counters and actor state
+    permits, rounds  semaphores, barriers
+    queue_items      the keys of a queue; queue_consumer claims items; queue_calls does everything else
+    codecs, errors   values to bytes; the exceptions
+
+asynchronous_base runs a protocol with a client. asynchronous_values, asynchronous_sync and asynchronous_queue
+are the handles that users get; blocking_base, blocking_values, blocking_sync and blocking_queue are generated
+from these four by `.build/blocking_client.py`. `handles` has what cannot be generated.
+
+What it leaves out
+------------------
+Priorities, bounded queues, and a time limit for a consumer that is alive but stuck. A server with
+`--max-txn-ops` below etcd's default of 128 refuses full batches.
+"""

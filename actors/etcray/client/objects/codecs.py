@@ -1,0 +1,70 @@
+# etcray: pure
+"""Python values to bytes and back: JSON, or cloudpickle for readers that ask for it."""
+
+from __future__ import annotations
+
+import json
+import pickle
+from typing import Any, Final, Literal
+
+from etcray.client.objects.errors import CodecError, ValueTooLargeError
+from etcray_storage.errors import Code
+from etcray_storage.limits import MIB
+
+Codec = Literal["json", "pickle"]
+
+VALUE_BYTES_MAX: Final = 1 * MIB
+"""Leaves room for keys, and for base64 in a queue item, within etcd's request limit of 1.5 MiB."""
+
+_PICKLE_MARK: Final = b"\x80"
+"""The first byte of every pickle since protocol 2, and of no JSON text."""
+
+_to_json: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+
+
+def checked(codec: Codec) -> Codec:
+    if codec not in ("json", "pickle"):
+        raise ValueError(f'codec must be "json" or "pickle", not {codec!r}')
+    return codec
+
+
+def is_pickle(data: bytes) -> bool:
+    return data.startswith(_PICKLE_MARK)
+
+
+def encode(value: Any, codec: Codec) -> bytes:
+    """Raises CodecError or ValueTooLargeError."""
+    try:
+        if codec == "json":
+            data = _to_json(value).encode()
+        else:
+            import cloudpickle  # type: ignore[import-untyped]
+
+            data = cloudpickle.dumps(value)
+    except (TypeError, ValueError, RecursionError, pickle.PicklingError) as error:
+        advice = '; convert it, or use codec="pickle"' if codec == "json" else ""
+        message = f"cannot encode the value as {codec}: {error}{advice}"
+        raise CodecError(Code.INVALID_ARGUMENT, message) from error
+    if len(data) > VALUE_BYTES_MAX:
+        raise ValueTooLargeError(
+            Code.INVALID_ARGUMENT,
+            f"the value is {len(data):,} bytes as {codec}, and the limit is {VALUE_BYTES_MAX:,}: write it to "
+            "a file or an object store and keep its path here, or split it into several values",
+        )
+    return data
+
+
+def decode(data: bytes, codec: Codec, key: bytes) -> Any:
+    """Raises CodecError, which names `key`. The pickle codec also reads JSON."""
+    if is_pickle(data) and codec != "pickle":
+        raise CodecError(
+            Code.INVALID_ARGUMENT,
+            f'{key.decode(errors="replace")} holds a pickle, and unpickling runs code: pass codec="pickle" '
+            "if you trust everyone who can write this key",
+        )
+    try:
+        return pickle.loads(data) if is_pickle(data) else json.loads(data)
+    except Exception as error:
+        kind = "pickle" if is_pickle(data) else "JSON"
+        message = f"cannot decode {key.decode(errors='replace')} as {kind}: {error}"
+        raise CodecError(Code.INVALID_ARGUMENT, message) from error

@@ -1,0 +1,96 @@
+"""What the blocking and the asyncio handles do not get from the generator: operators, and `with` blocks."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import ItemsView, Iterator, MutableMapping, ValuesView
+from contextvars import ContextVar
+from typing import Any, Final, Generic, NoReturn, TypeVar
+
+V = TypeVar("V")
+
+MISSING: Final[Any] = object()
+
+_blocks: Final[ContextVar[tuple[tuple[object, Any], ...]]] = ContextVar("etcray_blocks", default=())
+"""The open `with` blocks of this thread or task, so that many can enter one handle at the same time."""
+
+
+def enter_block(handle: object, held: Any) -> None:
+    _blocks.set((*_blocks.get(), (handle, held)))
+
+
+def held_in_block(handle: object) -> Any:
+    """What the innermost block of this handle holds; None outside of any."""
+    return next((held for owner, held in reversed(_blocks.get()) if owner is handle), None)
+
+
+def exit_block(handle: object) -> Any:
+    held = held_in_block(handle)
+    if held is None:
+        raise RuntimeError(f"the block of {handle!r} must end in the thread or task that began it")
+    _blocks.set(tuple(block for block in _blocks.get() if block[1] is not held))
+    return held
+
+
+class Operators(MutableMapping[str, V]):
+    """Makes the blocking dictionary a mutable mapping."""
+
+    @abstractmethod
+    def set(self, key: str, value: V) -> None: ...
+    @abstractmethod
+    def delete(self, key: str) -> bool: ...
+    @abstractmethod
+    def contains(self, key: str) -> bool: ...
+    @abstractmethod
+    def size(self) -> int: ...
+    @abstractmethod
+    def sorted_keys(self) -> list[str]: ...
+    @abstractmethod
+    def snapshot(self) -> dict[str, V]: ...
+
+    def __getitem__(self, key: str) -> V:
+        value: V = self.get(key, MISSING)
+        if value is MISSING:
+            raise KeyError(key)
+        return value
+
+    def __setitem__(self, key: str, value: V) -> None:
+        self.set(key, value)
+
+    def __delitem__(self, key: str) -> None:
+        if not self.delete(key):
+            raise KeyError(key)
+
+    def __contains__(self, key: object) -> bool:
+        return isinstance(key, str) and self.contains(key)
+
+    def __len__(self) -> int:
+        return self.size()
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.sorted_keys())
+
+    def items(self) -> ItemsView[str, V]:
+        """Of one snapshot."""
+        return self.snapshot().items()
+
+    def values(self) -> ValuesView[V]:
+        """Of one snapshot."""
+        return self.snapshot().values()
+
+    def popitem(self) -> tuple[str, V]:
+        for key in self:
+            try:
+                return key, self.pop(key)
+            except KeyError:  # another client was faster
+                continue
+        raise KeyError("popitem(): dictionary is empty")
+
+
+class AsyncOperators(Generic[V]):
+    """Operators cannot be awaited."""
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise TypeError("an asyncio dictionary has no operators: await get, set, delete, contains or size")
+
+    __getitem__ = __setitem__ = __delitem__ = __contains__ = __iter__ = _refuse

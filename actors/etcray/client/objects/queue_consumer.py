@@ -1,0 +1,294 @@
+# etcray: pure
+"""The protocol of a queue's consumer: find ready items, claim them, and maintain the queue on the side.
+
+A claim moves items to `active/LEASE/` and reads the next candidates in the same transaction, so a backlog
+costs one round trip per `get`. Consumers that collide spread out over the head of the queue. Once a second
+each consumer also moves due items to `ready/` and takes back those of dead consumers: a queue has no
+process of its own.
+
+Threads may share a `Consumer` without a lock: its cursor and candidates are hints that the store checks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import replace
+
+from etcray.client import calls
+from etcray.client.compare import CreateRevision
+from etcray.client.errors import CompactedError
+from etcray.client.keeping import OwnedLease
+from etcray.client.objects import queue_calls, steps
+from etcray.client.objects.codecs import VALUE_BYTES_MAX
+from etcray.client.objects.queue_items import (
+    CONSUMER_GONE,
+    SECOND_NS,
+    Item,
+    Layout,
+    encode_item,
+    id_in,
+    item_in,
+    move,
+    stamp,
+    time_in,
+)
+from etcray.client.objects.steps import BATCH_ITEMS_MAX, Context, Steps, Wait, as_range, as_txn
+from etcray.client.requests import Put, Range
+from etcray.client.results import KeyValue, RangeResult
+from etcray.client.values import prefix_end
+
+MAINTENANCE_SECONDS: Final = 1.0
+SPREAD_MAX: Final = 32
+PAGE_ITEMS_MAX: Final = 400
+"""Colliding consumers choose among at most SPREAD_MAX batches, and at most so many items."""
+FRESH_SECONDS: Final = 0.25
+"""Losing candidates that are older than this is no sign of contention."""
+WINDOW_ITEMS: Final = 2_048
+"""etcd visits every key of a range to count them, whatever the limit. So the range of a long queue is
+narrowed to about this many."""
+
+
+class Holder:
+    """A consumer's lease. It is renewed for as long as somebody can still settle an item that it holds."""
+
+    def __init__(self, lease: OwnedLease) -> None:
+        self.lease = lease
+        self.name = b"%x" % lease.id
+        self.is_retired = False
+        self.outstanding: set[object] = set()
+
+    def forget(self, token: object, *, is_settled: bool) -> None:
+        """An item that nobody will settle returns only if the lease ends, so no more are claimed with it.
+        Called by finalizers, so it takes no lock."""
+        self.outstanding.discard(token)
+        if not is_settled:
+            self.is_retired = True
+        if self.is_retired and not self.outstanding:
+            self.lease.is_abandoned = True
+
+
+@dataclass(frozen=True, slots=True)
+class Delivery:
+    key: bytes
+    revision: int
+    item: Item
+
+
+class Consumer:
+    def __init__(self, layout: Layout, ttl: int, max_attempts: int, keep_revisions: int | None) -> None:
+        self._holder: Holder | None = None
+        self._layout = layout
+        self._ttl = ttl
+        self._max_attempts = max_attempts
+        self._keep_revisions = keep_revisions
+        self._revision = self._compacted = 0
+        self._spread = 1.0
+        self._item_bytes = 1
+        self._read_at = self._maintain_at = 0.0
+        self._candidates: Sequence[KeyValue] = ()
+        self._low = layout.ready
+        self._high_ns: int | None = None
+
+    def __del__(self) -> None:
+        if self._holder is not None:
+            self._holder.lease.is_abandoned = True
+
+    def rewind(self) -> None:
+        """Make the next `get` read from the head of the queue."""
+        self._maintain_at = 0.0
+
+    def get(
+        self, context: Context, limit: int, timeout: float | None
+    ) -> Steps[tuple[Holder | None, list[Delivery]]]:
+        """The caller must `forget` each delivery at the holder, with its key and revision as the token."""
+        layout, deadline = self._layout, context.deadline(timeout)
+        yield from self._compact(context)
+        candidates, self._candidates = self._candidates, ()
+        if len(candidates) < limit or context.clock() >= self._maintain_at:
+            candidates = ()
+        while True:
+            if not candidates:
+                page, wake_at = yield from self._look(context, limit)
+                candidates = page.kvs
+            if not candidates:
+                if context.clock() >= deadline:
+                    return None, []
+                seconds = max(0.0, min(deadline, wake_at) - context.clock())
+                events = yield Wait(
+                    layout.ready,
+                    prefix_end(layout.scheduled),
+                    page.revision,
+                    seconds,
+                    lambda event: not event.is_delete,
+                )
+                candidates = [event.kv for event in events if event.key.startswith(layout.ready)]
+                self._read_at = context.clock()
+                if not candidates:
+                    self.rewind()
+                    continue
+            holder = yield from self._usable_holder(context)
+            if deliveries := (yield from self._claim(context, holder, candidates, limit)):
+                return holder, deliveries
+            candidates, self._candidates = self._candidates, ()
+
+    def close(self, context: Context) -> Steps[None]:
+        holder, self._holder = self._holder, None
+        if holder is not None and not holder.lease.is_inherited:
+            yield from steps.revoke(context, holder.lease)
+            yield from queue_calls.recover(context, self._layout)
+        self.rewind()
+
+    # --- finding ----------------------------------------------------------------------------------
+
+    def _head(self, limit: int) -> Range:
+        room = min(PAGE_ITEMS_MAX, VALUE_BYTES_MAX // self._item_bytes)
+        ready, high = self._layout.ready, self._high_ns
+        end = prefix_end(ready) if high is None else ready + stamp(high)
+        return Range(self._low, end, limit=max(1, min(limit * int(self._spread), room)))
+
+    def _note(self, context: Context, page: RangeResult) -> None:
+        """Move the cursor. Starting at the first live key skips the tombstones that etcd would visit."""
+        self._read_at, self._revision = context.clock(), page.revision
+        if page.kvs:
+            self._item_bytes = max(1, sum(len(pair.value) for pair in page) // len(page))
+        if not page.more:
+            self._low, self._high_ns = self._layout.ready, None
+            return
+        self._low = page.kvs[0].key
+        if page.count > 2 * WINDOW_ITEMS:
+            first = time_in(self._low, self._layout.ready)
+            span = (self._high_ns or context.wall_ns()) - first
+            self._high_ns = first + 1 + span * WINDOW_ITEMS // page.count if first and span > 0 else None
+
+    def _look(self, context: Context, limit: int) -> Steps[tuple[RangeResult, float]]:
+        """The head of the queue, and when to look again if it is empty."""
+        layout = self._layout
+        if context.clock() < self._maintain_at:
+            (page,) = yield from steps.read(context, self._head(limit))
+            self._note(context, page)
+            if page.kvs:
+                return page, self._maintain_at
+        self._low = layout.ready
+        has_maintained = False
+        while True:
+            is_narrowed, now = self._high_ns is not None, context.wall_ns()
+            horizon = layout.scheduled + stamp(now + int(MAINTENANCE_SECONDS * SECOND_NS))
+            page, soon, owners, consumers = yield from steps.read(
+                context,
+                self._head(limit),
+                Range(layout.scheduled, horizon, limit=BATCH_ITEMS_MAX),
+                Range(layout.owners, prefix=True, count_only=True),
+                Range(layout.consumers, prefix=True, count_only=True),
+            )
+            self._note(context, page)
+            due = [pair for pair in soon if time_in(pair.key, layout.scheduled) <= now]
+            has_work = bool(due) or owners.count > consumers.count
+            if has_work and not has_maintained:
+                has_maintained = True
+                yield from queue_calls.move_all(
+                    context, due, lambda pair: (layout.ready + id_in(pair.key), pair.value)
+                )
+                if owners.count > consumers.count:
+                    yield from queue_calls.recover(context, layout)
+                self._low = layout.ready
+            elif page.kvs or not is_narrowed:
+                next_due = time_in(soon.kvs[0].key, layout.scheduled) if soon.kvs else now + SECOND_NS
+                self._maintain_at = context.clock() + min(MAINTENANCE_SECONDS, (next_due - now) / SECOND_NS)
+                return page, self._maintain_at
+
+    # --- claiming ---------------------------------------------------------------------------------
+
+    def _usable_holder(self, context: Context) -> Steps[Holder]:
+        if (holder := self._current_holder(context)) is not None:
+            return holder
+        layout = self._layout
+        holder = Holder(lease := (yield from steps.kept_lease(context, self._ttl)))
+        try:
+            keys = [
+                Put(layout.consumers + holder.name, b"", lease=lease),
+                Put(layout.owners + holder.name, b""),
+            ]
+            yield from steps.once(context, layout.prefix, [], keys)
+            # Another thread or task may have registered one in the meantime.
+            self._holder = chosen = self._current_holder(context) or holder
+            return chosen
+        finally:
+            if self._holder is not holder:
+                lease.is_abandoned = True
+
+    def _current_holder(self, context: Context) -> Holder | None:
+        holder = self._holder
+        if holder is None or holder.is_retired:
+            return None
+        if holder.lease.lost.is_set() or context.clock() >= holder.lease.deadline:
+            holder.forget(None, is_settled=False)
+            return None
+        return holder
+
+    def _choose(self, context: Context, candidates: Sequence[KeyValue], limit: int) -> list[KeyValue]:
+        start = context.random.randrange(0, min(len(candidates), limit * int(self._spread)), limit)
+        batch = candidates[start : start + limit]
+        return next(steps.batches(batch, lambda pair: 3 * len(pair.key) + len(pair.value)))
+
+    def _claim(
+        self, context: Context, holder: Holder, candidates: Sequence[KeyValue], limit: int
+    ) -> Steps[list[Delivery]]:
+        layout, mine = self._layout, self._layout.active + holder.name + b"/"
+        since = context.wall_ns() // 1_000_000 / 1_000
+        claims: list[tuple[KeyValue, bytes, Item]] = []
+        for pair in self._choose(context, candidates, limit):
+            item = item_in(pair)
+            if item is None:
+                yield from queue_calls.move_all(
+                    context, [pair], lambda p: (layout.dead + id_in(p.key), p.value)
+                )
+                continue
+            is_last = item.attempts + 1 >= self._max_attempts
+            # An item that kills its consumer must not use up the last attempt of its whole batch.
+            is_alone = is_last and item.error == CONSUMER_GONE
+            if not (is_alone and claims):
+                claimed = replace(item, attempts=item.attempts + 1, is_last=is_last, since=since)
+                claims.append((pair, mine + id_in(pair.key), claimed))
+            if is_alone:
+                break
+        is_fresh = context.clock() - self._read_at < FRESH_SECONDS
+        token, is_known = object(), False
+        holder.outstanding.add(token)
+        try:
+            moves = [move(pair, key, encode_item(item)) for pair, key, item in claims]
+            is_alive = CreateRevision(layout.consumers + holder.name) > 0
+            applied = yield from steps.once(context, layout.prefix, [is_alive], [*moves, self._head(limit)])
+            if not applied.succeeded:
+                return []
+            if applied.responses is None:
+                found = yield from steps.read(context, *(Range(key, keys_only=True) for _, key, _ in claims))
+                won = [any(pair.mod_revision == applied.revision for pair in one) for one in found]
+            else:
+                won = [as_txn(response).succeeded for response in applied.responses[: len(claims)]]
+                page = as_range(applied.responses[len(claims)])
+                self._note(context, page)
+                self._candidates = page.kvs
+            deliveries = [
+                Delivery(key, applied.revision, item)
+                for (_, key, item), is_won in zip(claims, won, strict=True)
+                if is_won
+            ]
+            holder.outstanding.update((delivery.key, delivery.revision) for delivery in deliveries)
+            is_known = True
+        finally:
+            holder.forget(token, is_settled=is_known)
+        has_collided = is_fresh and not all(won)
+        self._spread = min(self._spread * 2, SPREAD_MAX) if has_collided else max(self._spread * 0.8, 1.0)
+        return deliveries
+
+    def _compact(self, context: Context) -> Steps[None]:
+        """All consumers compute the same targets, so each is compacted once."""
+        keep = self._keep_revisions
+        if keep is not None and (target := (self._revision // keep - 1) * keep) > self._compacted:
+            with suppress(CompactedError):
+                yield from steps.send(context, steps.repeatable(calls.compact(target, False)))
+            self._compacted = target

@@ -1,0 +1,149 @@
+# etcray: pure
+"""The protocol of a barrier.
+
+    arrivals           written once per arrival, so its version counts them; its value is `parties`
+    joined/LEASE       one per participant, removed when it leaves
+    live/LEASE         the same, on its lease: fewer of these than of `joined/` means that one has died
+    outcome/released   written by the last arrival of a round, to wake the others
+    outcome/broken     the reason; no arrival is counted while it exists
+
+A round is complete when the count reaches the next multiple of `parties`. Breaking the barrier freezes the
+count, so all participants agree on whether their round was completed.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from etcray.client import calls
+from etcray.client.compare import Condition, CreateRevision, Version
+from etcray.client.errors import PreconditionError
+from etcray.client.keeping import OwnedLease
+from etcray.client.objects import steps
+from etcray.client.objects.errors import BarrierBrokenError
+from etcray.client.objects.steps import WAIT_SECONDS_MAX, Context, Steps, Wait, as_range, when
+from etcray.client.objects.updates import count_in
+from etcray.client.requests import Delete, Put, Range, TxnParts
+from etcray.client.results import KeyValue
+from etcray.client.values import prefix_end
+from etcray_storage.errors import Code
+
+_DIED = "a participant died (its lease expired)"
+
+
+@dataclass(frozen=True, slots=True)
+class _View:
+    arrivals: KeyValue | None
+    broken: str
+    joined: int
+    has_dead: bool
+    revision: int
+
+
+class Participant:
+    def __init__(self, context: Context, prefix: bytes, parties: int, lease: OwnedLease) -> None:
+        self.lease = lease
+        self._context = context
+        self._prefix = prefix
+        self._parties = parties
+        self._arrivals = prefix + b"arrivals"
+        self._broken = prefix + b"outcome/broken"
+        self._joined = prefix + b"joined/%x" % lease.id
+        self._live = prefix + b"live/%x" % lease.id
+
+    def join(self) -> Steps[None]:
+        keys = [Put(self._joined, b""), Put(self._live, b"", lease=self.lease)]
+        yield from steps.once(self._context, self._prefix, [], keys)
+
+    def leave(self, failure: str | None) -> Steps[None]:
+        """With a `failure`, break the barrier first."""
+        self.lease.check_process()
+        self.lease.is_abandoned = True
+        if failure is not None:
+            yield from self._break(failure)
+        yield from steps.commit(self._context, TxnParts().then(Delete(self._joined), Delete(self._live)))
+        yield from steps.revoke(self._context, self.lease)
+
+    def wait(self, timeout: float | None, join_timeout: float | None) -> Steps[int]:
+        """The order of arrival in this round, from 0. Raises BarrierBrokenError."""
+        context = self._context
+        deadline, all_joined_by = context.deadline(timeout), context.deadline(join_timeout)
+        arrived = yield from self._arrive()
+        index = (arrived.version - 1) % self._parties
+        target = arrived.version - index - 1 + self._parties
+        if arrived.version == target:
+            released = Put(self._prefix + b"outcome/released", b"%d" % (target // self._parties))
+            yield from steps.commit(context, TxnParts().then(released))
+            return index
+        is_incomplete = Version(self._arrivals) < target
+        while True:
+            view = yield from self._look()
+            now = view.arrivals
+            if now is not None and now.create_revision == arrived.create_revision and now.version >= target:
+                return index
+            self._check(view)
+            until = min(deadline, all_joined_by) if view.joined < self._parties else deadline
+            if view.has_dead:
+                yield from self._break(_DIED, is_incomplete)
+            elif context.clock() >= deadline:
+                yield from self._break(f"a participant timed out after {timeout} s", is_incomplete)
+            elif context.clock() >= until:
+                reason = f"only {view.joined} of {self._parties} participants joined within {join_timeout} s"
+                yield from self._break(reason, is_incomplete)
+            else:
+                yield Wait(
+                    self._prefix + b"live/",
+                    prefix_end(self._prefix + b"outcome/"),
+                    view.revision,
+                    min(until - context.clock(), WAIT_SECONDS_MAX),
+                    lambda event: event.is_delete or event.key.startswith(self._prefix + b"outcome/"),
+                )
+
+    def _arrive(self) -> Steps[KeyValue]:
+        """The key `arrivals` as this arrival left it."""
+        while True:
+            view = yield from self._look()
+            self._check(view)
+            if view.has_dead:
+                yield from self._break(_DIED)
+                continue
+            applied = yield from steps.once(
+                self._context,
+                self._prefix,
+                [CreateRevision(self._broken) == 0, CreateRevision(self._live) > 0],
+                [Put(self._arrivals, b"%d" % self._parties), Range(self._arrivals)],
+            )
+            if applied.succeeded and applied.responses is not None:
+                return as_range(applied.responses[1]).kvs[0]
+            if applied.succeeded:
+                (then,) = yield from steps.read(
+                    self._context, Range(self._arrivals, revision=applied.revision)
+                )
+                return then.kvs[0]
+
+    def _look(self) -> Steps[_View]:
+        arrivals, broken, own, joined, live = yield from steps.read(
+            self._context,
+            Range(self._arrivals),
+            Range(self._broken),
+            Range(self._joined),
+            Range(self._prefix + b"joined/", prefix=True, count_only=True),
+            Range(self._prefix + b"live/", prefix=True, count_only=True),
+        )
+        reason = "it was reset" if not own.kvs else broken.kvs[0].text if broken.kvs else ""
+        return _View(calls.first(arrivals), reason, joined.count, joined.count > live.count, own.revision)
+
+    def _check(self, view: _View) -> None:
+        name = self._prefix.decode()
+        if view.broken:
+            raise BarrierBrokenError(Code.ABORTED, f"{name} is broken: {view.broken}")
+        if view.arrivals is not None and count_in(view.arrivals) != self._parties:
+            raise PreconditionError(
+                Code.FAILED_PRECONDITION,
+                f"{name} has been used with parties={count_in(view.arrivals)}, not {self._parties}: "
+                "use that number or another name, or reset() it",
+            )
+
+    def _break(self, reason: str, *conditions: Condition) -> Steps[None]:
+        breaking = when(CreateRevision(self._broken) == 0, CreateRevision(self._joined) > 0, *conditions)
+        yield from steps.commit(self._context, breaking.then(Put(self._broken, reason)))

@@ -1,0 +1,184 @@
+# etcray: pure
+"""The protocols of dictionaries, counters and actor state: compare-and-swap on one key."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, Generic, TypeVar
+
+from etcray.client import calls
+from etcray.client.compare import Condition, ModRevision
+from etcray.client.errors import CompactedError, ExhaustedError
+from etcray.client.objects import steps
+from etcray.client.objects.errors import CodecError, FencedError
+from etcray.client.objects.steps import RECEIPTS, Context, Pause, Steps, as_range, when
+from etcray.client.requests import Delete, Operation, Put, Range, TxnParts
+from etcray.client.results import KeyValue
+from etcray.client.values import prefix_end
+from etcray_storage.errors import Code
+
+V = TypeVar("V")
+
+CONFLICTS_MAX: Final = 1_000
+"""Times that one update may lose to other writers."""
+BACKOFF_SECONDS_FIRST: Final = 0.002
+BACKOFF_SECONDS_MAX: Final = 0.5
+PAGE_KEYS: Final = 256
+SNAPSHOT_ATTEMPTS_MAX: Final = 3
+"""A paged read starts again if its revision is compacted."""
+
+
+def _after_conflict(context: Context, key: bytes, conflicts: int) -> Steps[KeyValue | None]:
+    if conflicts >= CONFLICTS_MAX:
+        raise ExhaustedError(
+            Code.RESOURCE_EXHAUSTED,
+            f"{key.decode()} was not updated: other writers came first {conflicts} times; "
+            "spread the updates over several keys",
+        )
+    longest = min(BACKOFF_SECONDS_FIRST * 2.0 ** min(conflicts, 10), BACKOFF_SECONDS_MAX)
+    yield Pause(context.random.uniform(0, longest))
+    return (yield from steps.get(context, key))
+
+
+def _is_unchanged(key: bytes, current: KeyValue | None) -> Condition:
+    return ModRevision(key) == (current.mod_revision if current else 0)
+
+
+def update(
+    context: Context, prefix: bytes, key: bytes, change: Callable[[KeyValue | None], Operation | None]
+) -> Steps[KeyValue | None]:
+    """Apply `change` to the current pair exactly once, and return that pair. None changes nothing."""
+    current = yield from steps.get(context, key)
+    conflicts = 0
+    while (operation := change(current)) is not None:
+        if (yield from steps.once(context, prefix, [_is_unchanged(key, current)], [operation])).succeeded:
+            break
+        conflicts += 1
+        current = yield from _after_conflict(context, key, conflicts)
+    return current
+
+
+def overwrite(context: Context, key: bytes, operation: Put | Delete) -> Steps[bool]:
+    """Put or delete without a receipt; returns whether the key existed.
+
+    If a resent copy finds the key changed, then either the first copy changed it, or another writer did
+    during this call and this write counts as overwritten. It is not repeated in either case."""
+    current = yield from steps.get(context, key)
+    conflicts = 0
+    while current is not None or isinstance(operation, Put):
+        answer, is_resent = yield from steps.commit(
+            context, when(_is_unchanged(key, current)).then(operation)
+        )
+        if answer.succeeded or is_resent:
+            break
+        conflicts += 1
+        current = yield from _after_conflict(context, key, conflicts)
+    return current is not None
+
+
+def lease_for(context: Context, ttl: int | None) -> Steps[int]:
+    if ttl is None:
+        return 0
+    return (yield from steps.send(context, calls.grant_lease(steps.positive("ttl", ttl), 0))).id
+
+
+# --- dictionaries -----------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class DictChange(Generic[V]):
+    """An entry of a dictionary was written, or was deleted or expired."""
+
+    key: str
+    value: V | None
+    is_delete: bool
+    revision: int
+
+
+def entry_name(prefix: bytes, key: bytes) -> str:
+    try:
+        return key[len(prefix) :].decode()
+    except UnicodeDecodeError:
+        raise CodecError(Code.INVALID_ARGUMENT, f"the key {key!r} of a dictionary is not UTF-8") from None
+
+
+def entry_ranges(prefix: bytes) -> list[tuple[bytes, bytes]]:
+    """Everything below the prefix except receipts."""
+    return [(prefix, prefix + RECEIPTS), (prefix_end(prefix + RECEIPTS), prefix_end(prefix))]
+
+
+def count_entries(context: Context, prefix: bytes) -> Steps[int]:
+    found = yield from steps.read(context, *(Range(*part, count_only=True) for part in entry_ranges(prefix)))
+    return sum(part.count for part in found)
+
+
+def clear_entries(context: Context, prefix: bytes) -> Steps[None]:
+    yield from steps.commit(context, TxnParts().then(*(Delete(*part) for part in entry_ranges(prefix))))
+
+
+def snapshot(context: Context, prefix: bytes, *, keys_only: bool) -> Steps[list[KeyValue]]:
+    """All entries at one revision."""
+    for _ in range(SNAPSHOT_ATTEMPTS_MAX - 1):
+        try:
+            return (yield from _pages(context, prefix, keys_only))
+        except CompactedError:
+            continue
+    return (yield from _pages(context, prefix, keys_only))
+
+
+def _pages(context: Context, prefix: bytes, keys_only: bool) -> Steps[list[KeyValue]]:
+    found: list[KeyValue] = []
+    start, revision = prefix, 0
+    while True:
+        wanted = Range(start, prefix_end(prefix), limit=PAGE_KEYS, revision=revision, keys_only=keys_only)
+        (page,) = yield from steps.read(context, wanted)
+        found += (pair for pair in page if not pair.key.startswith(prefix + RECEIPTS))
+        if not page.more:
+            return found
+        start, revision = page.kvs[-1].key + b"\0", revision or page.revision
+
+
+# --- counters ---------------------------------------------------------------------------------
+
+
+def count_in(pair: KeyValue | None) -> int:
+    if pair is None:
+        return 0
+    try:
+        return int(pair.value)
+    except ValueError:
+        message = f"{pair.key_text} holds {pair.value[:40]!r}, which is not an integer"
+        raise CodecError(Code.INVALID_ARGUMENT, message) from None
+
+
+def add(context: Context, prefix: bytes, amount: int) -> Steps[int]:
+    if not isinstance(amount, int):
+        raise TypeError(f"a counter adds integers, not {type(amount).__name__}")
+    key = prefix + b"value"
+    before = yield from update(context, prefix, key, lambda pair: Put(key, b"%d" % (count_in(pair) + amount)))
+    return count_in(before) + amount
+
+
+# --- actor state ------------------------------------------------------------------------------
+
+
+def take_over(context: Context, prefix: bytes, owner: str) -> Steps[tuple[int, KeyValue | None]]:
+    """The fencing token, which is the revision of the key `owner`, and the saved state."""
+    key = prefix + b"value"
+    applied = yield from steps.once(context, prefix, [], [Put(prefix + b"owner", owner), Range(key)])
+    if applied.responses is None:
+        return applied.revision, (yield from steps.get(context, key))
+    return applied.revision, calls.first(as_range(applied.responses[1]))
+
+
+def save(
+    context: Context, prefix: bytes, token: int, data: bytes, operations: Sequence[Operation]
+) -> Steps[None]:
+    writes = steps.grouped([Put(prefix + b"value", data), *operations], 1)
+    applied = yield from steps.once(context, prefix, [ModRevision(prefix + b"owner") == token], writes)
+    if not applied.succeeded:
+        raise FencedError(
+            Code.FAILED_PRECONDITION,
+            f"{prefix.decode()} was not saved: another process has loaded or deleted it since this one did",
+        )

@@ -1,0 +1,1 @@
+"""Dictionaries, counters, semaphores, barriers, queues, actor state and `Cluster.map`."""

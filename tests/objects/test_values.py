@@ -1,0 +1,198 @@
+"""Dictionaries, counters and actor state, as a program uses them."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+import subprocess
+import sys
+from collections.abc import MutableMapping
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from etcray.client import (
+    AccessDeniedError,
+    AsyncClient,
+    Client,
+    CodecError,
+    FencedError,
+    NotFoundError,
+    Put,
+    UnavailableError,
+    ValueTooLargeError,
+)
+from tests.gateway.serving import ServingGateway
+
+
+def test_a_dictionary_is_a_mutable_mapping_of_plain_keys(kv):
+    config = kv.dict("/config/")
+    assert isinstance(config, MutableMapping)
+    config["b"] = {"größe": [1, None]}
+    config.update({"a": None, "": 2**70})
+    del config[""]
+    assert [(pair.key_text, pair.text) for pair in kv.get_prefix("/config/")] == [
+        ("/config/a", "null"),
+        ("/config/b", '{"größe":[1,null]}'),
+    ]
+    assert (config.setdefault("a", 1), config.setdefault("c", 3), config.get("x", 4)) == (None, 3, 4)
+    assert (len(config), list(config), "a" in config, "x" in config) == (3, ["a", "b", "c"], True, False)
+    assert config == {"a": None, "b": {"größe": [1, None]}, "c": 3}
+    assert (config.pop("c"), config.pop("c", 5), config.popitem()) == (3, 5, ("a", None))
+    for use in (config.__getitem__, config.__delitem__, config.pop, lambda key: config.modify(key, abs)):
+        with pytest.raises(KeyError, match="x"):
+            use("x")
+    config.clear()
+    assert not config
+
+
+def test_a_dictionary_is_read_in_pages(local):
+    numbers = local.dict("/n/")
+    for start in range(0, 600, 100):
+        local.txn().then(*(numbers.prepare_set(f"{n:03}", n) for n in range(start, start + 100))).commit()
+    assert list(numbers.values()) == list(range(600))
+
+
+def test_modify_and_add_are_atomic_among_threads(kv):
+    lists, counter = kv.dict("/lists/"), kv.counter("hits")
+
+    def work(number):
+        lists.modify("all", lambda old: old.append(number) or old, default=[])
+        return counter.add(2)
+
+    with ThreadPoolExecutor(4) as pool:
+        assert sorted(pool.map(work, range(20))) == list(range(2, 42, 2))
+    assert sorted(lists["all"]) == list(range(20))
+    assert (counter.add(-41), counter.get()) == (-1, -1)
+    counter.delete()
+    assert counter.get() == 0
+
+
+def test_an_entry_keeps_its_ttl_when_modified_and_a_watch_sees_it_go(kv):
+    sessions = kv.dict("/sessions/")
+    with sessions.watch() as changes, sessions.watch("other") as others:
+        sessions.set("s", 1, ttl=100)
+        sessions.modify("s", lambda old: old + 1)
+        lease = kv.find_lease(kv.get("/sessions/s").lease)
+        assert lease.ttl == 100
+        lease.revoke()
+        sessions["other"] = 7
+        seen = [(one.key, one.value, one.is_delete) for one, _ in zip(changes, range(3), strict=False)]
+        assert seen == [("s", 1, False), ("s", 2, False), ("s", None, True)]
+        assert next(others).value == 7
+
+
+def test_pickle_carries_functions_and_classes_of_a_script_and_is_read_only_on_request(local):
+    script = (
+        "import sys; from etcray import Client\n"
+        "class Scale:\n    def __call__(self, x): return 3 * x\n"
+        "Client(sys.argv[1]).dict('/code/', codec='pickle').update(f=lambda x: x + 1, Scale=Scale)"
+    )
+    subprocess.run([sys.executable, "-c", script, local.endpoints[0]], check=True)
+    plain = local.dict("/code/")
+    for use in (plain.get, plain.pop, lambda key: plain.modify(key, abs), lambda _: plain.snapshot()):
+        with pytest.raises(CodecError, match=r'holds a pickle.*codec="pickle"'):
+            use("f")
+    code = local.dict("/code/", codec="pickle")
+    assert (code["f"](1), code["Scale"]()(2)) == (2, 6)
+
+
+@pytest.mark.parametrize(
+    ("use", "error", "text"),
+    [
+        (lambda kv: kv.dict("/d/").set("k", {1}), CodecError, 'not JSON serializable.*codec="pickle"'),
+        (lambda kv: kv.dict("/d/").set("k", float("nan")), CodecError, "cannot encode"),
+        (lambda kv: kv.dict("/d/", "pickle").set("k", (n for n in "ab")), CodecError, "cannot encode"),
+        (lambda kv: kv.dict("/d/").set("k", "x" * 2**20), ValueTooLargeError, "keep its path here"),
+        (lambda kv: kv.queue("q").put_many([1, "x" * 2**20]), ValueTooLargeError, "1,048,578 bytes"),
+        (lambda kv: kv.dict("/d/").set(1, 1), TypeError, "is a str"),
+        (lambda kv: kv.dict("/d/").set(".etcray/x", 1), ValueError, "reserved"),
+        (lambda kv: kv.dict("/d/").set("k", 1, ttl=0.5), ValueError, "ttl must be an integer"),
+        (lambda kv: kv.dict(""), ValueError, "non-empty"),
+        (lambda kv: kv.dict("/d/", "yaml"), ValueError, "codec must be"),
+        (lambda kv: kv.counter("c").add(0.5), TypeError, "integers"),
+        (lambda kv: kv.state("s").save(1), RuntimeError, r"call load\(\) first"),
+        (lambda kv: kv.semaphore("s", 0), ValueError, "permits must be"),
+        (lambda kv: kv.barrier("b", 2).wait(-1), ValueError, "timeout must be"),
+        (lambda kv: kv.queue(""), ValueError, "name must be"),
+        (lambda kv: kv.queue("q").put(1, delay=-1), ValueError, "delay must be"),
+        (lambda kv: kv.queue("q").get_many(101), ValueError, "at most 100"),
+        (lambda kv: kv.queue("q").retry_dead("17"), TypeError, "list of ids"),
+    ],
+)
+def test_bad_input_is_refused_and_writes_nothing(local, use, error, text):
+    with pytest.raises(error, match=text):
+        use(local)
+    assert not local.get_prefix("")
+
+
+def test_state_is_taken_over_by_the_next_load(kv):
+    old = kv.state("actor")
+    assert old.load(default=0) == 0
+    old.save(1, Put("/beside", "1"))
+    new = pickle.loads(pickle.dumps(old))
+    with new._client:
+        assert new.peek() == 1
+        old.save(2)
+        assert new.load() == 2
+        assert new.fencing_token > old.fencing_token
+        with pytest.raises(FencedError, match="another process has loaded"):
+            old.save(3, Put("/beside", "3"))
+        assert (new.peek(), kv.get("/beside").text) == (2, "1")
+        assert [kv.txn().compare(one.is_held).commit().succeeded for one in (old, new)] == [False, True]
+
+
+def test_a_lost_receipt_lease_is_replaced_and_a_missing_lease_of_the_caller_is_reported(kv):
+    counter, state = kv.counter("c"), kv.state("s")
+    counter.add()
+    kv.find_lease(kv._objects.receipt_lease[0]).revoke()
+    assert counter.add() == 2
+    state.load()
+    with pytest.raises(NotFoundError):
+        state.save(1, Put("/k", "", lease=12345))
+
+
+def test_retries_end():
+    with ServingGateway() as gone:
+        address = gone.address
+    with Client(address, timeout=0.03) as kv, pytest.raises(UnavailableError):
+        kv.counter("c").add()
+
+
+def test_one_permission_on_its_prefix_covers_an_object():
+    with ServingGateway() as serving, Client(serving.address) as admin:
+        admin.auth.add_user("root", "r")
+        admin.auth.grant_role("root", "root")
+        admin.auth.add_user("worker", "w")
+        admin.auth.add_role("work")
+        admin.auth.grant_role("worker", "work")
+        kinds = ("queues", "counters", "states", "semaphores", "barriers")
+        for prefix in ("/config/", *(f"/etcray/{kind}/mine/" for kind in kinds)):
+            admin.auth.grant_permission("work", "readwrite", prefix, prefix=True)
+        admin.auth.enable()
+        with Client(serving.address, user="worker", password="w") as kv, kv.queue("mine") as queue:
+            assert kv.dict("/config/").modify("k", abs, default=-1) == len(kv.dict("/config/")) == 1
+            assert (kv.counter("mine").add(), kv.state("mine").load(7)) == (1, 7)
+            with kv.semaphore("mine", 1):
+                assert kv.barrier("mine", 1).wait() == 0
+            queue.put(1)
+            assert queue.get().ack()
+            with pytest.raises(AccessDeniedError):
+                kv.queue("mine/other").put(1)
+
+
+def test_the_asyncio_handles_do_the_same(server):
+    async def use():
+        async with AsyncClient(server) as kv:
+            await kv.delete("", prefix=True)
+            config, counter, state = kv.dict("/config/"), kv.counter("c"), kv.state("s")
+            async with config.watch() as changes:
+                await asyncio.gather(*(config.modify("n", lambda n: n + 1, default=0) for _ in range(5)))
+                assert [(await anext(changes)).value for _ in range(5)] == [1, 2, 3, 4, 5]
+            assert sorted(await asyncio.gather(*(counter.add() for _ in range(5)))) == [1, 2, 3, 4, 5]
+            await state.save(await state.load([]) + [await config.snapshot()])
+            assert await state.peek() == [{"n": 5}]
+            with pytest.raises(TypeError, match="await get"):
+                config["n"]
+
+    asyncio.run(use())
