@@ -27,6 +27,7 @@ How a cluster is made and kept
     history       a Ray actor with a copy of every revision, which answers SQL
     transport     the messages between these actors
     migration     copies a running etcd into a cluster, through the client API
+    maps          `Cluster.map`: Ray tasks that resume after a crash
     client, cli   the Python client, the command `etcray`; `sql` has results of queries for both
 
 `cluster` is the class that programs use, with `cluster_membership` and its `errors`. `spec` describes a

@@ -5,11 +5,12 @@ from __future__ import annotations
 import atexit
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+import warnings
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar
 
 import msgspec
 
@@ -38,11 +39,22 @@ if TYPE_CHECKING:
 
 __all__ = ["Cluster", "Teller"]
 
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+MAP_TIMEOUT_SECONDS: Final = 10.0
+"""Of the client that `map` creates; it outlasts an outage of six times as long."""
+
 HISTORY_START_SECONDS: Final = 30.0
 """A query waits so long for the history, which may still be starting when a launch returns."""
 
 LOOK_SECONDS: Final = 0.5
 """How long whoever waits for a cluster to be ready sees and hears nothing else."""
+
+
+def _warn(step: str) -> None:
+    if step.startswith("warning: "):
+        warnings.warn(step.removeprefix("warning: "), RuntimeWarning, stacklevel=2)
 
 
 class Cluster(Membership):
@@ -86,6 +98,9 @@ class Cluster(Membership):
         advertise_client_urls: str | Sequence[str] | None = None,
         from_snapshot: str | PathLike[str] | None = None,
         from_backup: BackupMoment | None = None,
+        bump_revision: int = 0,
+        mark_compacted: bool = False,
+        accept_data_loss: bool = False,
         client_tls: ClientTlsOptions | None = None,
         client_auth: ClientAuthOptions | None = None,
         members_on: str | Sequence[str] | None = None,
@@ -95,30 +110,24 @@ class Cluster(Membership):
         replicas: int | None = None,
         timeout: float | None = None,
     ) -> Cluster:
-        """Start a cluster, or start again the one that `data_dir` holds, and wait until it serves: as long as
-        it gets on, or for at most `timeout` seconds if that is given.
+        """Start a cluster, or restart the one in `data_dir`, and wait until it serves (see `wait_ready`).
 
-        `nodes` is 1, 3, 5 or 7 (3 unless a cluster is stored). Runs in the Ray at `address` ("auto" finds
-        one), else in the Ray that this program is connected to, and then goes on after the program ends; or
-        else in a new Ray of its own on this machine, and then ends with the program.
+        `nodes` is 1, 3, 5 or 7 (default: as stored, else 3). Runs in the Ray at `address` ("auto" finds one),
+        else in this program's Ray, and outlives the program; else in a new local Ray, and ends with it.
+        In its own Ray, gateways listen on `listen` (127.0.0.1:2379) and the next ports; port 0 picks a free
+        one. In another Ray, each machine (up to `gateways`) has one at its own address, unless `listen` names
+        one. `advertise_client_urls` overrides what clients are told.
+        A member whose Ray node is gone for `replace_after` seconds (default 60; 0: never) is replaced.
+        `history` keeps every revision for `sql`. For `durability` and `tune` see `etcray.tuning`;
+        `heartbeat_interval` and `election_timeout` are in milliseconds. Omitted options keep their stored
+        values; `transport` and `gateways_in` are unused. `members_on`, `gateways_on`, `leader_on` and
+        `zone_label` select Ray nodes (`launching.placement`). `replicas` adds non-voting members for
+        serializable reads. `client_tls` and `client_auth` hold etcd's TLS and authentication flags.
+        `from_snapshot` (an etcd snapshot, plain, gzip or zip, or an etcd's `member/snap/db`) or `from_backup`
+        restores a new cluster. `bump_revision` with `mark_compacted` raises its revision as etcdutl does;
+        `accept_data_loss` allows an older state if the newest is damaged.
 
-        In a Ray of its own the gateways listen on `listen` (127.0.0.1:2379) and the ports that follow; port 0
-        lets the system choose. In another each machine has one, at its own address, up to `gateways` of them,
-        unless `listen` names an address. `advertise_client_urls` is what clients are told in place of that.
-
-        A member whose Ray node is gone for `replace_after` seconds (60 unless stored otherwise; 0: never) is
-        replaced on another node. With `history` (see `sql`) it keeps every revision; the cluster serves
-        before its history does. `durability` ("synced" or "written") and `tune` (numbers by name) are what
-        `etcray.tuning` describes; `heartbeat_interval` and `election_timeout` are etcd's, in milliseconds.
-        What is left out stays; `transport` and `gateways_in` are unused.
-        `members_on`, `gateways_on`, `leader_on`, `zone_label` choose Ray nodes: see `launching.placement`.
-        `replicas` more members have no vote, and answer serializable reads near them. `client_tls` has etcd's
-        flags about certificates, `client_auth` those of logins.
-        With `from_snapshot`, a file of `etcdctl snapshot save` or an etcd's `member/snap/db`, a new cluster
-        goes on from there; with `from_backup` from a moment of which there is a `backup`.
-
-        Raises ClusterError (see `etcray.errors`) or DataDirectoryError; nothing is left running then.
-        """
+        Raises ClusterError (see `etcray.errors`) or DataDirectoryError; nothing is left running then."""
         options = LaunchOptions(
             name=name,
             nodes=nodes,
@@ -137,6 +146,9 @@ class Cluster(Membership):
             advertise_client_urls=advertise_client_urls,
             from_snapshot=None if from_snapshot is None else str(from_snapshot),
             from_backup=from_backup,
+            bump_revision=bump_revision,
+            mark_compacted=mark_compacted,
+            accept_data_loss=accept_data_loss,
             client_tls=client_tls or NOTHING_SAID,
             client_auth=client_auth or NO_AUTH_OPTIONS,
             members_on=members_on,
@@ -149,7 +161,7 @@ class Cluster(Membership):
 
     @classmethod
     def _launch_and_wait(cls, options: LaunchOptions, timeout: float | None) -> Cluster:
-        cluster = cls.launch_with(options)
+        cluster = cls.launch_with(options, tell=_warn)
         try:
             cluster.wait_ready(timeout)
         except BaseException:
@@ -246,9 +258,48 @@ class Cluster(Membership):
                 query, parameters, stale=stale, timeout=timeout, rows_max=rows_max, time_zone=time_zone
             )
 
+    def map(
+        self,
+        function: Callable[[Item], Result],
+        items: Iterable[Item],
+        *,
+        name: str,
+        codec: Literal["json", "pickle"] = "json",
+        on_change: Literal["error", "restart", "keep"] = "error",
+        retries: int = 3,
+        max_tasks: int | None = None,
+        ray_options: Mapping[str, Any] | None = None,
+        progress: bool = True,
+        client: Client | None = None,
+    ) -> list[Result]:
+        """Run `function` on each item in Ray tasks, and return the results in order. After any crash, the
+        same call computes only what is missing. Each result is committed exactly once, but the function, and
+        so its side effects, may run more than once for an item.
+
+        Results are stored with `codec`, until `delete_map`. If the job `name` was started with another
+        function or other items, `on_change` decides: raise MapChangedError, "restart" from nothing, or "keep"
+        the old function's results. An exception in the function raises MapError (see `etcray.maps`), and so
+        does an item whose worker crashes more than `retries` times.
+
+        At most `max_tasks` tasks are submitted at once (default: two per CPU); `ray_options` are theirs, such
+        as `{"num_gpus": 1}`. `client` stores the results as another user, or in another store.
+        """
+        from etcray.maps.driver import Options, run_map
+
+        options = Options(codec, on_change, retries, max_tasks, ray_options or {}, progress)
+        with nullcontext(client) if client else self.client(MAP_TIMEOUT_SECONDS) as store:
+            return run_map(lambda: ray_connection.calls(self._session), store, function, items, name, options)
+
+    def delete_map(self, name: str, *, client: Client | None = None) -> None:
+        """Delete the results of a job of `map`. A run that is under way fails."""
+        from etcray.maps.driver import delete_map
+
+        with nullcontext(client) if client else self.client(MAP_TIMEOUT_SECONDS) as store:
+            delete_map(store, name)
+
     def backup(self, directory: str | PathLike[str]) -> BackupReply:
-        """Back up the history into a directory on its machine, behind the backups that are there. See
-        `etcray.launching.backing_up`."""
+        """Back up the history into a directory on its machine, after the backups that are there. The
+        reply's `warnings` list damage found in earlier ones. See `etcray.launching.backing_up`."""
         with ray_connection.calls(self._session):
             return back_up(self.name, str(directory))
 

@@ -24,7 +24,7 @@ How it is built
                  `client_options`: endpoints, certificates, and who asks; `up_options`: those of `up`
     kv           get, put, del and txn: options to requests, results to output
     watch        one watch, or many in a dialogue; a command for each event
-    lease, lock  leases; locks and elections
+    lease, lock  leases; locks and elections. `queue`: work queues
     users        users, roles and auth; `passwords` on their way from a person
     interrupts   what goes on until it is told to stop
     txn_grammar  etcdctl's little language for transactions
@@ -41,7 +41,7 @@ How it is built
     migration    the output of `etcray migrate`; `migration_commands` has its options
     recover      a lost majority, offline
     sql          one query; `sql_prompt` many; `tables` prints results in every format
-    history      log and diff; `history_export`, `history_restore`, `history_status`
+    history      log and diff; `history_export`, `history_restore`, `history_status`, `history_prune`
 
 Importing `main` imports neither Ray nor DuckDB: a `get` is over before Ray would have been imported.
 

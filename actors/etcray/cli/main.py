@@ -19,6 +19,7 @@ from etcray.cli import (
     lock,
     log_commands,
     member,
+    queue,
     recover,
     users,
 )
@@ -91,7 +92,9 @@ def for_all_commands(
 def up(
     context: typer.Context,
     config_file: ConfigFile = None,
-    detach: Annotated[bool, typer.Option("--detach", help="Return once it serves; it goes on.")] = False,
+    detach: Annotated[
+        bool, typer.Option("--detach", help="Run in the background; return once the cluster serves.")
+    ] = False,
     json: Json = False,
     *,
     launch: Launch,
@@ -100,6 +103,9 @@ def up(
     logins: Logins,
 ) -> None:
     """Start a cluster, or start again the one that is stored, and show it until Ctrl-C."""
+    from etcray.launching.platforms import check_platform
+
+    check_platform()
     from etcray.cli import up as command
 
     options = launch_options(launch, kept, certificates, logins)
@@ -111,7 +117,8 @@ def up(
 
 @app.command()
 def status(*, at: Running) -> None:
-    """Show members, gateways, the history and the supervisor of a running cluster."""
+    """Show the members, gateways, history and supervisor of a cluster. Exits with 3 if it runs but does not
+    serve, with 1 if it is not found."""
     from etcray.cli import clusters
 
     clusters.status(at)
@@ -140,6 +147,7 @@ for part in (
     lock,
     history_commands,
     member,
+    queue,
     recover,
     config_commands,
     log_commands,

@@ -1,0 +1,103 @@
+"""queue ls, stats and retry: the queues that Python programs create with `Client.queue`."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from etcray.cli.client_options import At
+from etcray.cli.option_classes import Commands
+from etcray.errors import CommandFailedError, OptionsError
+
+if TYPE_CHECKING:
+    from etcray.client import Client, Queue, QueueStats
+
+QueueName = Annotated[str, typer.Argument(metavar="NAME", help="Name of the queue.", show_default=False)]
+
+app = Commands()
+queue_app = Commands(help="Inspect work queues, and retry their dead letters.", no_args_is_help=True)
+app.add_typer(queue_app, name="queue")
+
+
+def _queue(client: Client, name: str) -> Queue[object]:
+    if not name:
+        raise OptionsError("the name of a queue cannot be empty")
+    return client.queue(name)
+
+
+def _client(at: At) -> Client:
+    """One whose retries end with --command-timeout."""
+    client = at.client()
+    client._objects.retry_seconds = client.timeout / 2
+    return client
+
+
+def _table(queues: list[QueueStats]) -> list[str]:
+    from etcray.cli.output import columns
+
+    def age(seconds: float | None) -> str:
+        return "-" if seconds is None else f"{seconds:.1f}s"
+
+    rows = [
+        [
+            one.name,
+            *map(str, (one.ready, one.delayed, one.active, one.dead, one.consumers)),
+            age(one.oldest_ready_seconds),
+            age(one.longest_active_seconds),
+        ]
+        for one in queues
+    ]
+    head = ["QUEUE", "READY", "DELAYED", "ACTIVE", "DEAD", "CONSUMERS", "OLDEST READY", "LONGEST ACTIVE"]
+    return columns([head, *rows])
+
+
+@queue_app.command(name="ls")
+def list_queues(*, at: At) -> None:
+    """List all queues, with their numbers of ready, delayed, active and dead items."""
+    with _client(at) as client:
+        queues = [client.queue(name).stats() for name in client.queues()]
+    at.answer({"queues": [asdict(one) for one in queues]}, _table(queues))
+
+
+@queue_app.command()
+def stats(
+    name: QueueName,
+    limit: Annotated[int, typer.Option("--limit", min=1, help="Show at most so many dead letters.")] = 20,
+    *,
+    at: At,
+) -> None:
+    """Show one queue, and its oldest dead letters with their errors."""
+    from etcray.cli.output import columns
+
+    with _client(at) as client:
+        queue = _queue(client, name)
+        found, letters = queue.stats(), queue.dead_letters(limit)
+    lines = _table([found])
+    if letters:
+        rows = [[one.id, str(one.attempts), " ".join(one.error.split())] for one in letters]
+        lines += ["", *columns([["DEAD LETTER", "ATTEMPTS", "ERROR"], *rows])]
+    dead = [{"id": one.id, "attempts": one.attempts, "error": one.error} for one in letters]
+    at.answer({**asdict(found), "dead_letters": dead}, lines)
+
+
+@queue_app.command()
+def retry(
+    name: QueueName,
+    ids: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[ID]...", help="Dead letters to retry. Default: all.", show_default=False),
+    ] = None,
+    *,
+    at: At,
+) -> None:
+    """Return dead letters to the queue, with a new set of attempts."""
+    with _client(at) as client:
+        count = _queue(client, name).retry_dead(ids or None)
+    if ids and count < len(set(ids)):
+        raise CommandFailedError(
+            f"retried {count} of {len(set(ids))}: the others are not dead letters of queue {name!r}. "
+            "`etcray queue stats` lists them"
+        )
+    at.answer({"name": name, "retried": count}, [f"retried {count} dead letter{'' if count == 1 else 's'}"])

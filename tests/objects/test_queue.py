@@ -1,0 +1,238 @@
+"""Queues, as a program and the command line use them."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import pickle
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from typer.testing import CliRunner
+
+from etcray.cli.main import app
+from etcray.client import AsyncClient, Client, CodecError, ExhaustedError, FencedError, Put, Version
+from etcray.client.objects import queue_consumer
+from etcray.errors import CommandFailedError
+from etcray_bench.etcd import EtcdCluster
+from tests.gateway.serving import until
+
+
+def kill_consumers(kv, name):
+    for pair in kv.get_prefix(f"/etcray/queues/{name}/consumers/"):
+        kv.find_lease(pair.lease).revoke()
+
+
+def test_items_come_in_order_and_commit_with_the_writes_of_the_consumer(kv):
+    queue, results, following = kv.queue("q"), kv.dict("/results/"), kv.queue("next")
+    ids = [queue.put(0), *queue.put_many(range(1, 250))]
+    seen = []
+    while messages := queue.get_many(timeout=0):
+        seen += [(message.id, message.value, message.attempt) for message in messages]
+        writes = [results.prepare_set(message.id, message.value) for message in messages]
+        writes += [following.prepare_put(message.value) for message in messages]
+        assert queue.ack_many(messages, *writes)
+    assert seen == [(one, number, 1) for number, one in enumerate(ids)]
+    assert list(results.values()) == list(range(250))
+    assert (queue.join(0), following.join(0), following.stats().ready) == (True, False, 250)
+    assert [message.value for message in following.get_many(3)] == [0, 1, 2]
+
+
+def test_an_acknowledgement_is_conditional_and_happens_once(kv):
+    queue = kv.queue("q")
+    queue.put("a")
+    message = queue.get()
+    assert not message.ack(Put("/out", "no"), compare=[Version("/out") == 1])
+    assert queue.stats().active == 1
+    copy = pickle.loads(pickle.dumps(message))
+    with copy._queue._client:
+        assert copy.ack(Put("/out", copy.value), compare=[Version("/out") == 0])
+    with pytest.raises(FencedError, match="already settled"):
+        message.ack(Put("/out", "again"))
+    assert kv.get("/out").text == "a"
+
+
+def test_a_dead_consumers_items_return_and_its_late_writes_are_refused(kv):
+    zombie = kv.queue("q")
+    zombie.put_many("ab")
+    first, _ = held = zombie.get_many(2)
+    assert kv.queue("q").get(timeout=0) is None
+    kill_consumers(kv, "q")
+    with kv.queue("q") as successor:
+        again = successor.get_many(2)
+        assert [(message.value, message.attempt) for message in again] == [("a", 2), ("b", 2)]
+        with pytest.raises(FencedError):
+            first.ack(Put("/out", "zombie"))
+    assert kv.get("/out") is None
+    assert [message.attempt for message in zombie.get_many(len(held))] == [3, 3]
+
+
+def test_an_item_that_kills_its_consumers_does_not_take_its_batch_along(local):
+    queue, done = local.queue("q", max_attempts=3), []
+    queue.put_many(["a", "poison", "b"])
+    while messages := queue.get_many(timeout=0):
+        if any(message.value == "poison" for message in messages):
+            queue.close()
+        else:
+            done += [message.value for message in messages if message.ack()]
+    assert done == ["a", "b"]
+    assert [(one.value, one.attempts) for one in queue.dead_letters()] == [("poison", 3)]
+
+
+def test_failures_are_retried_later_and_end_as_dead_letters(kv):
+    queue = kv.queue("q", max_attempts=2, retry_delay=0.1)
+    item, later = queue.put({"n": 1}), queue.put("later", delay=3_600)
+    started = time.time()
+    for attempt in (1, 2):
+        with pytest.raises(OSError, match="disk"), queue.get(timeout=20) as message:
+            raise OSError(f"disk {message.attempt} of {attempt}")
+    assert time.time() - started >= 0.1
+    assert queue.get(timeout=0) is None
+    stats = queue.stats()
+    assert (stats.ready, stats.delayed, stats.active, stats.dead, stats.consumers) == (0, 1, 0, 1, 1)
+    (letter,) = queue.dead_letters()
+    assert (letter.id, letter.value, letter.error) == (item, {"n": 1}, "OSError: disk 2 of 2")
+    queue.delete_dead([])
+    assert (queue.retry_dead([later]), queue.retry_dead([item, item])) == (0, 1)
+    with queue.get(timeout=0) as message:
+        assert (message.id, message.attempt) == (item, 1)
+    assert queue.stats().unfinished == 1
+    queue.delete()
+    assert queue.join(0)
+
+
+def test_a_waiting_consumer_is_woken_by_a_put(kv, monkeypatch):
+    monkeypatch.setattr(queue_consumer, "MAINTENANCE_SECONDS", 1_000.0)
+    with kv.queue("q") as queue, ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(queue.get, 60)
+        until(lambda: not kv._watches.hub.is_idle)
+        queue.put("now")
+        assert waiting.result(30).value == "now"
+
+
+def test_a_forgotten_message_or_handle_lets_its_lease_run_out(local):
+    queue = local.queue("q", ttl=1)
+    queue.put_many("abc")
+    kept, forgotten = queue.get_many(2)
+    lease = kept._holder.lease
+    del forgotten
+    assert not lease.is_abandoned
+    kept.ack()
+    assert lease.is_abandoned
+    last = queue.get()
+    last.ack()
+    assert last._holder.lease is not lease
+    del queue, kept, last
+    until(lambda: not len(local._keeper._schedule))
+
+
+def test_a_cancelled_claim_lets_its_lease_run_out_and_tasks_share_a_handle(gateway, local):
+    async def use():
+        async with AsyncClient(gateway.address) as kv, kv.queue("q") as queue:
+            await queue.put_many(range(40))
+            await (await queue.get()).ack()
+            lease = queue._consumer._holder.lease
+            getting = asyncio.create_task(queue.get())
+            while not queue._consumer._holder.outstanding:
+                await asyncio.sleep(0)
+            getting.cancel()
+            await asyncio.wait([getting])
+            assert lease.is_abandoned
+            await lease.revoke()
+            queue._consumer.rewind()
+            seen = []
+
+            async def consume():
+                while message := await queue.get(timeout=0):
+                    async with message:
+                        seen.append(message.value)
+
+            await asyncio.gather(*(consume() for _ in range(4)))
+            assert sorted(seen) == list(range(1, 40))
+
+    asyncio.run(use())
+
+
+def test_the_largest_values_pass_through_every_state(kv):
+    queue, values = kv.queue("q", "pickle", max_attempts=2), [os.urandom(2**20 - 100) for _ in range(3)]
+    queue.put_many(values)
+    held = [queue.get_many() for _ in values]
+    queue.close()
+    for _ in held:
+        queue.get().nack("é" * 10_000)
+    assert queue.retry_dead() == 3
+    assert [queue.get().value for _ in values] == values
+
+
+def test_what_a_consumer_cannot_read_does_not_block_the_queue(local):
+    local.put("/etcray/queues/q/ready/0-by-hand", "not an item")
+    local.queue("q", "pickle").put(print)
+    queue = local.queue("q", max_attempts=1)
+    queue.put("good")
+    with pytest.raises(CodecError, match="holds a pickle"), queue.get() as message:
+        message.value()
+    assert queue.get().value == "good"
+    assert [one.error[:12] for one in queue.dead_letters()] == ["the value of", "CodecError: "]
+    queue.delete_dead()
+    assert not queue.dead_letters()
+
+
+def test_a_get_reads_a_bounded_range_of_a_long_queue(local, monkeypatch):
+    monkeypatch.setattr(queue_consumer, "WINDOW_ITEMS", 16)
+    monkeypatch.setattr(queue_consumer, "MAINTENANCE_SECONDS", 1_000.0)
+    queue, counts = local.queue("q"), []
+    for start in range(0, 400, 4):
+        queue.put_many(range(start, start + 4))
+    note = queue._consumer._note
+    queue._consumer._note = lambda context, page: counts.append(page.count) or note(context, page)
+    seen = []
+    while messages := queue.get_many(4, timeout=0):
+        seen += [message.value for message in messages]
+        queue.ack_many(messages)
+    assert seen == list(range(400))
+    assert sorted(counts)[len(counts) // 2] <= 32
+
+
+@pytest.mark.slow
+def test_compaction_keeps_a_busy_queue_within_the_quota(tmp_path):
+    def churn(queue):
+        for _ in range(400):
+            queue.put("x" * 50_000)
+            queue.get().ack()
+
+    options = {"--quota-backend-bytes": str(24 * 2**20)}
+    with EtcdCluster(tmp_path, members=1, options=options) as etcd, Client(etcd.endpoints) as kv:
+        churn(kv.queue("q", keep_revisions=20))
+        with pytest.raises(ExhaustedError, match="space exceeded"):
+            churn(kv.queue("q"))
+        kv.queue("q").delete()
+
+
+def test_the_command_line_lists_queues_and_retries_dead_letters(local):
+    def etcray(*words):
+        arguments = ["queue", *words, "--endpoints", local.endpoints[0]]
+        return CliRunner().invoke(app, arguments, catch_exceptions=False).stdout
+
+    mail = local.queue("mail/100%", max_attempts=1)
+    first, second, *_ = mail.put_many(range(5))
+    local.queue("mail").put(1, delay=60)
+    local.put("/etcray/queues/stray", "")
+    *failing, slow = mail.get_many(3)
+    for message in failing:
+        message.nack("no such\nmailbox")
+    listed = json.loads(etcray("ls", "--json"))["queues"]
+    counts = {one["name"]: [one[name] for name in ("ready", "delayed", "active", "dead")] for one in listed}
+    assert counts == {"mail": [0, 1, 0, 0], "mail/100%": [2, 0, 1, 2]}
+    assert [one["longest_active_seconds"] is None for one in listed] == [
+        one["name"] == "mail" for one in listed
+    ]
+    lines = [line.split() for line in etcray("stats", mail.name).splitlines()]
+    assert lines[1][:6] == ["mail/100%", "2", "0", "1", "2", "1"]
+    assert lines[4:] == [[one, "1", "no", "such", "mailbox"] for one in (first, second)]
+    assert etcray("retry", mail.name, first) == "retried 1 dead letter\n"
+    with pytest.raises(CommandFailedError, match="retried 0 of 1"):
+        etcray("retry", mail.name, slow.id)
+    assert json.loads(etcray("retry", mail.name, "--json"))["retried"] == 1
+    assert mail.stats().ready == 4
