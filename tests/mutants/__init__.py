@@ -22,9 +22,8 @@ limit counts as well: a mistake that makes everything stand still is one.
     python -m tests.mutants --list                the table of all, as Markdown
 
 Before, every named test is run once on the sources as they are, and must pass; from how long it took
-follows how long it may take with a mutant. `test_mutants`, which
-belongs to every run of the tests, checks that all mutants still fit and that all named tests exist, and
-runs a few of them for real.
+follows how long it may take with a mutant. `test_mutants` checks that all mutants still fit and that all
+named tests exist; with `--long` it also runs a few of them.
 
 Where to read what
 ------------------
