@@ -110,10 +110,6 @@ def tuned(stored: Tuning, durability: str | None, numbers: Mapping[str, int]) ->
         raise OptionsError(f"--tune {error}") from error
 
 
-def without_effect(transport: str | None, gateways_in: str | None, numbers: Iterable[str]) -> list[str]:
-    return unused_choices(gateways_in, numbers)
-
-
 def unused_choices(gateways_in: str | None, numbers: Iterable[str]) -> list[str]:
     """A line for each choice that is still taken, and changes nothing any more. Raises OptionsError for what
     never was one."""
