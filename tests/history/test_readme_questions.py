@@ -1,4 +1,4 @@
-"""The questions that the README and the history's page show, with their SQL and the output that it prints.
+"""The questions that the manual's SQL page shows, with their SQL and its output.
 
 The data is a small story of jobs, at fixed times, so that the output is the same each time. A question is a
 block of SQL and a block of text behind the mark `<!-- sql-question -->`.
@@ -19,7 +19,7 @@ from etcray_storage.history.store import HistoryStore
 from tests.history.model import Model, ask, open_store, table_of
 
 ROOT: Final = Path(__file__).parents[2]
-PAGES: Final = (ROOT / "README.md", ROOT / "actors/etcray/history/README.md")
+PAGES: Final = (ROOT / "actors/docs/sql.md",)
 QUESTION: Final = re.compile(r"<!-- sql-question -->.*?```sql\n(.*?)```\s*```text\n(.*?)```", re.DOTALL)
 QUESTIONS: Final = 5
 
@@ -73,7 +73,7 @@ def store(tmp_path: Path) -> Iterator[HistoryStore]:
     store.close()
 
 
-def test_the_readme_shows_what_its_questions_print(store: HistoryStore) -> None:
+def test_the_manual_shows_what_its_questions_print(store: HistoryStore) -> None:
     shown = [one for page in PAGES for one in questions(page.read_text())]
     assert len(shown) == QUESTIONS
     for question in shown:

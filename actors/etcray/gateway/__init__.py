@@ -6,7 +6,7 @@ Any etcd v3 client works: gRPC over HTTP/2 for the API, plain HTTP/1.1 or 2 for 
 /health, /livez, /readyz, /version, /metrics, /sql, /tree and /watchers, told apart by a connection's first
 bytes. A write is applied exactly once, also when the leader dies while it is on its way. A linearizable read
 sees every write that was answered before it was sent. A gateway keeps nothing that matters: it may die at any
-moment, and clients go to another one. README.md, beside this file, has its limits and what differs from etcd.
+moment, and clients go to another one. The manual lists its limits and its differences from etcd.
 
 How a request travels
 ---------------------

@@ -1,0 +1,77 @@
+"""CPU time and memory of a cluster without clients, including the Ray instance that it starts.
+
+    python -m etcray_bench.idle                       # the default: three members, a gateway, the history
+    python -m etcray_bench.idle --nodes 1             # any options of `etcray up`
+
+Memory is the proportional set size, which divides shared pages among their processes, so it can be summed.
+"""
+
+from __future__ import annotations
+
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Final
+
+from etcray.launching.processes import stat_fields
+from etcray_bench.etcd import free_ports
+from etcray_bench.processes import cpu_seconds
+
+START_SECONDS_MAX: Final = 180.0
+SETTLE_SECONDS: Final = 20.0
+MEASURE_SECONDS: Final = 30.0
+ETCRAY: Final = (sys.executable, "-m", "etcray.cli")
+
+
+def process_tree(root: int) -> list[int]:
+    """The process and all its descendants."""
+    ids = [int(path.name) for path in Path("/proc").glob("[0-9]*")]
+    parents = {one: int(fields[1]) for one in ids if (fields := stat_fields(one))}
+    found = [root]
+    for parent in found:
+        found += [one for one in parents if parents[one] == parent]
+    return found
+
+
+def proportional_mib(process_id: int) -> float:
+    """0 once the process is gone."""
+    try:
+        text = Path(f"/proc/{process_id}/smaps_rollup").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return 0.0
+    return sum(map(int, re.findall(r"^Pss: +(\d+) kB", text, re.MULTILINE))) / 1024
+
+
+def _wait_until_serving(up: subprocess.Popen[bytes], endpoint: str) -> None:
+    deadline = time.monotonic() + START_SECONDS_MAX
+    while subprocess.run([*ETCRAY, "get", "idle", "--endpoints", endpoint], capture_output=True).returncode:
+        if up.poll() is not None or time.monotonic() > deadline:
+            sys.exit(f"the cluster did not start; exit code {up.returncode}")
+
+
+def main() -> None:
+    (port,) = free_ports(1)
+    endpoint = f"127.0.0.1:{port}"
+    with tempfile.TemporaryDirectory(prefix="etcray-idle-") as directory:
+        options = ["--name", f"idle-{port}", "--listen", endpoint, "--data-dir", directory, *sys.argv[1:]]
+        up = subprocess.Popen([*ETCRAY, "up", *options], stdout=subprocess.DEVNULL)
+        try:
+            _wait_until_serving(up, endpoint)
+            time.sleep(SETTLE_SECONDS)
+            before = {one: cpu_seconds(one) for one in process_tree(up.pid)}
+            time.sleep(MEASURE_SECONDS)
+            processes = process_tree(up.pid)
+            cores = sum(cpu_seconds(one) - before.get(one, 0.0) for one in processes) / MEASURE_SECONDS
+            memory = sum(map(proportional_mib, processes))
+            print(f"{len(processes)} processes, {memory:,.0f} MiB, {cores:.0%} of one core")
+        finally:
+            up.send_signal(signal.SIGINT)
+            up.wait()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,159 @@
+"""The reference of commands and of the options of `etcray up`."""
+
+from __future__ import annotations
+
+import inspect
+from collections import Counter
+from enum import Enum
+from typing import Literal, get_args, get_origin, get_type_hints
+
+import typer.main
+
+from etcray.cli import etcd_flags
+from etcray.cli.configuration import CONFIG_FILE, NOT_OPTIONS, PREFIXES
+from etcray.cli.main import app
+from etcray.tuning import DEFAULT_TUNING, KNOBS
+from tests.manual.markdown import anchor, code, line, table
+
+COMMON_COMMANDS_MIN = 8
+"""An option that so many commands share is described once."""
+HEADINGS = ("Option", "Default", "Description")
+PLACEHOLDERS = {int: "INTEGER", float: "NUMBER"}
+
+
+def all_commands(command=None, name="etcray"):
+    """Commands and groups by their full names, including those from entry points."""
+    command = command or typer.main.get_command(app)
+    found = {name: command}
+    for child in sorted(command.list_commands(None)) if is_group(command) else ():
+        found |= all_commands(command.get_command(None, child), f"{name} {child}")
+    return found
+
+
+def is_group(command):
+    return hasattr(command, "list_commands")
+
+
+def is_option(parameter):
+    return parameter.param_type_name == "option"
+
+
+def _visible(command):
+    return [parameter for parameter in command.params if not parameter.hidden]
+
+
+def _placeholder(command, parameter):
+    """From the annotation: typer's own names for types differ between its versions."""
+    if parameter.metavar:
+        return parameter.metavar
+    if not is_option(parameter):
+        return parameter.name.upper()
+    kind = get_type_hints(inspect.unwrap(command.callback))[parameter.name]
+    while get_args(kind) and get_origin(kind) is not Literal:
+        kind = get_args(kind)[0]
+    if get_origin(kind) is Literal:
+        return f"[{'|'.join(get_args(kind))}]"
+    if issubclass(kind, Enum):
+        return f"[{'|'.join(member.value for member in kind)}]"
+    return PLACEHOLDERS.get(kind, "TEXT")
+
+
+def _name(command, parameter):
+    if not is_option(parameter):
+        return code(_placeholder(command, parameter))
+    *names, last = (*parameter.opts, *parameter.secondary_opts)
+    return code(*names, last if parameter.is_flag else f"{last} {_placeholder(command, parameter)}")
+
+
+def _default(parameter):
+    value = parameter.default.value if isinstance(parameter.default, Enum) else parameter.default
+    if value is True:
+        return code(parameter.opts[0])
+    return "" if value is None or value is False or value == "" else code(value)
+
+
+def _row(command, parameter):
+    variables = [parameter.envvar] if isinstance(parameter.envvar, str) else parameter.envvar
+    environment = f" Environment: {code(*variables)}." if variables else ""
+    return _name(command, parameter), _default(parameter), line(parameter.help or "") + environment
+
+
+def _paragraphs(text):
+    return [line(paragraph) for paragraph in inspect.cleandoc(text or "").split("\n\n") if paragraph]
+
+
+def _usage(name, command):
+    words = [name, "[OPTIONS]"]
+    for parameter in command.params:
+        if not is_option(parameter):
+            word = _placeholder(command, parameter) + "..." * (parameter.nargs == -1)
+            words.append(word if parameter.required else f"[{word}]")
+    return f"```text\n{' '.join(words)}\n```"
+
+
+def _section(name, command, common):
+    parts = [f"## {name}", _usage(name, command), *_paragraphs(command.help), *_paragraphs(command.epilog)]
+    if name == "etcray up":
+        return [*parts, "See [Options of `etcray up`](options.md)."]
+    rows = {_row(command, one): one for one in _visible(command) if is_option(one) or one.help}
+    if own := [row for row in rows if row not in common]:
+        parts.append(table(HEADINGS, own))
+    if shared := [parameter.opts[0] for row, parameter in rows.items() if row in common]:
+        parts.append(f"[Common options](#common-options): {code(*shared)}.")
+    return parts
+
+
+def commands_page():
+    commands = {name: one for name, one in all_commands().items() if not is_group(one) and not one.hidden}
+    counts = Counter(_row(one, option) for one in commands.values() for option in _visible(one))
+    common = [row for row, count in counts.items() if count >= COMMON_COMMANDS_MIN and row[0][:2] == "`-"]
+    index = [(f"[{name}](#{anchor(name)})", _paragraphs(one.help)[0]) for name, one in commands.items()]
+    return [
+        "# Commands",
+        ("`etcray COMMAND --help` prints the same information, and `etcray --version` the version. Exit "
+        "codes: 0 on success, 1 if the operation failed, 2 for an invalid command line."),
+        table(("Command", "Description"), index),
+        "## Common options",
+        table(HEADINGS, sorted(common)),
+        *(part for name, command in commands.items() for part in _section(name, command, common)),
+    ]
+
+
+def _variable(parameter):
+    name = parameter.opts[0].removeprefix("--")
+    if name in NOT_OPTIONS and name != CONFIG_FILE:
+        return ""
+    return code(PREFIXES[0] + name.replace("-", "_").upper())
+
+
+def _flags(names):
+    return code(*(f"--{name}" for name in sorted(names))) + "."
+
+
+def options_page():
+    up = all_commands()["etcray up"]
+    options = [(*_row(up, parameter), _variable(parameter)) for parameter in _visible(up)]
+    knobs = [
+        (code(name), f"{getattr(DEFAULT_TUNING, name):,}", f"{least:,} to {most:,}")
+        for name, (least, most) in KNOBS.items()
+    ]
+    replaced = [(code(f"--{name}"), line(advice)) for name, advice in etcd_flags.ELSEWHERE.items()]
+    return [
+        "# Options of `etcray up`",
+        (f"Each environment variable also works with the prefix `{PREFIXES[1]}` instead of `{PREFIXES[0]}`. "
+        "In a configuration file, the key is the option without its leading dashes. See "
+        '[Configuration](../configuration.md) for their precedence. "As stored" means the value from the '
+        "previous start of the same cluster."),
+        table((*HEADINGS, "Environment variable"), options),
+        "## Tuning parameters",
+        "Set with `--tune NAME=VALUE`.",
+        table(("Name", "Default", "Range"), knobs),
+        "## etcd flags",
+        (f"The options above that etcd also has keep etcd's names. `--{etcd_flags.LISTEN}` is accepted in "
+        "place of `--listen`, with one URL. The prefix `experimental-` is ignored."),
+        "### Ignored with a warning",
+        _flags(etcd_flags.NO_USE),
+        "### Rejected",
+        "These restrict access, so ignoring them would be unsafe: " + _flags(etcd_flags.GUARDS),
+        table(("Flag", "Error"), replaced),
+    ]

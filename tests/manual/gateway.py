@@ -1,0 +1,132 @@
+"""The reference of HTTP routes and of metrics."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import re
+from unittest import mock
+
+import msgspec
+from msgspec import inspect as types
+
+from etcray.gateway.grpc.tally import Tally
+from etcray.gateway.http.listener import Traffic
+from etcray.gateway.json.routes import ROUTES
+from etcray.gateway.metrics.of_gateway import add_gateway
+from etcray.gateway.metrics.of_history import add_history
+from etcray.gateway.metrics.of_member import add_member
+from etcray.gateway.metrics.text import Page
+from etcray.gateway.routes import HttpRoutes
+from etcray.gateway.server import GatewayServer
+from etcray.gateway.status import GatewayCounters
+from etcray.history.api import HistoryStatus
+from etcray.member.api import MemberStatus
+from tests.manual.markdown import code, line, table
+from tests.metrics.reading import read_page
+
+DESCRIPTIONS = {
+    "/health": "200 if there is a leader, no alarm is active and a read succeeds; otherwise 503. "
+    "Parameters: `serializable=true`, `exclude=ALARM`.",
+    "/livez": "Liveness probe: runs the checks below. Parameters: `verbose`, `exclude=CHECK`.",
+    "/livez/serializable_read": "A serializable read succeeds.",
+    "/readyz": "Readiness probe: runs the checks below. Parameters: `verbose`, `exclude=CHECK`.",
+    "/readyz/data_corruption": "No CORRUPT alarm is active.",
+    "/readyz/serializable_read": "A serializable read succeeds.",
+    "/readyz/linearizable_read": "A linearizable read succeeds.",
+    "/readyz/non_learner": "A voting member responds.",
+    "/version": "The etcd version whose API is served.",
+    "/metrics": "[Prometheus metrics](metrics.md) of this gateway and of the member behind this port.",
+    "/metrics/": "`members/ID`, `gateway` and `history`: the metrics of one actor. `targets`: all of these, "
+    "for [Prometheus service discovery](../monitoring.md#prometheus).",
+    "/sql": "[Run a SQL query](../http-api.md#sql-queries).",
+    "/tree": "[List one level of the key tree](../http-api.md#key-tree).",
+    "/watchers": "[Count this gateway's watchers by prefix](../http-api.md#watcher-counts).",
+    "/cluster": "[Cluster status and recent events](../http-api.md#cluster-status).",
+    "/cluster/changes": "[Change the membership](../http-api.md#membership-changes).",
+}
+"""Add a line here for each new route."""
+
+
+def _registered_routes():
+    """Methods by path, as a gateway registers them."""
+
+    async def create():
+        server = GatewayServer(1, {}, [], random.Random(1))
+        await server.stop(0)
+
+    with mock.patch.object(HttpRoutes, "add") as add:
+        asyncio.run(create())
+    return {call.args[1]: call.args[0] for call in add.call_args_list}
+
+
+def http_page():
+    routes = _registered_routes()
+    assert routes.keys() == DESCRIPTIONS.keys(), f"update DESCRIPTIONS: {routes.keys() ^ DESCRIPTIONS.keys()}"
+    own = [(methods, code(path), DESCRIPTIONS[path]) for path, methods in routes.items()]
+    return [
+        "# HTTP routes",
+        ("Every gateway serves these routes and gRPC on its client port, and the [console](../console.md) at "
+        "`/` and `/console/`. [HTTP API](../http-api.md) has examples."),
+        "## Health, metrics and etcray's own routes",
+        table(("Methods", "Path", "Description"), own),
+        "## etcd's JSON API",
+        "All are POST, with the request message as the body. `/v3beta/` is an alias of `/v3/`.",
+        table(("Path", "gRPC method"), [(code(path), code(route.rpc)) for path, route in ROUTES.items()]),
+    ]
+
+
+def _filled(kind):
+    """A value of that msgspec type in which nothing is empty, so that optional metrics appear too."""
+    match kind:
+        case types.StructType():
+            return kind.cls(**{field.name: _filled(field.type) for field in kind.fields})
+        case types.UnionType():
+            return _filled(next(one for one in kind.types if not isinstance(one, types.NoneType)))
+        case types.NamedTupleType():
+            return kind.cls(*(_filled(field.type) for field in kind.fields))
+        case types.TupleType():
+            return tuple(_filled(item) for item in kind.item_types)
+        case types.CollectionType():
+            return (_filled(kind.item_type),)
+        case types.EnumType():
+            return next(iter(kind.cls))
+        case types.StrType():
+            return "x"
+        case types.BytesType():
+            return b"x"
+    return 1
+
+
+def _metrics(add, *arguments):
+    page = Page()
+    add(page, *arguments)
+    text = page.encode().decode()
+    descriptions = dict(re.findall(r"^# HELP (\S+) (.*)", text, re.MULTILINE))
+    rows = [
+        (code(name), family.kind, code(*sorted(family.label_names - {"le"})), line(descriptions[name]))
+        for name, family in sorted(read_page(text).items())
+    ]
+    return table(("Metric", "Type", "Labels", "Description"), rows)
+
+
+def metrics_page():
+    member, counters, history = (
+        _filled(msgspec.inspect.type_info(kind)) for kind in (MemberStatus, GatewayCounters, HistoryStatus)
+    )
+    tally = Tally()
+    tally.begin()
+    return [
+        "# Metrics",
+        ("Metrics with etcd's names have etcd's meaning; etcray's own begin with `etcray_`. See "
+        "[Monitoring](../monitoring.md) for scraping and alerts."),
+        "## Members",
+        "At `/metrics/members/ID` and `/metrics`.",
+        _metrics(add_member, member, member.counts),
+        "## Gateways",
+        "At `/metrics/gateway`, which also has the `process_` metrics above, and at `/metrics`.",
+        _metrics(add_gateway, counters, Traffic(), {"/service/method": tally}),
+        "## History",
+        "At `/metrics/history`.",
+        _metrics(add_history, history),
+    ]
