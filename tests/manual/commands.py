@@ -110,8 +110,10 @@ def commands_page():
     index = [(f"[{name}](#{anchor(name)})", _paragraphs(one.help)[0]) for name, one in commands.items()]
     return [
         "# Commands",
-        ("`etcray COMMAND --help` prints the same information, and `etcray --version` the version. Exit "
-        "codes: 0 on success, 1 if the operation failed, 2 for an invalid command line."),
+        (
+            "`etcray COMMAND --help` prints the same information, and `etcray --version` the version. Exit "
+            "codes: 0 on success, 1 if the operation failed, 2 for an invalid command line."
+        ),
         table(("Command", "Description"), index),
         "## Common options",
         table(HEADINGS, sorted(common)),
@@ -140,17 +142,21 @@ def options_page():
     replaced = [(code(f"--{name}"), line(advice)) for name, advice in etcd_flags.ELSEWHERE.items()]
     return [
         "# Options of `etcray up`",
-        (f"Each environment variable also works with the prefix `{PREFIXES[1]}` instead of `{PREFIXES[0]}`. "
-        "In a configuration file, the key is the option without its leading dashes. See "
-        '[Configuration](../configuration.md) for their precedence. "As stored" means the value from the '
-        "previous start of the same cluster."),
+        (
+            f"Each variable also works with the prefix `{PREFIXES[1]}` instead of `{PREFIXES[0]}`. "
+            "In a configuration file, the key is the option without its leading dashes. See "
+            '[Configuration](../configuration.md) for their precedence. "As stored" means the value from the '
+            "previous start of the same cluster."
+        ),
         table((*HEADINGS, "Environment variable"), options),
         "## Tuning parameters",
         "Set with `--tune NAME=VALUE`.",
         table(("Name", "Default", "Range"), knobs),
         "## etcd flags",
-        (f"The options above that etcd also has keep etcd's names. `--{etcd_flags.LISTEN}` is accepted in "
-        "place of `--listen`, with one URL. The prefix `experimental-` is ignored."),
+        (
+            f"The options above that etcd also has keep etcd's names. `--{etcd_flags.LISTEN}` is accepted in "
+            "place of `--listen`, with one URL. The prefix `experimental-` is ignored."
+        ),
         "### Ignored with a warning",
         _flags(etcd_flags.NO_USE),
         "### Rejected",

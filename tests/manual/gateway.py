@@ -66,8 +66,10 @@ def http_page():
     own = [(methods, code(path), DESCRIPTIONS[path]) for path, methods in routes.items()]
     return [
         "# HTTP routes",
-        ("Every gateway serves these routes and gRPC on its client port, and the [console](../console.md) at "
-        "`/` and `/console/`. [HTTP API](../http-api.md) has examples."),
+        (
+            "Every gateway serves these routes and gRPC on its port, and the [console](../console.md) at "
+            "`/` and `/console/`. [HTTP API](../http-api.md) has examples."
+        ),
         "## Health, metrics and etcray's own routes",
         table(("Methods", "Path", "Description"), own),
         "## etcd's JSON API",
@@ -118,8 +120,10 @@ def metrics_page():
     tally.begin()
     return [
         "# Metrics",
-        ("Metrics with etcd's names have etcd's meaning; etcray's own begin with `etcray_`. See "
-        "[Monitoring](../monitoring.md) for scraping and alerts."),
+        (
+            "Metrics with etcd's names have etcd's meaning; etcray's own begin with `etcray_`. See "
+            "[Monitoring](../monitoring.md) for scraping and alerts."
+        ),
         "## Members",
         "At `/metrics/members/ID` and `/metrics`.",
         _metrics(add_member, member, member.counts),

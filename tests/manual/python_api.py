@@ -112,11 +112,15 @@ def python_page():
     ]
     return [
         "# Python API",
-        (f"Import {code(*sorted(etcray.__all__))} from `etcray`, and everything else from `etcray.client`. "
-        "See [Python client](../python-client.md) and [Ray programs](../ray-programs.md) for examples."),
+        (
+            f"Import {code(*sorted(etcray.__all__))} from `etcray`, and the rest from `etcray.client`. "
+            "See [Python client](../python-client.md) and [Ray programs](../ray-programs.md) for examples."
+        ),
         ", ".join(f"[{name}](#{anchor(name)})" for name in (*classes, "Exceptions")) + ".",
-        (f"The asyncio classes {code(*twins)} have the same methods as the classes without `Async`, as "
-        "coroutines, and are used with `async with` and `async for`."),
+        (
+            f"The asyncio classes {code(*twins)} have the same methods as the classes without `Async`, as "
+            "coroutines, and are used with `async with` and `async for`."
+        ),
         *(part for name, kind in classes.items() for part in _section(name, kind)),
         "## Exceptions",
         table(("Exception", "Base", "Meaning"), error_rows),

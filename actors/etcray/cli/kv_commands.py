@@ -44,8 +44,10 @@ def get(
     print_value_only: Annotated[
         bool, typer.Option("--print-value-only", help="Print only the values.")
     ] = False,
-    sort_by: Annotated[SortBy, typer.Option("--sort-by", case_sensitive=False)] = SortBy.KEY,
-    order: Annotated[Order, typer.Option("--order", case_sensitive=False)] = Order.ASCEND,
+    sort_by: Annotated[
+        SortBy, typer.Option("--sort-by", case_sensitive=False, help="Sort target.")
+    ] = SortBy.KEY,
+    order: Annotated[Order, typer.Option("--order", case_sensitive=False, help="Sort order.")] = Order.ASCEND,
     consistency: Annotated[
         Consistency,
         typer.Option("--consistency", help="l: linearizable. s: serializable (faster, may be stale)."),
