@@ -9,9 +9,12 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from typer.testing import CliRunner
 
+from etcray.cli.main import app
 from etcray.errors import OptionsError
 from etcray.launching import restoring, state_file
+from etcray.launching.launch import launch
 from etcray.launching.options import LaunchOptions, check_options
 from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.spec import ClusterSpec, Timing
@@ -175,6 +178,30 @@ def test_the_next_launch_finishes_moving_the_history(store, tmp_path, monkeypatc
     restoring.clear(directory)
     assert sorted(path.name for path in directory.iterdir()) == ["history", "member1"]
     assert state_file.load(directory, "here") == spec
+
+
+class Restored(Exception):
+    pass
+
+
+def test_the_flags_of_up_reach_the_restore(store: HistoryStore, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path / "run"))
+    told: list[str] = []
+
+    def tell(line: str) -> None:
+        told.append(line)
+        if "--no-history" in line:
+            raise Restored
+
+    monkeypatch.setattr("etcray.cli.up.run", lambda options, *_, **__: launch(options, tell))
+    back_up(store, tmp_path / "b", 5_000)
+    (tmp_path / "b" / "backup-00000002.json").write_text("half")
+    words = ["up", f"--data-dir={tmp_path}", "--listen=127.0.0.1:0", f"--from-backup={tmp_path / 'b'}"]
+    words += ["--bump-revision=100", "--mark-compacted", "--no-history"]
+    assert "Pass --accept-data-loss" in str(CliRunner().invoke(app, words).exception)
+    assert isinstance(CliRunner().invoke(app, [*words, "--accept-data-loss"]).exception, Restored)
+    assert "warning: backup-00000002.json is damaged" in told
+    assert "bumped the revision to 155 and marked it compacted" in told
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""What `etcray up` may be told, and what a launch makes of it. `launching` has the meaning of each option."""
+"""The options of `etcray up`, and their conversion to `LaunchOptions`."""
 
 from __future__ import annotations
 
@@ -31,66 +31,69 @@ ValueT = TypeVar("ValueT")
 
 
 def _option(metavar: str | None, text: str | None, *names: str, hidden: bool = False) -> Any:
-    """Named as its field is, unless there are `names`. None: it was not said."""
+    """An option named after its field, unless `names` are given. Its value is None if it was left out."""
     return typer.Option(None, *names, metavar=metavar, help=text, show_default=False, hidden=hidden)
 
 
 @dataclass(frozen=True)
 class Launch(Options):
-    """By the names of `LaunchOptions`. The numbers of `tune` are those of `etcray.tuning`."""
+    """Fields are named as in `LaunchOptions`."""
 
-    nodes: int | None = _option(None, "Members: 1, 3, 5 or 7. Default: as stored, or 3.")
+    nodes: int | None = _option(None, "Number of voting members: 1, 3, 5 or 7. Default: as stored, or 3.")
     gateways: int | None = _option(
         None,
-        "Gateways, on consecutive ports; in a joined Ray cluster on so many of its machines at most. "
-        "Default: one, or one on each machine.",
+        "Number of gateways, on consecutive ports. In a joined Ray cluster, the maximum number of machines "
+        "that get one. Default: 1, or one per machine.",
     )
     name: Name = "default"
     data_dir: DataDirectory = "./etcray-data"
     address: Address = None
     listen: str | None = _option(
         "HOST:PORT",
-        "Of the first gateway. Default: 127.0.0.1:2379, or in a joined Ray cluster port 2379 of each "
-        "machine's own address; :PORT changes the port alone.",
+        "Address of the first gateway; :PORT changes only the port. Default: 127.0.0.1:2379, or in a joined "
+        "Ray cluster port 2379 on each machine's own address.",
     )
     advertise_client_urls: str | None = _option(
-        "URL,...", "What clients are told, gateway by gateway. Default: where this Ray's machines reach them."
+        "URL,...", "Client URLs to advertise, one per gateway. Default: their addresses in the Ray cluster."
     )
     replace_after: float | None = _option(
-        "SECONDS", "Replace a member whose Ray node is gone for so long; 0: never. Default: as stored, or 60."
+        "SECONDS",
+        "Replace a member after its Ray node has been gone this long; 0 disables replacement. Default: as "
+        "stored, or 60.",
     )
     history: Annotated[
         bool,
         typer.Option(
             "--history/--no-history",
-            help="Keep all revisions for SQL. Each member keeps what is compacted before the history has "
-            f"read it: for {show_seconds(HISTORY_UNREAD_SECONDS_MAX)}, up to "
+            help="Keep all revisions for SQL and backups. Members retain compacted revisions until the "
+            f"history has read them, for at most {show_seconds(HISTORY_UNREAD_SECONDS_MAX)} and "
             f"{show_bytes(HISTORY_UNREAD_BYTES_MAX)}.",
         ),
     ] = True
     audit: str | None = _option(
         "BYTES",
-        "Note who asks the gateways for what, in the table requests, and keep the newest: 256M, 10G, or "
+        "Record client requests in the SQL table `requests`, keeping this much of the newest: 256M, 10G, or "
         "off. Default: as stored, or off.",
     )
     quota_backend_bytes: str | None = _option(
         None,
-        "Keys may take so much of a member's disk, then puts are refused: 8G, or off. Default: as "
-        "stored, or 2G.",
+        "Raise the NOSPACE alarm and refuse puts when a member's data exceeds this size: 8G, or off. "
+        "Default: as stored, or 2G.",
     )
     auto_compaction_mode: str | None = _option(
-        "[periodic|revision]", "What --auto-compaction-retention counts. Default: periodic."
+        "[periodic|revision]",
+        "Whether --auto-compaction-retention is a duration or a number of revisions. Default: periodic.",
     )
     auto_compaction_retention: str | None = _option(
         None,
-        "Compact what is older: 1h30m, or a number of hours; or all but so many revisions; 0: never. "
-        "SQL keeps what is compacted. Default: as stored, or 0.",
+        "What automatic compaction keeps: a duration (1h30m, or a number of hours) or a number of revisions; "
+        "0 disables it. Compacted revisions remain in SQL. Default: as stored, or 0.",
     )
-    dashboard: Annotated[bool, typer.Option("--dashboard", help="With Ray's dashboard.")] = False
+    dashboard: Annotated[bool, typer.Option("--dashboard", help="Start Ray's dashboard.")] = False
     durability: str | None = _option(
         "[synced|written]",
-        "An acknowledged write is on the disks of a majority, or only handed to their operating "
-        "systems: a power loss can lose it then. Default: as stored, or synced.",
+        "synced: a write is acknowledged once a majority has it on disk. written: once it is in their page "
+        "cache, so a power loss can lose it. Default: as stored, or synced.",
     )
     transport: str | None = _option(
         "[ray|direct]",
@@ -98,81 +101,107 @@ class Launch(Options):
         "sockets of their own, which are faster. Default: as stored, or ray.",
     )
     gateways_in: str | None = _option(
-        "[actors|members]", "Without effect: gateways run beside members.", hidden=True
+        "[actors|members]", "Ignored: gateways are always actors of their own.", hidden=True
     )
     tune: list[str] | None = _option(
         "NAME=VALUE",
-        "A number for experiments; may be repeated. Names: gateway_batches_in_flight, "
+        "Set a tuning parameter for experiments; may be repeated. Names: gateway_batches_in_flight, "
         "gateway_batch_requests, gateway_batch_bytes, gateway_read_batches_in_flight, "
         "gateway_read_batch_requests, appends_in_flight, append_bytes. Default: as stored.",
     )
     heartbeat_interval: int | None = _option(
         "MILLISECONDS",
-        "How often followers hear the leader. More where members are far apart. Default: as stored, or 100.",
+        "Interval of the leader's heartbeats. Raise it if members are far apart. Default: as stored, or 100.",
     )
     election_timeout: int | None = _option(
         "MILLISECONDS",
-        "A leader that is silent for longer is replaced; at least five heartbeats. `etcray logs` says "
-        "why the leader changed. Default: as stored, or 600.",
-    )
-    from_snapshot: str | None = _option(
-        "FILE",
-        "Begin a new cluster with what `etcdctl snapshot save` saved, or with an etcd's member/snap/db.",
+        "How long followers wait for the leader before an election; at least five heartbeat intervals. "
+        "`etcray logs` shows why the leader changed. Default: as stored, or 600.",
     )
     members_on: str | None = _option(
         "NODE,...",
-        "Ray nodes that may have members: names, addresses, labels as KEY=VALUE, or resources. Default: "
-        "as stored, or any.",
+        "Ray nodes that may host members, by name, address, label (KEY=VALUE) or resource. Default: as "
+        "stored, or any.",
     )
-    gateways_on: str | None = _option("NODE,...", "As --members-on, for gateways.")
+    gateways_on: str | None = _option("NODE,...", "Ray nodes that may host gateways, as for --members-on.")
     zone_label: str | None = _option(
         "KEY",
-        "The label of Ray nodes that names their zone: members are spread over zones first. Default: as "
-        "stored, or Ray's own, ray.io/availability-zone.",
+        "The Ray node label that names a node's zone. Members are spread over zones first. Default: as "
+        "stored, or ray.io/availability-zone.",
     )
     leader_on: str | None = _option(
-        "NODE,...", "As --members-on: one of the members there leads, as long as any serves."
+        "NODE,...", "Prefer a leader on these Ray nodes, given as for --members-on."
     )
     replicas: int | None = _option(
         "N",
-        "So many members more, without a vote: they answer serializable reads of clients on their "
+        "Number of additional non-voting members, which serve serializable reads to clients on their "
         "machines. Default: as stored, or 0.",
     )
+    from_snapshot: str | None = _option(
+        "FILE",
+        "Restore a new cluster from a file of `etcdctl snapshot save` (plain, gzip or zip), or from a "
+        "stopped etcd's member/snap/db.",
+    )
+    bump_revision: Annotated[
+        int,
+        typer.Option(
+            metavar="N",
+            help="When restoring, add N to the revision, so that clients never see it decrease. Requires "
+            "--mark-compacted.",
+            show_default=False,
+        ),
+    ] = 0
+    mark_compacted: Annotated[
+        bool,
+        typer.Option(
+            "--mark-compacted",
+            help="Mark the bumped revision as compacted, so that watchers of the old cluster list again.",
+        ),
+    ] = False
+    accept_data_loss: Annotated[
+        bool,
+        typer.Option(
+            "--accept-data-loss", help="Restore an older state if the newest backup or snapshot is damaged."
+        ),
+    ] = False
 
 
 @dataclass(frozen=True)
 class Kept(Options):
-    """Of the history, of its backups, and below prefixes."""
+    """History retention, prefix quotas and backups."""
 
     history_retention_age: str | None = _option(
-        None,
-        "Keep what is younger: 90d, 12h, 30m, 45s; off: of any age. Default: as stored, or off; so are "
-        "the next two.",
+        None, "Drop history older than this: 90d, 12h, 30m, 45s, or off. Default: as stored, or off."
     )
-    history_retention_revisions: str | None = _option(None, "Keep so many revisions, or off.")
-    history_retention_bytes: str | None = _option(None, "Keep so much: 500M, 20G, or off.")
+    history_retention_revisions: str | None = _option(
+        None, "Keep this many revisions of history, or off. Default: as stored, or off."
+    )
+    history_retention_bytes: str | None = _option(
+        None, "Keep this much history: 500M, 20G, or off. Default: as stored, or off."
+    )
     quota_prefix: list[str] | None = _option(
         "PREFIX=SIZE",
-        "Keys below it may take so much, with values: /jobs/=500M, or /jobs/=off; may be repeated. "
+        "Limit the size of the keys and values under a prefix: /jobs/=500M, or /jobs/=off; may be repeated. "
         "Default: as stored.",
     )
     from_backup: str | None = _option(
-        "DIR",
-        "Begin a new cluster with what `etcray backup` saved: the newest, or as of --at, --at-revision.",
+        "DIR", "Restore a new cluster from a directory of `etcray backup`. See --at and --at-revision."
     )
-    at: str | None = _option("TIME", "As the cluster was then: '2026-12-20 11:55'.")
-    at_revision: int | None = _option("REVISION", "As it was at this revision.")
+    at: str | None = _option("TIME", "Restore to this time: '2026-12-20 11:55'. Default: the newest backup.")
+    at_revision: int | None = _option("REVISION", "Restore to this revision.")
     backup_dir: str | None = _option(
         "DIR",
-        "Back up the history there, on its machine, again and again; off: no more. Default: as stored, "
-        "or off.",
+        "Make scheduled backups in this directory, on the machine that runs the history; off stops them. "
+        "Default: as stored, or off.",
     )
-    backup_every: str | None = _option(None, "How often: 15m, 1h, 1d. Default: as stored, or 1h.")
-    backup_keep: str | None = _option(None, "So many backups stay, or off: all. Default: as stored, or 24.")
+    backup_every: str | None = _option(None, "Backup interval: 15m, 1h, 1d. Default: as stored, or 1h.")
+    backup_keep: str | None = _option(
+        None, "Number of backups to keep, or off to keep all. Default: as stored, or 24."
+    )
 
     @property
     def retention(self) -> dict[str, Any]:
-        """As a launch takes it. Raises OptionsError."""
+        """Fields of `LaunchOptions`. Raises OptionsError."""
         return {
             "history_retention_seconds": _limit(self, "history_retention_age", parse_seconds),
             "history_retention_revisions": _limit(self, "history_retention_revisions", parse_count),
@@ -181,7 +210,7 @@ class Kept(Options):
 
     @property
     def backup_moment(self) -> BackupMoment | None:
-        """With what a new cluster is to begin. Raises OptionsError."""
+        """Raises OptionsError."""
         from etcray.launching.restoring import BackupMoment
 
         if self.from_backup is None:
@@ -203,49 +232,52 @@ class Kept(Options):
 
 @dataclass(frozen=True)
 class Certificates(Options):
-    """Of gateways and their clients, by the names of `ClientTlsOptions`."""
+    """Client TLS. Fields are named as in `ClientTlsOptions`."""
 
     cert_file: str | None = _option(
         "FILE",
-        "Clients speak TLS with this certificate, in PEM. Read anew when it changes. Default of all that "
-        "is about TLS: as stored, or off.",
+        "Serve TLS with this PEM certificate, which is reloaded when it changes. Default of all TLS options: "
+        "as stored, or off.",
     )
-    key_file: str | None = _option("FILE", "Its key.")
-    auto_tls: bool | None = _option(None, "Each machine makes a certificate itself.", "--auto-tls")
-    trusted_ca_file: str | None = _option("FILE", "Clients need a certificate from these authorities.")
+    key_file: str | None = _option("FILE", "The private key of --cert-file.")
+    auto_tls: bool | None = _option(None, "Serve TLS with a generated certificate per machine.", "--auto-tls")
+    trusted_ca_file: str | None = _option("FILE", "Require client certificates issued by these CAs.")
     client_cert_auth: bool | None = _option(
-        None, "Clients need a certificate from any authority that the machine trusts.", "--client-cert-auth"
+        None,
+        "Require client certificates. Without --trusted-ca-file, the system's CAs are trusted.",
+        "--client-cert-auth",
     )
     client_cert_allowed_hostname: str | None = _option(
-        "HOST,...", "One of these is in the client's certificate."
+        "HOST,...", "Accept only client certificates for one of these host names."
     )
-    client_crl_file: str | None = _option("FILE", "Those that were revoked.")
-    tls_min_version: str | None = _option("[TLS1.2|TLS1.3]", "Default: TLS1.2.")
-    tls_max_version: str | None = _option("[TLS1.2|TLS1.3]", None)
-    cipher_suites: str | None = _option("NAME,...", "Of TLS 1.2, by etcd's names.")
-    client_cert_file: str | None = _option("FILE", "What Cluster.client() shows. Default: --cert-file.")
-    client_key_file: str | None = _option("FILE", "Its key.")
+    client_crl_file: str | None = _option("FILE", "Revocation list for client certificates.")
+    tls_min_version: str | None = _option("[TLS1.2|TLS1.3]", "Minimum TLS version. Default: TLS1.2.")
+    tls_max_version: str | None = _option("[TLS1.2|TLS1.3]", "Maximum TLS version.")
+    cipher_suites: str | None = _option("NAME,...", "TLS 1.2 cipher suites, by etcd's names.")
+    client_cert_file: str | None = _option(
+        "FILE", "The certificate that Cluster.client() presents. Default: --cert-file."
+    )
+    client_key_file: str | None = _option("FILE", "The private key of --client-cert-file.")
 
 
 @dataclass(frozen=True)
 class Logins(Options):
-    """By the names of `ClientAuthOptions`."""
+    """Authentication. Fields are named as in `ClientAuthOptions`."""
 
     auth_token: str | None = _option(
         "simple|jwt,...",
-        "What users get for a password. With a key of yours: "
+        "The type of auth tokens. For JWT with your own key: "
         "jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m.",
     )
     auth_token_ttl: int | None = _option(
-        "SECONDS", "A simple token that is not used for so long ends. Default: 300."
+        "SECONDS", "A simple token expires after this long without use. Default: 300."
     )
     bcrypt_cost: int | None = _option(
-        "4..31", "Of new passwords; one more takes twice the time. Default: 10."
+        "4..31", "bcrypt cost for new passwords; each step doubles the time. Default: 10."
     )
     cors: str | None = _option(
         "ORIGIN,...",
-        "Pages of these origins may ask, in a browser. private: this machine and private networks, "
-        "the default. *: all.",
+        "Origins allowed by CORS. private: this machine and private networks, the default. *: all.",
     )
 
 
@@ -255,7 +287,7 @@ def _limit(options: Options, name: str, parse: Callable[[str], int]) -> Limit:
 
 
 def _read(options: Options, name: str, parse: Callable[[str], ValueT]) -> ValueT | None:
-    """The option of that name, if it is given. Raises OptionsError, which names it."""
+    """Parse the option of that name, if it is given. Raises OptionsError with the option's name."""
     text: str | None = getattr(options, name)
     try:
         return None if text is None else parse(text)
