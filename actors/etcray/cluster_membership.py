@@ -48,12 +48,13 @@ class Membership(ABC):
     def status(self) -> ClusterStatus: ...
 
     def resize(self, voters: int, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent) -> ClusterStatus:
-        """Have so many voters (1, 3, 5 or 7): members are added as learners and promoted once they have
-        caught up, or removed, one after the other, while the cluster serves.
+        """Resize the running cluster to 1, 3, 5 or 7 voters, one member at a time. New members join as
+        learners and are promoted once they have caught up.
 
-        As all changes here: waits until it is done; `tell` hears what is being done; asking again for
-        what was begun goes on with it. Raises MembershipError with the reason if it cannot be, or is not
-        done within `timeout` seconds."""
+        Like all membership changes, this waits until it is done and calls `tell` with each step. Repeating
+        the call resumes an unfinished change. Raises MembershipError if the change is impossible or takes
+        longer than `timeout` seconds.
+        """
         goals.check_voters(voters)
         return self._reach(goals.Resize(voters), timeout, tell)
 
@@ -65,8 +66,8 @@ class Membership(ABC):
         timeout: float = CHANGE_SECONDS,
         tell: Teller = silent,
     ) -> MemberReport:
-        """Add a member and start it. It becomes a voter once it has caught up, unless it is to stay a
-        learner. The name must be new in the life of the cluster; None chooses one."""
+        """Add a member and start it. It is promoted once it has caught up, unless `learner` is set. The name
+        must never have been used in this cluster; None generates one."""
         name = self._new_name(name, timeout)
         status = self._reach(goals.Add(name, learner), timeout, tell)
         return next(member for member in status.members if member.name == name)
@@ -74,8 +75,8 @@ class Membership(ABC):
     def remove_member(
         self, member: str | int, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent
     ) -> ClusterStatus:
-        """Remove a member, by its name or id. A leader hands its leadership over first. The member's
-        directory is set aside; its id and its name never come back."""
+        """Remove a member, by name or ID. A leader transfers leadership first. The member's directory is set
+        aside; its ID and name cannot be reused."""
         return self._reach(goals.Remove(goals.find_member(self.status(), member).id), timeout, tell)
 
     def replace_member(
@@ -86,14 +87,14 @@ class Membership(ABC):
         timeout: float = CHANGE_SECONDS,
         tell: Teller = silent,
     ) -> ClusterStatus:
-        """Add a member, named as by `add_member`, and remove that voter once the new one votes."""
+        """Add a member, named as by `add_member`, and remove the given voter once the new one votes."""
         goal = goals.Replace(goals.find_member(self.status(), member).id, self._new_name(name, timeout))
         return self._reach(goal, timeout, tell)
 
     def promote_member(
         self, member: str | int, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent
     ) -> ClusterStatus:
-        """Make a learner a voter, as soon as it has caught up."""
+        """Promote a learner to a voter once it has caught up."""
         found = goals.find_member(self.status(), member)
         if not found.learner:
             raise MembershipError(f"{found.name} is no learner, it votes already")
@@ -102,8 +103,7 @@ class Membership(ABC):
     def update_member(
         self, member: str | int, peer_urls: Sequence[str], *, timeout: float = CHANGE_SECONDS
     ) -> ClusterStatus:
-        """Other peer URLs in the member list. Members of etcray find each other through Ray, so these are
-        for clients to see only."""
+        """Update the peer URLs in the member list. etcray does not use them to connect members."""
         return self._reach(
             goals.Update(goals.find_member(self.status(), member).id, tuple(peer_urls)), timeout, silent
         )
@@ -111,7 +111,7 @@ class Membership(ABC):
     def move_leader(
         self, member: str | int, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent
     ) -> ClusterStatus:
-        """Have that voter lead."""
+        """Transfer leadership to that voter."""
         try:
             found = goals.find_member(self.status(), member)
         except MembershipError as error:

@@ -34,7 +34,7 @@ def parse_seconds(text: str) -> int:
     """90d, 12h, 30m, 45s or 2w. Raises OptionsError."""
     found = re.fullmatch(r"(\d+)([smhdw])", text.strip().lower())
     if found is None:
-        raise OptionsError(f"{text!r} is no span of time: write 90d, 12h, 30m or 45s")
+        raise OptionsError(f"{text!r} is not a duration: use a form such as 90d, 12h, 30m or 45s")
     return int(found[1]) * _SECONDS[found[2]]
 
 
@@ -42,7 +42,7 @@ def parse_bytes(text: str) -> int:
     """500M, 20G, or a plain number; units are powers of 1024. Raises OptionsError."""
     found = re.fullmatch(r"(\d+)([kmgt]?)(?:i?b)?", text.strip().lower())
     if found is None:
-        raise OptionsError(f"{text!r} is no amount of bytes: write 500M, 20G or a number")
+        raise OptionsError(f"{text!r} is not a size: use a form such as 500M or 20G, or a number of bytes")
     return int(found[1]) * _BYTES[found[2]]
 
 

@@ -64,7 +64,7 @@ def test_output_is_utf8_in_any_locale(tmp_path: Path) -> None:
 def test_an_amount_that_is_none_is_refused_with_its_option(option: str) -> None:
     """It may come from a file or the environment."""
     refused = CliRunner().invoke(app, ["up", option, "lots"]).exception
-    assert str(refused).startswith(f"{option}: 'lots' is no ")
+    assert str(refused).startswith(f"{option}: 'lots' is not a ")
 
 
 def test_what_may_be_left_out_is_in_brackets() -> None:
@@ -89,7 +89,7 @@ def test_settings_are_shown_a_line_each(tmp_path: Path) -> None:
     [
         ("nodes: 2", {}, "--nodes is one of 1, 3, 5, 7, not 2"),
         ("nodes: 5", {}, "has 1 members, --nodes 5 asks for 5"),
-        ("", {"ETCRAY_QUOTA_BACKEND_BYTES": "lots"}, "--quota-backend-bytes: 'lots' is no amount"),
+        ("", {"ETCRAY_QUOTA_BACKEND_BYTES": "lots"}, "--quota-backend-bytes: 'lots' is not a size"),
         ("", {"ETCRAY_HEARTBEAT_INTERVAL": "1000"}, "less than five times --heartbeat-interval 1000"),
     ],
 )

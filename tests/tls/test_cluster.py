@@ -41,7 +41,7 @@ def test_a_cluster_makes_its_certificate_and_its_own_clients_know_it(tmp_path: P
             assert kv.get("a") is not None
         with (
             Client(endpoint, server_cert=found("another").cert) as kv,
-            pytest.raises(UnavailableError, match="certificate is of no use"),
+            pytest.raises(UnavailableError, match="certificate cannot be verified"),
         ):
             kv.get("a")
         for release in distributions():

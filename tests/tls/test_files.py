@@ -56,7 +56,7 @@ def test_a_client_says_so_before_it_connects(server: Identity, client: Identity)
         Client("127.0.0.1:1", ca="/no/ca")
     with pytest.raises(ValueError, match="does not match"):
         Client("127.0.0.1:1", cert=client.cert, key=server.key)
-    with pytest.raises(ValueError, match="go together"):
+    with pytest.raises(ValueError, match="both cert and key"):
         Client("127.0.0.1:1", cert=client.cert)
 
 

@@ -38,11 +38,11 @@ def refusal(endpoint: str, **files: Any) -> str:
 def test_clients_without_a_certificate_that_counts(
     closed: ServingGateway, authority: Authority, ca: str, tmp_path: Path
 ) -> None:
-    assert "wants a certificate of ours" in refusal(closed.address, ca=ca)
+    assert "requires a client certificate" in refusal(closed.address, ca=ca)
     for identity, reason in (
         (authority.issue("expired", days=-1), "has expired"),
-        (self_signed(tmp_path, "stranger"), "does not know who issued it"),
-        (Authority(tmp_path, "other").issue("foreign"), "does not know who issued it"),
+        (self_signed(tmp_path, "stranger"), "unknown CA"),
+        (Authority(tmp_path, "other").issue("foreign"), "unknown CA"),
     ):
         assert reason in refusal(closed.address, ca=ca, cert=identity.cert, key=identity.key)
 
@@ -86,7 +86,7 @@ def test_only_hosts_that_are_allowed(server: Identity, ca: str, authority: Autho
 def test_clients_do_not_believe_everybody(
     secure: ServingGateway, authority: Authority, ca: str, tmp_path: Path
 ) -> None:
-    assert "name its authority with ca" in refusal(f"https://{secure.address}")
+    assert "pass its CA certificate as ca" in refusal(f"https://{secure.address}")
     with Client(f"https://{secure.address}", insecure_skip_tls_verify=True) as kv:
         kv.put("a", "1")
     for identity, reason in (

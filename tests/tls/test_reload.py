@@ -85,7 +85,7 @@ def test_a_half_finished_renewal_is_logged_and_holds_back_nothing_else(site: Sit
     kept = site.ca.issue("kept")
     site.put(kept)
     shutil.copy(Authority(tmp_path, "next").cert, site.trusted)
-    with pytest.raises(UnavailableError, match="who issued it"):
+    with pytest.raises(UnavailableError, match="unknown CA"):
         site.put(kept)
     assert site.logged("tls_reloaded", "files") == [f"{site.crl},{site.trusted}"]
 

@@ -16,7 +16,7 @@ from etcray_storage import errors as store
 
 
 class AsyncGrantedLease(OwnedLease):
-    """A lease of the store: keys put with its `id` vanish when it is revoked or not renewed in time."""
+    """A lease: keys put with its `id` are deleted when it is revoked or expires."""
 
     lost: Loss
 
@@ -26,7 +26,7 @@ class AsyncGrantedLease(OwnedLease):
         self._client = client
 
     async def keep_alive_once(self) -> int:
-        """Renew it now; the new TTL. Raises LeaseLostError if there is no such lease any more."""
+        """Renew the lease now and return the new TTL. Raises LeaseLostError if it no longer exists."""
         self.check_process()
         sent_at = time.monotonic()
         ttl = await self._client._call(calls.keep_alive(self.id))
@@ -37,27 +37,28 @@ class AsyncGrantedLease(OwnedLease):
         return ttl
 
     async def keep_alive(self, on_lost: OnLost | None = None) -> None:
-        """Renew it in the background until it is revoked or the client is closed.
+        """Renew the lease in the background until it is revoked or the client is closed.
 
-        If it is lost, `lost` is set, an error is logged, and `on_lost` is called, by a task of the
-        client, where it must not wait for anything."""
+        If it is lost, `lost` is set, an error is logged, and a task of the client calls `on_lost`, which
+        must not block.
+        """
         self.check_process()
         if on_lost is not None:
             self.tell_when_lost(on_lost)
         self._client._keeper.add(self)
 
     def check(self) -> None:
-        """Raises LeaseLostError if it is lost, or if its time ran out on this process's clock."""
+        """Raises LeaseLostError if the lease is lost, or has expired by this process's clock."""
         if self.lost.is_set() or time.monotonic() >= self.deadline:
             raise self.loss()
 
     async def time_to_live(self, keys: bool = False) -> results.TimeToLiveResult:
-        """What the server says; with `keys`, also which keys are attached."""
+        """The remaining TTL according to the server; with `keys`, also the attached keys."""
         return await self._client._call(calls.time_to_live(self.id, keys))
 
     async def revoke(self) -> None:
-        """End it and delete its keys; no error if it is gone already. Raises LeaseLostError in a child of the
-        process that has it."""
+        """Revoke the lease and delete its keys; no error if it is already gone. Raises LeaseLostError in a
+        forked child."""
         self.check_process()
         self._client._keeper.remove(self)
         try:
@@ -82,12 +83,11 @@ async def find(client: AsyncCaller, lease_id: int) -> AsyncGrantedLease:
 
 
 class AsyncSession:
-    """A lease that is kept alive as long as this process needs it. Use it in `async with`, or `open` and
-    `close` it.
+    """A lease that is kept alive in the background. Use it in `async with`, or `open` and `close` it.
 
-    When the lease is lost, which happens if this process or the servers are away for longer than
-    `ttl` seconds, `lost` is set, `on_lost` is called, an error is logged, and `check` and the end of
-    the `async with` block raise LeaseLostError. A lost session does not come back.
+    The lease is lost if this process or the servers are unavailable for longer than `ttl` seconds. Then
+    `lost` is set, `on_lost` is called, an error is logged, and `check` and the end of the `async with` block
+    raise LeaseLostError. A lost session cannot be resumed.
     The task inside the block is cancelled then.
     """
 
@@ -108,7 +108,7 @@ class AsyncSession:
         return self.lease.lost
 
     async def open(self) -> Self:
-        """Raises what granting a lease raises."""
+        """Grant the lease and start renewing it."""
         assert self._lease is None, "a session can be opened only once"
         self._lease = await grant(self._client, self._ttl)
         await self._lease.keep_alive(self._on_lost)
@@ -119,7 +119,7 @@ class AsyncSession:
         self.lease.check()
 
     async def close(self) -> None:
-        """Revoke the lease: what was put with it vanishes."""
+        """Revoke the lease, which deletes its keys."""
         await self.lease.revoke()
 
     async def __aenter__(self) -> Self:

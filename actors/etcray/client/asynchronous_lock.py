@@ -137,15 +137,15 @@ class _Contender(PlaceHolder):
 
 
 class AsyncLock(_Contender):
-    """A lock that all clients of the store share, by its name. Use it in `async with`.
+    """A distributed lock, identified by its name. Use it in `async with`.
 
-    It is held until it is released, or until its lease is lost: then `lost` is set, and `check` and the end
-    of the `async with` block raise LockLostError. A process that was away for long may learn of that too
-    late; hand `fencing_token` to whatever the lock protects, and let it refuse smaller ones than it saw.
+    It is held until it is released or its lease is lost. Then `lost` is set, and `check` and the end of the
+    `async with` block raise LockLostError. A paused process may notice that too late: pass `fencing_token` to
+    the protected resource, and have it reject tokens lower than the highest it has seen.
     The task inside the block is cancelled when the lease is lost.
 
-    Without a `session` each lock has a lease of its own. Two locks of one name and one session are the
-    same lock. Not reentrant, and an instance is for one task at a time.
+    Without a `session` each lock has its own lease. Two locks with the same name and session are the same
+    lock. It is not reentrant, and an instance is for one task at a time.
     """
 
     def __init__(
@@ -155,9 +155,10 @@ class AsyncLock(_Contender):
         self._timeout = timeout
 
     async def acquire(self, timeout: float | None = None) -> bool:
-        """True once it is held; False if it did not become free for `timeout` seconds, 0 for a try.
+        """Return True once the lock is held, or False after `timeout` seconds; 0 tries once.
 
-        Raises LeaseLostError if the lease is lost while waiting."""
+        Raises LeaseLostError if the lease is lost while waiting.
+        """
         assert self._place is None, f"lock {self.name!r} is already held by this instance"
         session = self._given or await AsyncSession(self._client, self._ttl).open()
         session.lease.check_process()
@@ -176,8 +177,7 @@ class AsyncLock(_Contender):
         return self._place is not None
 
     async def release(self) -> None:
-        """Let the next one have it. No error if it was lost; but LeaseLostError in a child of the process
-        that holds it."""
+        """Release the lock; no error if it was lost. Raises LeaseLostError in a forked child."""
         assert self._place is not None, f"lock {self.name!r} is not held"
         self._its_session.lease.check_process()
         self._place = None
@@ -219,11 +219,10 @@ class AsyncLock(_Contender):
 
 
 class AsyncElection(_Contender):
-    """One leader among all who campaign under a name, as long as its lease lives.
+    """Leader election among all clients that campaign under a name. A leader leads while its lease lives.
 
-    In `async with`, or with `close`: what was campaigned for is resigned. The block ends with LeaseLostError
-    if the lease was lost. Without a `session` it has a lease of its own from the first `campaign` on.
-    Watching who leads (`leader`, `observe`) needs none.
+    Leaving `async with`, or `close`, resigns. The block ends with LeaseLostError if the lease was lost.
+    Without a `session`, the first `campaign` grants a lease. `leader` and `observe` need no lease.
     The task that campaigned inside the block is cancelled when the lease is lost.
     """
 
@@ -233,7 +232,7 @@ class AsyncElection(_Contender):
         self._is_in_block = False
 
     async def campaign(self, value: Data) -> None:
-        """Returns when we lead, with this value; campaigning again changes it. Raises LeaseLostError."""
+        """Wait until elected, with this value; campaigning again changes it. Raises LeaseLostError."""
         if self._session is None:
             self._session = await AsyncSession(self._client, self._ttl).open()
         self._session.lease.check_process()
@@ -247,25 +246,25 @@ class AsyncElection(_Contender):
             self._owner = Owner(self._session.lease)
 
     async def proclaim(self, value: Data) -> None:
-        """Lead with another value. Raises NotLeaderError if we do not lead any more."""
+        """Change the leader's value. Raises NotLeaderError if this instance no longer leads."""
         if self._place is None:
             raise NotLeaderError(Code.FAILED_PRECONDITION, "election: not leader")
         self._its_session.lease.check_process()
         await _Driver(self._client).run(recipes.proclaim(self._place, value))
 
     async def resign(self) -> None:
-        """Let the next one lead. No error if we do not lead."""
+        """Give up leadership; no error if this instance does not lead."""
         if self._place is not None:
             self._its_session.lease.check_process()
             place, self._place = self._place, None
             await self._client._call(recipes.resign(place))
 
     async def leader(self) -> KeyValue | None:
-        """The leader's key and value, or None if nobody leads."""
+        """The leader's key and value, or None if there is no leader."""
         return calls.first(await self._client._call(recipes.leader(self.name)))
 
     async def observe(self) -> AsyncGenerator[KeyValue, None]:
-        """The leader, each new value, each next leader; waits in between. Ends when it is closed."""
+        """Yield the current leader, then each new value and each new leader, until it is closed."""
         driver, recipe = _Driver(self._client), recipes.observe(self.name)
         try:
             step = recipes.proceed(recipe)
@@ -277,7 +276,7 @@ class AsyncElection(_Contender):
             recipe.close()
 
     async def close(self) -> None:
-        """Resign, and end the lease if it is our own."""
+        """Resign, and revoke the lease unless it belongs to a session."""
         await self.resign()
         if self._given is None and self._session is not None:
             session, self._session = self._session, None

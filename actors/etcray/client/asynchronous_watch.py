@@ -84,12 +84,11 @@ class AsyncWatchStream:
 
 
 class AsyncWatch(Belonging):
-    """Events of some keys, in order, each exactly once, whatever happens to connections and servers.
+    """The events of a key range, in order and exactly once, across reconnects and server restarts.
 
-    Use it in `async with`, whose begin waits until the server has accepted the watch, or just iterate
-    it; or take whole batches with `next_batch`. Ends after `cancel`, which leaving its block does,
-    and with an error when it cannot go on: CompactedError, if the events that would come next were
-    compacted away.
+    Entering `async with` waits until the server has accepted the watch. Iterate over it, or take whole
+    batches with `next_batch`. It ends after `cancel` or at the end of the block. It raises CompactedError if
+    the next events were compacted.
     """
 
     def __init__(
@@ -132,10 +131,11 @@ class AsyncWatch(Belonging):
         return self
 
     async def next_batch(self, timeout: float | None = None) -> WatchBatch | None:
-        """The next batch of events, or news about progress. None if none came for `timeout` seconds.
+        """The next batch of events, or a progress notification. None after `timeout` seconds.
 
-        Raises WatchCancelledError after a `cancel`, CompactedError, or another error that ended it;
-        InvalidRequestError in a child of the process that has the watch."""
+        Raises WatchCancelledError after `cancel`, CompactedError or another error that ended the watch, and
+        InvalidRequestError in a forked child.
+        """
         self._check_process()
         if not self._state.was_created and self._state.error is None:
             await self.started()
@@ -152,7 +152,7 @@ class AsyncWatch(Belonging):
             return None
 
     def cancel(self) -> None:
-        """No event comes after this; whoever waits for one is woken."""
+        """Stop the watch, and wake any task that waits for an event."""
         if not self.is_inherited:
             self._stream.send(self._stream.hub.cancel(self._state))
             self._events = iter(())

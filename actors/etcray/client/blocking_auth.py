@@ -11,14 +11,14 @@ from etcray_storage.proto import rpc_pb2
 
 
 class Auth:
-    """What a client has as `auth`. While auth is enabled, only a user with the role `root` may change
-    anything; others may look at themselves and their roles."""
+    """The client's `auth` attribute. When authentication is enabled, changes require the role `root`; other
+    users may read their own user and roles."""
 
     def __init__(self, client: Caller) -> None:
         self._client = client
 
     def enable(self) -> None:
-        """From now on everybody has to log in. Needs a user `root` with the role `root`."""
+        """Enable authentication. Requires a user `root` with the role `root`."""
         self._client._call(users.change("AuthEnable", rpc_pb2.AuthEnableRequest()))
 
     def disable(self) -> None:
@@ -28,20 +28,20 @@ class Auth:
         return self._client._call(users.status())
 
     def token(self) -> str:
-        """What tells servers who this client is, as in HTTP's `Authorization`. Empty while auth is disabled,
-        or without a user."""
+        """The client's auth token, as for HTTP's `Authorization` header. Empty if authentication is disabled
+        or the client has no user."""
         token = self._client._repeat(self._client._channels.token, writes=False)
         return token[0][1] if token else ""
 
     def add_user(self, name: str, password: str | None = None) -> None:
-        """Without a password, only a certificate with this common name makes somebody this user."""
+        """A user without a password authenticates only by a certificate with this common name."""
         self._client._call(users.add_user(name, password))
 
     def delete_user(self, name: str) -> None:
         self._client._call(users.change("UserDelete", rpc_pb2.AuthUserDeleteRequest(name=name)))
 
     def change_password(self, name: str, password: str) -> None:
-        """If it is that of this client's own user, the client goes on with it."""
+        """If this is the client's own user, the client switches to the new password."""
         request = rpc_pb2.AuthUserChangePasswordRequest(name=name, password=password)
         self._client._call(users.change("UserChangePassword", request))
         identity = self._client._identity
@@ -52,7 +52,7 @@ class Auth:
         return self._client._call(users.user(name))
 
     def users(self) -> tuple[str, ...]:
-        """The names of all."""
+        """The names of all users."""
         return self._client._call(users.users())
 
     def grant_role(self, user: str, role: str) -> None:
@@ -67,14 +67,14 @@ class Auth:
         self._client._call(users.change("RoleAdd", rpc_pb2.AuthRoleAddRequest(name=name)))
 
     def delete_role(self, name: str) -> None:
-        """Also takes it from all users."""
+        """Also revokes it from all users."""
         self._client._call(users.change("RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role=name)))
 
     def role(self, name: str) -> Role:
         return self._client._call(users.role(name))
 
     def roles(self) -> tuple[str, ...]:
-        """The names of all."""
+        """The names of all roles."""
         return self._client._call(users.roles())
 
     def grant_permission(
@@ -87,8 +87,8 @@ class Auth:
         prefix: bool = False,
         from_key: bool = False,
     ) -> None:
-        """To a key, or to those up to, without, `range_end`, or to all that start with `key`, or that are not
-        smaller. Replaces the right that the role has to exactly these."""
+        """Grant access to a key, a range (`range_end` is exclusive), a prefix, or all keys from `key` on.
+        Replaces the role's permission on exactly that range."""
         self._client._call(
             users.grant_permission(role, right, key, range_end, prefix=prefix, from_key=from_key)
         )
@@ -102,5 +102,5 @@ class Auth:
         prefix: bool = False,
         from_key: bool = False,
     ) -> None:
-        """To exactly these keys, as they were granted."""
+        """The key range must match the grant exactly."""
         self._client._call(users.revoke_permission(role, key, range_end, prefix=prefix, from_key=from_key))

@@ -113,11 +113,10 @@ class WatchStream:
 
 
 class Watch(Belonging):
-    """Events of some keys, in order, each exactly once, whatever happens to connections and servers.
+    """The events of a key range, in order and exactly once, across reconnects and server restarts.
 
-    Iterate it, or take whole batches with `next_batch`; one of the two, in one thread. Ends after
-    `cancel`, which leaving its `with` block does, and with an error when it cannot go on:
-    CompactedError, if the events that would come next were compacted away.
+    Either iterate over it or take whole batches with `next_batch`, in one thread. It ends after `cancel` or
+    at the end of its `with` block. It raises CompactedError if the next events were compacted.
     """
 
     def __init__(
@@ -150,10 +149,11 @@ class Watch(Belonging):
             raise
 
     def next_batch(self, timeout: float | None = None) -> WatchBatch | None:
-        """The next batch of events, or news about progress. None if none came for `timeout` seconds.
+        """The next batch of events, or a progress notification. None after `timeout` seconds.
 
-        Raises WatchCancelledError after a `cancel`, CompactedError, or another error that ended it;
-        InvalidRequestError in a child of the process that has the watch."""
+        Raises WatchCancelledError after `cancel`, CompactedError or another error that ended the watch, and
+        InvalidRequestError in a forked child.
+        """
         self._check_process()
         deadline = None if timeout is None else time.monotonic() + timeout
         with self._stream.lock:
@@ -168,7 +168,7 @@ class Watch(Belonging):
                 self._changed.wait(left)
 
     def cancel(self) -> None:
-        """No event comes after this. Any thread may call it; whoever waits for an event is woken."""
+        """Stop the watch, and wake any thread that waits for an event. Any thread may call it."""
         if self.is_inherited:
             return
         with self._stream.lock:

@@ -67,35 +67,35 @@ class Target(ABC, Generic[Operand]):
 
 
 class Value(Target[Data]):
-    """What the key holds, compared bytewise."""
+    """Comparison target: the key's value, compared bytewise."""
 
     def _message(self, operand: Data) -> rpc_pb2.Compare:
         return rpc_pb2.Compare(target=rpc_pb2.Compare.CompareTarget.VALUE, value=to_bytes(operand))
 
 
 class Version(Target[int]):
-    """How often the key was written since it was created; 0 means that it does not exist."""
+    """Comparison target: the number of writes since the key was created; 0 if it does not exist."""
 
     def _message(self, operand: int) -> rpc_pb2.Compare:
         return rpc_pb2.Compare(target=rpc_pb2.Compare.CompareTarget.VERSION, version=operand)
 
 
 class CreateRevision(Target[int]):
-    """The revision that created the key."""
+    """Comparison target: the revision that created the key."""
 
     def _message(self, operand: int) -> rpc_pb2.Compare:
         return rpc_pb2.Compare(target=rpc_pb2.Compare.CompareTarget.CREATE, create_revision=operand)
 
 
 class ModRevision(Target[int]):
-    """The revision that last wrote the key: what an optimistic update compares."""
+    """Comparison target: the revision of the key's last write, as used for optimistic updates."""
 
     def _message(self, operand: int) -> rpc_pb2.Compare:
         return rpc_pb2.Compare(target=rpc_pb2.Compare.CompareTarget.MOD, mod_revision=operand)
 
 
 class Lease(Target[LeaseOrId]):
-    """The lease that the key is attached to; 0 for none."""
+    """Comparison target: the lease that the key is attached to; 0 for none."""
 
     def _message(self, operand: LeaseOrId) -> rpc_pb2.Compare:
         return rpc_pb2.Compare(target=rpc_pb2.Compare.CompareTarget.LEASE, lease=id_of(operand))

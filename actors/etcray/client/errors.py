@@ -25,8 +25,8 @@ class EtcrayError(Exception):
 
 
 class UnavailableError(EtcrayError):
-    """No answer in time, and nothing was changed: it was a read, or a write that was never sent.
-    Calling again is safe."""
+    """The call timed out and nothing was changed: it was a read, or a write that was never sent. It is safe
+    to retry."""
 
     def __init__(self, code: Code, message: str, *, is_passing: bool = True) -> None:
         super().__init__(code, message)
@@ -35,17 +35,17 @@ class UnavailableError(EtcrayError):
 
 
 class NotAnsweredError(EtcrayError):
-    """A write was sent and its answer did not come: it may be done, or be done later, or never.
-    Read the key before writing again, or make the write a transaction that can be repeated."""
+    """A write was sent but got no response: it may have been applied, may be applied later, or never. Read
+    the key before you retry, or use a transaction that is safe to repeat."""
 
 
 class InvalidRequestError(EtcrayError):
-    """The request cannot be carried out as it is, now or later. Correct it."""
+    """The request is invalid; retrying does not help."""
 
 
 class CompactedError(InvalidRequestError):
-    """The revision was compacted away. Read at a newer one; a watch that fell behind reads the present
-    state first, and goes on from there."""
+    """The revision was compacted. Read at a newer one; after a failed watch, read the current state and watch
+    from there."""
 
     def __init__(self, code: Code, message: str, compact_revision: int = 0) -> None:
         super().__init__(code, message)
@@ -66,20 +66,20 @@ class NotFoundError(EtcrayError):
 
 
 class PreconditionError(EtcrayError):
-    """The cluster is not in a state in which this can be done; nothing was changed."""
+    """The cluster's state does not allow this request; nothing was changed."""
 
 
 class ExhaustedError(EtcrayError):
-    """The store is full or busy beyond a limit, and nothing was changed. Free space, or come back
-    later with less at once; the message says which."""
+    """The store is full or overloaded, and nothing was changed. Free space or retry later; the message says
+    which."""
 
 
 class AccessDeniedError(EtcrayError):
-    """Not allowed, or not known who asks."""
+    """Authentication failed, or permission was denied."""
 
 
 class SqlError(EtcrayError):
-    """A query was refused or stopped; nothing was changed, as by any query."""
+    """A SQL query was rejected or stopped."""
 
     def __init__(self, code: Code, message: str, reason: str) -> None:
         super().__init__(code, message)
@@ -92,28 +92,28 @@ class SqlError(EtcrayError):
 
 
 class CorruptError(EtcrayError):
-    """The cluster found its members' data to differ and accepts no writes. Needs its operator."""
+    """The members' data has diverged, and the cluster rejects writes until an operator intervenes."""
 
 
 class WatchCancelledError(EtcrayError):
-    """The watch was cancelled by this client, so there is nothing more to wait for."""
+    """The watch was cancelled by this client."""
 
 
 class LeaseLostError(EtcrayError):
-    """The lease expired or was revoked, or was not renewed in time: its keys are gone or soon will be."""
+    """The lease expired or was revoked: its keys are deleted, or soon will be."""
 
 
 class LockLostError(LeaseLostError):
-    """The lock is not held any more, because its lease was lost. Somebody else may hold it now, so what
-    it protects must not be touched; `fencing_token` tells late writes apart."""
+    """The lock's lease was lost, and another client may hold the lock. Stop using the protected resource;
+    `fencing_token` identifies late writes."""
 
 
 class NotLeaderError(EtcrayError):
-    """Somebody else leads, or nobody does."""
+    """This instance is not the election's leader."""
 
 
 class LockTimeoutError(EtcrayError, TimeoutError):
-    """The lock did not become free in the time given."""
+    """The lock was not acquired within the timeout."""
 
 
 _BY_CODE: Final[dict[Code, type[EtcrayError]]] = {

@@ -96,22 +96,22 @@ class PlaceHolder:
 
     @property
     def key(self) -> bytes:
-        """It exists as long as the place is held."""
+        """The key that exists while the lock or leadership is held."""
         return self.place.key
 
     @property
     def fencing_token(self) -> int:
-        """The key's create revision: larger for each next holder."""
+        """The key's create revision, which increases with each new holder."""
         return self.place.create_revision
 
     @property
     def revision(self) -> int:
-        """The store's revision at which the place was seen to be ours."""
+        """The store's revision at which the lock or leadership was acquired."""
         return self.place.revision
 
     @property
     def is_held(self) -> Condition:
-        """For a transaction that must not be done unless the place is still held."""
+        """A transaction condition that holds only while the lock or leadership is still held."""
         return self.place.is_taken
 
 

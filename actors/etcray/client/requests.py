@@ -21,12 +21,12 @@ _SORT_TARGETS: Final[dict[str, rpc_pb2.RangeRequest.SortTarget]] = {
 
 
 class PutOptions(TypedDict, total=False):
-    """What a put may say beyond key and value."""
+    """Keyword arguments of a put."""
 
     lease: LeaseOrId
     """Attach the key to this lease; 0 detaches it from any."""
     prev_kv: bool
-    """Answer with the pair that this put replaced."""
+    """Return the previous key-value pair."""
     ignore_value: bool
     """Keep the current value (the one given must be empty); the key must exist."""
     ignore_lease: bool
@@ -34,50 +34,50 @@ class PutOptions(TypedDict, total=False):
 
 
 class FilterOptions(TypedDict, total=False):
-    """What any range may say beyond its keys."""
+    """Keyword arguments of any range read."""
 
     revision: int
     """Read the state as of this revision; 0 means now."""
     limit: int
-    """At most so many pairs; 0 means all. `RangeResult.more` tells whether some were left."""
+    """Maximum number of results; 0 means no limit. `RangeResult.more` tells whether there are more."""
     sort: SortTarget
-    """By what the pairs are ordered; by key unless told otherwise."""
+    """The sort target; by default the key."""
     descending: bool
-    """Largest first."""
+    """Sort in descending order."""
     serializable: bool
-    """Answer from what one member has applied, without asking the leader; may be old."""
+    """Read from any member without consulting the leader; the result may be stale."""
     keys_only: bool
-    """Leave the values out."""
+    """Omit the values."""
     count_only: bool
-    """Leave the pairs out; `RangeResult.count` is the answer."""
+    """Return only `RangeResult.count`."""
     min_mod_revision: int
-    """Leave out pairs whose last write is older. The bounds are inclusive; 0 means none."""
+    """Omit keys last written before this revision. All four bounds are inclusive; 0 means none."""
     max_mod_revision: int
-    """Leave out pairs whose last write is newer."""
+    """Omit keys last written after this revision."""
     min_create_revision: int
-    """Leave out pairs that were created before."""
+    """Omit keys created before this revision."""
     max_create_revision: int
-    """Leave out pairs that were created later."""
+    """Omit keys created after this revision."""
 
 
 class RangeOptions(FilterOptions, total=False):
-    """What a range may say beyond key and end."""
+    """Keyword arguments of a range read."""
 
     prefix: bool
     """Every key that starts with `key`; an empty key means all."""
     from_key: bool
-    """Every key that is not smaller than `key`; an empty key means all."""
+    """Every key greater than or equal to `key`; an empty key means all."""
 
 
 class DeleteOptions(TypedDict, total=False):
-    """What a delete may say beyond key and end."""
+    """Keyword arguments of a delete."""
 
     prefix: bool
     """Every key that starts with `key`; an empty key means all."""
     from_key: bool
-    """Every key that is not smaller than `key`; an empty key means all."""
+    """Every key greater than or equal to `key`; an empty key means all."""
     prev_kv: bool
-    """Answer with the deleted pairs."""
+    """Return the deleted key-value pairs."""
 
 
 def put_request(key: Data, value: Data, options: PutOptions) -> rpc_pb2.PutRequest:
@@ -175,8 +175,8 @@ class TxnParts:
 
 
 class Nested(Operation):
-    """A transaction inside a transaction; its result is a `TxnResult`. Its conditions, too, are
-    judged against the state before the outer transaction."""
+    """A nested transaction; its result is a `TxnResult`. Its conditions are evaluated against the state
+    before the outer transaction."""
 
     def __init__(self, parts: TxnParts) -> None:
         super().__init__(rpc_pb2.RequestOp(request_txn=parts.request()))

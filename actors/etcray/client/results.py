@@ -19,7 +19,7 @@ class KeyValue:
     mod_revision: int
     """The revision of this value."""
     version: int
-    """How often the key was written since it was created, this write included."""
+    """Number of writes since the key was created, including this one."""
     lease: int
     """0 for none."""
 
@@ -39,20 +39,20 @@ class PutResult:
     revision: int
     """The revision that this put made."""
     prev_kv: KeyValue | None
-    """What it replaced, if that was asked for and there was anything."""
+    """The previous key-value pair, if requested and if there was one."""
 
 
 @dataclass(frozen=True, slots=True)
 class RangeResult:
-    """The pairs of a range; iterating it gives them, `len` counts the ones that are here."""
+    """The result of a range read. Iterate over it for the key-value pairs; `len` counts those returned."""
 
     kvs: tuple[KeyValue, ...]
     count: int
-    """All keys of the range, whatever limit and filters left out."""
+    """Number of keys in the range, regardless of limit and filters."""
     more: bool
     """True if the limit left pairs out."""
     revision: int
-    """The store's revision when it answered, not the one asked for."""
+    """The store's current revision, not the requested one."""
 
     def __iter__(self) -> Iterator[KeyValue]:
         return iter(self.kvs)
@@ -73,7 +73,7 @@ class DeleteResult:
 @dataclass(frozen=True, slots=True)
 class TxnResult:
     succeeded: bool
-    """True if all conditions held, so that `then` was done; False: `otherwise` was."""
+    """True if all conditions held and `then` ran; False if `otherwise` ran."""
     responses: tuple[OperationResult, ...]
     """One result per operation of the branch that was done, in order."""
     revision: int
@@ -102,7 +102,7 @@ class TimeToLiveResult:
     """Whole seconds that are left; -1 if there is no such lease."""
     granted_ttl: int
     keys: tuple[bytes, ...]
-    """The keys that vanish with the lease, if they were asked for."""
+    """The attached keys, if requested."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,8 +47,8 @@ CELL_CHARACTERS: Final = 60
 
 
 class SqlResult:
-    """The answer to a query. Rows are tuples of what DuckDB's own client gives: bytes, times and numbers have
-    their Python types. A time that Python does not know, such as one after the year 9999, is text."""
+    """The result of a query. Rows are tuples of Python values, as from DuckDB's own client. A time that
+    Python cannot represent, such as one after the year 9999, is a string."""
 
     def __init__(self, revision: int, stale: bool, elapsed_ms: float, data: bytes) -> None:
         import pyarrow as pa
@@ -76,8 +76,8 @@ class SqlResult:
         return self._table
 
     def df(self) -> Any:
-        """As a pandas DataFrame. A column with a time that pandas does not know has Python's objects. Raises
-        ImportError without pandas."""
+        """As a pandas DataFrame. A column with a time that pandas cannot represent holds Python objects.
+        Raises ImportError without pandas."""
         pandas = _require("pandas", "df()")
         from etcray.sql.frames import pandas_frame
 

@@ -79,7 +79,7 @@ def _make(options: TlsOptions, protocol: str) -> ssl.SSLContext:
         context.load_default_certs()
     if options.cert or options.key:
         if not (options.cert and options.key):
-            raise TlsFileError("a certificate and its key go together: give cert and key, or neither")
+            raise TlsFileError("pass both cert and key, or neither")
         load_identity(context, options.cert, options.key)
     return context
 
@@ -94,7 +94,7 @@ def _first_certificate(path: str) -> str:
     _, begin, rest = text.partition(BEGIN)
     body, end, _ = rest.partition("-----END CERTIFICATE-----")
     if not end:
-        raise TlsFileError(f"there is no certificate in PEM in {path}")
+        raise TlsFileError(f"{path} contains no PEM certificate")
     return begin + body + end
 
 
@@ -107,20 +107,24 @@ LASTING: Final = "TLS: "
 """So begins what will not be better in a moment. Gateways write it, too."""
 
 _REASONS: Final = {
-    "CERTIFICATE_EXPIRED": "the server refuses our certificate, which has expired",
-    "CERTIFICATE_REVOKED": "the server refuses our certificate, which was revoked",
-    "UNKNOWN_CA": "the server refuses our certificate: it does not know who issued it",
-    "BAD_CERTIFICATE": "the server refuses our certificate",
-    "UNSUPPORTED_CERTIFICATE": "the server refuses our certificate, which is not for clients",
-    "CERTIFICATE_UNKNOWN": "the server refuses our certificate",
-    "CERTIFICATE_REQUIRED": "the server wants a certificate of ours: give cert and key",
-    "HANDSHAKE_FAILURE": "the server wants a certificate of ours (give cert and key), or another cipher",
-    "PROTOCOL_VERSION": "the server speaks other versions of TLS",
-    "UNSUPPORTED_PROTOCOL": "the server speaks other versions of TLS",
-    "WRONG_VERSION_NUMBER": "the server does not speak TLS: use http://",
-    "HTTP_REQUEST": "the server does not speak TLS: use http://",
-    "PACKET_LENGTH_TOO_LONG": "the server does not speak TLS: use http://",
-    "RECORD_LAYER_FAILURE": "the server does not speak TLS: use http://",
+    "CERTIFICATE_EXPIRED": "the server rejected the client certificate: it has expired",
+    "CERTIFICATE_REVOKED": "the server rejected the client certificate: it was revoked",
+    "UNKNOWN_CA": "the server rejected the client certificate: unknown CA",
+    "BAD_CERTIFICATE": "the server rejected the client certificate",
+    "UNSUPPORTED_CERTIFICATE": (
+        "the server rejected the client certificate: it is not valid for client authentication"
+    ),
+    "CERTIFICATE_UNKNOWN": "the server rejected the client certificate",
+    "CERTIFICATE_REQUIRED": "the server requires a client certificate: pass cert and key",
+    "HANDSHAKE_FAILURE": (
+        "the server requires a client certificate (pass cert and key), or another cipher suite"
+    ),
+    "PROTOCOL_VERSION": "the server supports none of the client's TLS versions",
+    "UNSUPPORTED_PROTOCOL": "the server supports none of the client's TLS versions",
+    "WRONG_VERSION_NUMBER": "the server does not use TLS: use http://",
+    "HTTP_REQUEST": "the server does not use TLS: use http://",
+    "PACKET_LENGTH_TOO_LONG": "the server does not use TLS: use http://",
+    "RECORD_LAYER_FAILURE": "the server does not use TLS: use http://",
 }
 """By how OpenSSL calls what went wrong, without what stands before it."""
 
@@ -128,9 +132,12 @@ _REASONS: Final = {
 def explain(error: BaseException) -> str:
     """What ended a connection, or kept it from beginning."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        advice = "; if it is the right server, name its authority with ca (--cacert)"
+        advice = "; if it is the right server, pass its CA certificate as ca (--cacert)"
         is_unknown = "self-signed" in error.verify_message or "issuer" in error.verify_message
-        return f"{LASTING}the server's certificate is of no use: {error.verify_message}{advice * is_unknown}"
+        return (
+            f"{LASTING}the server's certificate cannot be verified: "
+            f"{error.verify_message}{advice * is_unknown}"
+        )
     reason = getattr(error, "reason", None) or ""
     for name, sentence in _REASONS.items():
         if reason.endswith(name):

@@ -33,7 +33,7 @@ class Permission:
     right: Right
     key: bytes
     range_end: bytes
-    """Empty: for this key alone. One zero byte: for all that are not smaller."""
+    """Empty: only this key. One zero byte: all keys from this one on."""
 
 
 @dataclass(frozen=True, slots=True)

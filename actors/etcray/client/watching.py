@@ -76,34 +76,34 @@ _FORMATTED_STATUS: Final = re.compile(r"rpc error: code = (\w+) desc = (.*)", re
 
 
 class WatchOptions(TypedDict, total=False):
-    """What a watch may say beyond its keys."""
+    """Keyword arguments of a watch."""
 
     prefix: bool
     """Every key that starts with `key`; an empty key means all."""
     from_key: bool
-    """Every key that is not smaller than `key`; an empty key means all."""
+    """Every key greater than or equal to `key`; an empty key means all."""
     start_revision: int
     """The first revision whose events are wanted, past or future; 0 means from now on."""
     prev_kv: bool
-    """Events carry the pair as it was before."""
+    """Events include the previous key-value pair."""
     no_put: bool
     """Leave out writes."""
     no_delete: bool
     """Leave out deletions."""
     progress_notify: bool
-    """The server says from time to time how far it is: batches without events."""
+    """Request periodic progress notifications: batches without events."""
 
 
 @dataclass(frozen=True, slots=True)
 class WatchEvent:
-    """A key was written or deleted. A key that vanished with its lease is deleted like any other."""
+    """A key was written or deleted. The expiry of a lease produces ordinary delete events."""
 
     is_delete: bool
     kv: KeyValue
     """The pair that was written. Of a deleted key, only `key` and `mod_revision`, the revision that
     deleted it."""
     prev_kv: KeyValue | None
-    """The pair before, if it was asked for, there was one, and it is not compacted away."""
+    """The previous key-value pair, if requested, if there was one, and if it was not compacted."""
 
     @property
     def key(self) -> bytes:
@@ -126,15 +126,15 @@ class WatchEvent:
 
 @dataclass(frozen=True, slots=True)
 class WatchBatch:
-    """Events in order; those of one revision are never in two batches. Without events, it is news about
-    progress."""
+    """Events in order; a revision is never split across batches. A batch without events is a progress
+    notification."""
 
     events: tuple[WatchEvent, ...]
     revision: int
     """A bookmark: with this batch, all events up to this revision have been handed out. A later watch
     that starts at the next one continues without gap or duplicate."""
     header_revision: int
-    """What the server called its revision; newer than the events while it catches up."""
+    """The revision in the server's response header; newer than the events while the watch catches up."""
     size_bytes: int
 
 
