@@ -303,6 +303,8 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     """So many members without a vote are kept besides, for reads."""
     transport: Transport = Transport.DIRECT
     """A launch gives a new cluster RAY. One that was stored without a transport has used sockets."""
+    transport_ports: tuple[int, int] | None = None
+    """The first and the last TCP port that members may listen on with DIRECT. None: the system chooses."""
     tuning: Tuning = Tuning()
     """Durability and sizes, as the newest launch chose them."""
     upkeep: Upkeep = NO_UPKEEP

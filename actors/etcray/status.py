@@ -30,6 +30,8 @@ class ActorReport(msgspec.Struct, frozen=True, kw_only=True):
     ray_node: str
     node: str = ""
     """That Ray node as people know it: by the name that it was given, or by its address."""
+    unreachable: str = ""
+    """Which members it cannot reach, at which address and port, and what to do. Only with sockets."""
 
     @property
     def doing(self) -> str:
@@ -40,7 +42,7 @@ class ActorReport(msgspec.Struct, frozen=True, kw_only=True):
     def explanation(self) -> str:
         """What it is doing before it serves, and why it does not yet; empty if there is nothing to say."""
         if self.phase == "serving":
-            return ""
+            return self.unreachable
         return (
             f"{self.doing} (before: {self.problem})"
             if self.doing and self.problem

@@ -223,6 +223,7 @@ class GatewayActor:
                 endpoint=self._endpoint,
                 process_id=os.getpid(),
                 counters=self._server.counters() if self._server is not None else None,
+                unreachable={int(member): problem for member, problem in self._links.problems().items()},
             )
         )
 

@@ -28,3 +28,5 @@ class GatewayStatus(msgspec.Struct, frozen=True, kw_only=True):
     """HOST:PORT; empty before `open`."""
     process_id: int
     counters: GatewayCounters | None
+    unreachable: dict[int, str] = {}
+    """Members that it cannot reach: at which address, and why."""

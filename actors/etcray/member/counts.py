@@ -38,6 +38,8 @@ class PeerCounts(msgspec.Struct, frozen=True, array_like=True, gc=False):
     round_trips: Durations
     snapshots_sent: int
     snapshots_failed: int
+    problem: str = ""
+    """The address at which it cannot be reached, and why."""
 
 
 class MemberCounts(msgspec.Struct, frozen=True, kw_only=True):
@@ -106,6 +108,7 @@ def count(member: OpenMember) -> MemberCounts:
                 durations(peer.round_trips),
                 peer.snapshots_sent,
                 peer.snapshots_failed,
+                member.links.problem(peer.member),
             )
             for peer in replica.peers.all
         ],

@@ -89,6 +89,11 @@ class PeerLinks:
         sender = self._senders.get(member)
         return bytes if sender is None else sender.hold()
 
+    def problem(self, member: MemberId) -> str:
+        """See `link.Link`."""
+        sender = self._senders.get(member)
+        return "" if sender is None else sender.link.problem
+
     def call(self, member: MemberId, kind: Kind, request: bytes, seconds: float) -> bytes:
         """Raises MemberUnreachableError."""
         sender = self._senders.get(member)

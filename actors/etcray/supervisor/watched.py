@@ -14,6 +14,7 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
+from etcray.gateway.status import GatewayStatus
 from etcray.history.api import HistoryStatus
 from etcray.history.api import decode_status as decode_history_status
 from etcray.launching.placement import check_directory
@@ -195,7 +196,9 @@ class WatchedMember(Watched):
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> MemberReport:
         """What the replicated list says is for whoever has seen the newest one to fill in."""
         told = {"opening": self.opening} | _told(MemberReport, self.spec, self.status) | common
-        return MemberReport(**told, quarantined=self.is_quarantined)
+        peers = self.status.counts.peers if self.status and self.status.counts else []
+        unreachable = _describe_unreachable({peer.member: peer.problem for peer in peers}, names)
+        return MemberReport(**told, quarantined=self.is_quarantined, unreachable=unreachable)
 
 
 class WatchedGateway(Watched):
@@ -207,6 +210,7 @@ class WatchedGateway(Watched):
         self.is_first = True
         """It was there when the supervisor began, and the cluster is not ready before it has opened."""
         self._has_history = has_history
+        self._unreachable: dict[int, str] = {}
 
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
         return encode_spec(cluster), self.spec.index
@@ -218,8 +222,12 @@ class WatchedGateway(Watched):
     def opened(self, answer: Any) -> None:
         """Where it serves was known before."""
 
+    def answered(self, status: bytes) -> None:
+        self._unreachable = msgspec.msgpack.decode(status, type=GatewayStatus).unreachable
+
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> GatewayReport:
-        return GatewayReport(**_told(GatewayReport, self.spec) | common)
+        unreachable = _describe_unreachable(self._unreachable, names)
+        return GatewayReport(**_told(GatewayReport, self.spec) | common, unreachable=unreachable)
 
 
 class WatchedHistory(Watched):
@@ -252,6 +260,16 @@ class WatchedHistory(Watched):
             if newest is not None:
                 told |= {f"backup_{name}": value for name, value in msgspec.structs.asdict(newest).items()}
         return HistoryReport(**told | common)
+
+
+def _describe_unreachable(problems: Mapping[int, str], names: Mapping[int, str]) -> str:
+    found = [f"{names[member]} at {text}" for member, text in problems.items() if text and member in names]
+    if not found:
+        return ""
+    return (
+        f"cannot reach {', '.join(found)}: if a firewall is between the machines, open the ports of "
+        "--transport-ports, or use --transport ray"
+    )
 
 
 def _told(kind: type[ActorReport], *sources: object) -> dict[str, Any]:

@@ -7,25 +7,25 @@ directory, so whichever process has the directory takes the name over from the o
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import os
 import socket
 import stat
 import tempfile
-import threading
 import time
-from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final
 
 import msgspec
 
 from etcray.launching import run_file
+from etcray.spec import endpoint_of
 from etcray.transport.frames import Frame, FrameDecoder, FrameError, Kind, header
 from etcray.transport.handshake import NONCE_BYTES, Claim, Credentials, StrangerError, check_welcome, prove
 from etcray.transport.sealed import SealedSocket, Wire
-from etcray_storage.errors import DataDirectoryError
+from etcray_storage.errors import DataDirectoryError, ListenError
 from etcray_storage.limits import STREAM_CONNECT_SECONDS, STREAM_HANDSHAKE_BYTES_MAX
 from etcray_storage.types import MemberId
 
@@ -37,6 +37,9 @@ SEND_BUFFER_BYTES: Final = 512 * 1024
 
 TCP_LOST_MILLISECONDS: Final = 2_000
 """After so long without an acknowledgement the kernel ends a connection: both ends can dial anew."""
+
+DIAL_FAILURE_SECONDS: Final = 10.0
+"""For how long a failed attempt is reported, if no other follows."""
 
 
 class StreamAddress(msgspec.Struct, frozen=True, kw_only=True):
@@ -98,10 +101,40 @@ def listen_unix(path: Path) -> socket.socket:
     return listener
 
 
-def listen_tcp(host: str) -> socket.socket:
-    """On a port that the system chooses."""
+def listen_tcp(host: str, ports: tuple[int, int] | None = None) -> socket.socket:
+    """On the first free port of the range, or on one that the system chooses. Raises ListenError."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    return socket.create_server((host, 0), family=family, backlog=64)
+    first, last = ports or (0, 0)
+    for port in range(first, last + 1):
+        try:
+            return socket.create_server((host, port), family=family, backlog=64)
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise ListenError(f"cannot listen on {endpoint_of(host, port)}: {error.strerror}") from error
+    raise ListenError(
+        f"ports {first}-{last} of {host} are all in use: --transport-ports needs one for each member there"
+    )
+
+
+class DialFailure:
+    """Why a member on another host could not be reached lately, for people."""
+
+    def __init__(self) -> None:
+        self._text = ""
+        self._until = 0.0
+
+    def note(self, address: StreamAddress, error: BaseException | None) -> None:
+        """After each attempt to dial."""
+        if error is None or is_here(address) or not address.port:
+            self._text = ""
+            return
+        cause = error.__cause__ or error
+        why = os.strerror(cause.errno) if isinstance(cause, ConnectionError) and cause.errno else str(cause)
+        self._text = f"{endpoint_of(address.host, address.port)} ({why or 'timed out'})"
+        self._until = time.monotonic() + DIAL_FAILURE_SECONDS
+
+    def __str__(self) -> str:
+        return self._text if time.monotonic() < self._until else ""
 
 
 def is_here(address: StreamAddress) -> bool:
@@ -176,47 +209,3 @@ def read_frame(connection: Wire, kind: Kind, deadline: float) -> bytes:
     if len(frames) > 1 or frames[0].kind != kind or not decoder.is_empty:
         raise FrameError(f"a frame of kind {frames[0].kind} instead of {kind}")
     return frames[0].payload
-
-
-class Way(Protocol):
-    """To one member."""
-
-    address: StreamAddress
-    """For the next connection."""
-
-    def close(self) -> None: ...
-
-
-W = TypeVar("W", bound=Way)
-
-
-class Ways(Generic[W]):
-    """To all members. Thread-safe."""
-
-    def __init__(
-        self, credentials: Credentials, make: Callable[[Credentials, MemberId, StreamAddress], W]
-    ) -> None:
-        self._credentials = credentials
-        self._make = make
-        self._changing = threading.Lock()
-        self.channels: Mapping[MemberId, W] = {}
-        """Replaced as a whole."""
-
-    def set_addresses(self, addresses: Mapping[int, StreamAddress]) -> None:
-        """Of all members; those that are not among them are none any more. Connections stay."""
-        with self._changing:
-            before, now = self.channels, dict[MemberId, W]()
-            for member, address in ((MemberId(number), address) for number, address in addresses.items()):
-                now[member] = before.get(member) or self._make(self._credentials, member, address)
-                now[member].address = address
-            self.channels = now
-        for gone in before.keys() - now.keys():
-            before[gone].close()
-
-    def members_here(self) -> frozenset[MemberId]:
-        """Those on this host."""
-        return frozenset(member for member, way in self.channels.items() if is_here(way.address))
-
-    def close(self) -> None:
-        for way in self.channels.values():
-            way.close()

@@ -93,6 +93,9 @@ class CallCarrier:
 
 
 class _Calling:
+    problem: Final = ""
+    """Ray has the addresses, and reports nodes that it cannot reach."""
+
     def __init__(self, member: MemberId, address: Callee) -> None:
         self.member: Final = member
         self._callee = address

@@ -42,7 +42,7 @@ class DirectCarrier:
     def _listen_on_tcp(self, server: StreamServer) -> None:
         """On the address by which this Ray node is known."""
         if self._member is not None and self._member.pin is not None:
-            server.listen_beyond(self._member.pin.address)
+            server.listen_beyond(self._member.pin.address, self._cluster.transport_ports)
 
     def link(self, member: MemberId, address: StreamAddress, observer: Observer | None = None) -> DirectLink:
         return DirectLink(self._credentials, member, address, observer)

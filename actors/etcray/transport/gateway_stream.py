@@ -13,7 +13,7 @@ import socket
 from collections.abc import Awaitable
 from typing import Final, cast
 
-from etcray.transport.addresses import MemberUnreachableError, StreamAddress, is_here, prepare
+from etcray.transport.addresses import DialFailure, MemberUnreachableError, StreamAddress, is_here, prepare
 from etcray.transport.frames import NUMBER_MAX, Frame, FrameDecoder, FrameError, Kind, header
 from etcray.transport.handshake import NONCE_BYTES, Claim, Credentials, StrangerError, check_welcome, prove
 from etcray.transport.sealed import context_of
@@ -35,6 +35,7 @@ class AsyncDirectLink:
         self._credentials = credentials
         self.member: Final = member
         self._address = address
+        self._failure = DialFailure()
         self._connection: _Connection | None = None
         self._dialling: asyncio.Task[_Connection] | None = None
         self._newest: _Connection | None = None
@@ -43,6 +44,10 @@ class AsyncDirectLink:
 
     def redirect(self, address: StreamAddress) -> None:
         self._address = address
+
+    @property
+    def problem(self) -> str:
+        return str(self._failure)
 
     def is_local(self) -> bool:
         return is_here(self._address)
@@ -96,10 +101,12 @@ class AsyncDirectLink:
                 await connection.admitted
         except (OSError, TimeoutError) as error:
             connection.cut()
+            self._failure.note(address, OSError(str(error)))
             raise MemberUnreachableError(f"member {self.member:x}: {error}") from error
         except BaseException:
             connection.cut()
             raise
+        self._failure.note(address, None)
         return connection
 
 

@@ -49,6 +49,10 @@ class Observer(Protocol):
 
 
 class _Addressed(Protocol):
+    @property
+    def problem(self) -> str:
+        """The network address that could not be reached lately, and why; empty if there is none."""
+
     def redirect(self, address: Address) -> None:
         """The member may be at another address now. Calls that are in flight go on."""
 
@@ -116,7 +120,7 @@ class Carrier(Protocol):
     """One transport."""
 
     def listen(self, service: Service) -> Listener:
-        """Raises DataDirectoryError, OSError."""
+        """Raises OperatingError, OSError."""
 
     def introduced(self, addresses: Mapping[int, Address]) -> None:
         """The member that listens has learned where the others are."""
@@ -151,6 +155,9 @@ class Links(Generic[L]):
 
     def local_members(self) -> frozenset[MemberId]:
         return frozenset(member for member, link in self.by_member.items() if link.is_local())
+
+    def problems(self) -> dict[MemberId, str]:
+        return {member: problem for member, link in self.by_member.items() if (problem := link.problem)}
 
     def close(self) -> None:
         for link in self.by_member.values():

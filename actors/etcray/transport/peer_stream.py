@@ -12,7 +12,7 @@ import threading
 import time
 from typing import Final
 
-from etcray.transport.addresses import MemberUnreachableError, StreamAddress, dial, is_here
+from etcray.transport.addresses import DialFailure, MemberUnreachableError, StreamAddress, dial, is_here
 from etcray.transport.frames import Frame, FrameDecoder, FrameError, Kind
 from etcray.transport.handshake import Credentials
 from etcray.transport.line import Line
@@ -44,6 +44,7 @@ class DirectLink:
         self.member: Final = member
         self._credentials = credentials
         self._address = address
+        self._failure = DialFailure()
         role = "history" if observer is None else "member"
         self._calls = MemberCalls(credentials, member, role, lambda: self._address)
         self._line: Line | None = None
@@ -57,6 +58,10 @@ class DirectLink:
 
     def redirect(self, address: StreamAddress) -> None:
         self._address = address
+
+    @property
+    def problem(self) -> str:
+        return str(self._failure)
 
     def is_local(self) -> bool:
         return is_here(self._address)
@@ -102,10 +107,13 @@ class DirectLink:
 
     def _connect_and_read(self, observer: Observer) -> bool:
         """Until there is no connection. True if that is news: there was one, or somebody wants one."""
+        address = self._address
         try:
-            connection = dial(self._address, self._credentials, self.member, "member")
-        except MemberUnreachableError:
+            connection = dial(address, self._credentials, self.member, "member")
+        except MemberUnreachableError as error:
+            self._failure.note(address, error)
             return observer.has_messages
+        self._failure.note(address, None)
         connection.settimeout(0.0)
         readable = select.poll()
         readable.register(raw_of(connection), select.POLLIN)

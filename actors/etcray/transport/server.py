@@ -169,14 +169,14 @@ class StreamServer:
         self._listen_problem = ""
         threading.Thread(target=self._sweep, name="stream-sweep", daemon=True).start()
 
-    def listen_beyond(self, host: str) -> None:
+    def listen_beyond(self, host: str, ports: tuple[int, int] | None = None) -> None:
         """Listen on a TCP port of this address, too, for actors on other hosts. Idempotent."""
         with self._lock:
             if self.address.port or self.is_closed:
                 return
             if self._credentials.authority is not None:
                 context_of(self._credentials.authority, listens=True)  # if it is of no use, that is said here
-            listener = listen_tcp(host)
+            listener = listen_tcp(host, ports)
             port = int(listener.getsockname()[1])
             self.address = msgspec.structs.replace(self.address, host=host, port=port)
         self._accept_on(listener)
