@@ -1,11 +1,11 @@
-"""A cluster of one member in the test's own process: a real state machine behind a `MemberChannel`."""
+"""A cluster of one member in the test's own process: a real state machine that is its own link."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 
 from etcray.member import api
 from etcray.member.event_ring import NO_EVENTS, EventRing, columns_of
@@ -14,6 +14,7 @@ from etcray.member.reconfiguration import LeaderView, objection
 from etcray.member.renewals import renewal_errors
 from etcray.member.token_table import TokenTable
 from etcray.member.waiters import run
+from etcray.transport.link import Kind
 from etcray_storage import commands
 from etcray_storage.commands import ReadKind
 from etcray_storage.engine import Engine
@@ -128,6 +129,11 @@ class LocalMember:
         if flush is not None:
             self._tables.stage(flush)
         return answer
+
+    def call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
+        """As a link. Tests replace the methods below."""
+        method = getattr(self, kind.name.lower())
+        return method() if kind in (Kind.STATUS, Kind.DEFRAGMENT) else method(request)
 
     async def propose(self, batch: bytes) -> bytes:
         await self._arrive()

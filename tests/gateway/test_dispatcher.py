@@ -27,31 +27,7 @@ RANGE = rpc.RangeRequest(key=b"a").SerializeToString()
 class DeadMember:
     """Every call fails."""
 
-    async def propose(self, batch: bytes) -> bytes:
-        raise MemberUnreachableError(f"dead; {len(batch)} bytes are lost")
-
-    async def read(self, request: bytes) -> bytes:
-        raise MemberUnreachableError(f"dead; {len(request)} bytes are lost")
-
-    async def keep_alive(self, request: bytes) -> bytes:
-        raise MemberUnreachableError("dead")
-
-    async def watch(self, poll: bytes) -> bytes:
-        raise MemberUnreachableError("dead")
-
-    async def history(self, request: bytes) -> bytes:
-        raise MemberUnreachableError("dead")
-
-    async def status(self) -> bytes:
-        raise MemberUnreachableError("dead")
-
-    async def transfer_leadership(self, request: bytes) -> bytes:
-        raise MemberUnreachableError(f"dead; {len(request)} bytes are lost")
-
-    async def hash_kv(self, request: bytes) -> bytes:
-        raise MemberUnreachableError(f"dead; {len(request)} bytes are lost")
-
-    async def defragment(self) -> bytes:
+    async def call(self, kind, request):
         raise MemberUnreachableError("dead")
 
 
@@ -183,7 +159,7 @@ def test_new_channel_of_a_recreated_member_is_used() -> None:
         waiting = dispatcher.propose(CommandKind.PUT, PUT)
         await asyncio.sleep(0.1)
         assert not waiting.done()
-        dispatcher.set_channels({MEMBER_ID: LocalMember()})
+        dispatcher.set_links({MEMBER_ID: LocalMember()})
         assert (await waiting).revision == 2
         await dispatcher.stop()
 

@@ -48,6 +48,8 @@ class Follower:
         self.id = member
         self.defragmented = 0
 
+    call = LocalMember.call
+
     def __getattr__(self, name: str) -> Any:
         return getattr(self._leader, name)
 
@@ -76,7 +78,7 @@ def join(gateway: ServingGateway, name: str) -> Follower:
     async def introduce() -> None:
         dispatcher = gateway.server.dispatcher
         await dispatcher.propose(CommandKind.MEMBER_PUBLISH, publish)
-        dispatcher.set_channels({**dispatcher._channels, follower.id: follower})
+        dispatcher.set_links({**dispatcher._links, follower.id: follower})
 
     gateway.run(introduce())
     return follower
@@ -148,7 +150,7 @@ def test_everything_is_served_at_the_port_of_a_member(pair: Pair) -> None:
 def test_member_that_does_not_answer_is_not_stood_in_for(pair: Pair) -> None:
     gateway, other, _ = pair
     address = listed(gateway.address)[other]
-    gateway.call(lambda: gateway.server.dispatcher.set_channels({MEMBER_ID: gateway.member}))
+    gateway.call(lambda: gateway.server.dispatcher.set_links({MEMBER_ID: gateway.member}))
     with pytest.raises(grpc.RpcError) as caught:
         who_answers(address)
     assert caught.value.code() == grpc.StatusCode.UNAVAILABLE
@@ -199,8 +201,6 @@ def test_two_that_share_one_of_several_gateways_do_not_stand_in_for_each_other(
     assert (who_answers(gateway.address), who_answers(urls[second.id])) == (first.id, second.id)
     ask(gateway.address, "Maintenance/Defragment", rpc.DefragmentRequest())
     assert (first.defragmented, second.defragmented) == (1, 1)
-    gateway.call(
-        lambda: gateway.server.dispatcher.set_channels({MEMBER_ID: gateway.member, second.id: second})
-    )
+    gateway.call(lambda: gateway.server.dispatcher.set_links({MEMBER_ID: gateway.member, second.id: second}))
     with pytest.raises(grpc.RpcError):
         who_answers(gateway.address)

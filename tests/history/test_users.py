@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,30 +16,14 @@ from etcray.client import Client
 from etcray.client.errors import EtcrayError
 from etcray.gateway.audit import Answered
 from etcray.history.service import HistoryService
-from etcray.member import api
-from etcray.member.member import Member
 from etcray.spec import ClientAuth
+from etcray.transport.calls import AsyncCallLink
+from etcray.transport.memory import MemoryAddress
 from etcray_storage.errors import Code
 from tests.gateway.json_calls import request
 from tests.gateway.serving import ServingGateway
 from tests.history.local_history import ServiceChannel, serving_history
 from tests.member.local_cluster import LocalCluster
-
-
-class MemberChannel:
-    """A gateway's way to a member in the same process, for what is asked here."""
-
-    def __init__(self, member: Member) -> None:
-        self._member = member
-
-    async def propose(self, batch: bytes) -> bytes:
-        return api.encode(await asyncio.to_thread(self._member.propose, batch))
-
-    async def read(self, asked: bytes) -> bytes:
-        return api.encode(await asyncio.to_thread(self._member.read, asked))
-
-    async def status(self) -> bytes:
-        return api.encode(self._member.status())
 
 
 class Served(NamedTuple):
@@ -61,8 +44,8 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
         ServingGateway(client_auth=ClientAuth(bcrypt_cost=4), listener=heard.append) as gateway,
     ):
         leader = cluster.leader()
-        channels: Any = {leader.spec.id: MemberChannel(leader)}
-        gateway.call(lambda: gateway.server.dispatcher.set_channels(channels))
+        channels: Any = {leader.spec.id: AsyncCallLink(leader.spec.id, MemoryAddress(leader.answer))}
+        gateway.call(lambda: gateway.server.dispatcher.set_links(channels))
         gateway.server.sql.is_kept = True
         gateway.server.sql.channel = ServiceChannel(service)
         with Client(gateway.address) as client:
@@ -164,18 +147,18 @@ def test_a_permission_counts_from_the_moment_at_which_it_changes(served: Served)
 def test_without_any_member_nobody_is_shown_what_only_some_may_read(served: Served) -> None:
     """Everybody could read the first keys once, but since the members were heard with users he may not."""
     dispatcher = served.gateway.server.dispatcher
-    channels = {member: dispatcher.channel(member) for member in dispatcher.members}
+    channels = {member: dispatcher.link(member) for member in dispatcher.members}
     with Client(served.address, user="ann", password="ann-canary") as ann:
         token = ann.auth.token()
         ann.sql("SELECT 1")
-    served.gateway.call(lambda: dispatcher.set_channels({}))
+    served.gateway.call(lambda: dispatcher.set_links({}))
     try:
         for credential in ("", token):
             status, answer = asked(served, "FROM history", credential, stale=True)
             assert (status, answer["code"]) == (503, "unavailable")
             assert "nobody can say what you may read" in str(answer["message"])
     finally:
-        served.gateway.call(lambda: dispatcher.set_channels(channels))
+        served.gateway.call(lambda: dispatcher.set_links(channels))
 
 
 def test_queries_are_heard_of_with_their_user(served: Served) -> None:

@@ -10,7 +10,6 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from etcray.gateway.linked_member import LinkedMember
 from etcray.gateway.server import GatewayServer
 from etcray.spec import ClientTls
 from etcray.transport.carriers import carrier_of
@@ -38,7 +37,7 @@ class ServedCluster(StreamCluster):
         endpoints: list[str] = []
         server = GatewayServer(
             self.spec.cluster_id,
-            {member: LinkedMember(link) for member, link in self._streams.by_member.items()},
+            self._streams.by_member,
             endpoints,
             random.Random(1),
             client_tls=self._tls,

@@ -55,7 +55,7 @@ def spec(tmp_path: Path, file: Path) -> ClusterSpec:
 def start_others(directory: Path, spec: ClusterSpec) -> LocalCluster:
     """All but the first member: a majority."""
     cluster = LocalCluster(directory, spec=msgspec.structs.replace(spec, members=()))
-    cluster.spec = spec
+    cluster.spec = msgspec.structs.replace(spec, transport=cluster.transport)
     for member in spec.members[1:]:
         cluster.start(member.id)
     return cluster

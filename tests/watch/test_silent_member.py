@@ -6,6 +6,7 @@ from itertools import islice
 import pytest
 
 from etcray import Client
+from etcray.transport.link import Kind
 from tests.metrics.served_cluster import ServedCluster
 
 VALUES = [bytes([number]) * 600_000 for number in range(6)]
@@ -36,9 +37,8 @@ async def never():
 def test_silent_followers_are_asked_once(cluster):
     asked = []
     for member in cluster.followers():
-        channel = cluster._streams.channels[member]
-        channel.status = never
-        channel.history = lambda _request, member=member: asked.append(member) or never()
+        link = cluster._streams.by_member[member]
+        link.call = lambda kind, _, member=member: (kind is Kind.HISTORY and asked.append(member)) or never()
     assert watched(cluster) == VALUES
     assert sorted(asked) == sorted(cluster.followers())
 
@@ -46,11 +46,14 @@ def test_silent_followers_are_asked_once(cluster):
 def test_members_that_are_all_too_busy_for_their_status_still_give_the_past(cluster, monkeypatch):
     # The client's watch asks for a leader, of which a status would be the only proof.
     monkeypatch.setattr("etcray.gateway.dispatch.dispatcher.LEADER_CONFIRMED_SECONDS", 3600.0)
-    for channel in cluster._streams.channels.values():
+    for link in cluster._streams.by_member.values():
 
-        async def slowly(request, history=channel.history):
-            await asyncio.sleep(0.7)
-            return await history(request)
+        async def slowly(kind, request, call=link.call):
+            if kind is Kind.STATUS:
+                await never()
+            if kind is Kind.HISTORY:
+                await asyncio.sleep(0.7)
+            return await call(kind, request)
 
-        channel.status, channel.history = never, slowly
+        link.call = slowly
     assert watched(cluster) == VALUES

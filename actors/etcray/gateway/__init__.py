@@ -21,7 +21,7 @@ How a request travels
    to a member until it is answered.
 
 `watch` has one stream of events from the leader, however many watchers there are. `server` puts all of it
-together; `actor` is the Ray shell, which reaches each member as a `linked_member`. `status` is what a
+together; `actor` is the Ray shell. `status` is what a
 gateway says of itself, `metrics` what Prometheus reads, `refusals` what its log says of refused clients,
 `audit` who asked for what, and `request_notes` tells that to the history. `doors` opens ports that stand for
 one member each, `own_certificate` makes what `--auto-tls` asks for.

@@ -20,7 +20,6 @@ from ray.exceptions import RayError
 
 from etcray.errors import OptionsError
 from etcray.event_log import EventLog, beside, own_output
-from etcray.gateway.linked_member import LinkedMember
 from etcray.gateway.operations.feed import SupervisorUnreachableError
 from etcray.gateway.own_certificate import ensure, hosts_of
 from etcray.gateway.request_notes import RequestNotes
@@ -139,7 +138,7 @@ class GatewayActor:
                 await asyncio.to_thread(ensure, self._cluster.client_tls, self._cluster.authority, hosts)
             server = GatewayServer(
                 self._cluster.cluster_id,
-                self._channels(),
+                self._links.by_member,
                 [],
                 random.Random(os.urandom(16)),
                 tuning=self._cluster.tuning,
@@ -191,11 +190,8 @@ class GatewayActor:
         """Where all members are; called again whenever one of them was created anew."""
         self._links.set_addresses(addresses)
         if self._server is not None:
-            self._server.dispatcher.set_channels(self._channels())
+            self._server.dispatcher.set_links(self._links.by_member)
             self._server.dispatcher.delivery.beside = self._links.local_members()
-
-    def _channels(self) -> dict[MemberId, LinkedMember]:
-        return {member: LinkedMember(link) for member, link in self._links.by_member.items()}
 
     async def set_history(self, handle: Any) -> None:
         """The history actor, or None while it is away; called again whenever that changes."""

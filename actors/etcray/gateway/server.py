@@ -12,7 +12,7 @@ from etcray.gateway.audit import Listener, heard, telling
 from etcray.gateway.auth.callers import Callers
 from etcray.gateway.auth.json_web_tokens import web_tokens
 from etcray.gateway.auth.passwords import Passwords
-from etcray.gateway.dispatch.dispatcher import Dispatcher, MemberChannel
+from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.gateway.doors import Doors
 from etcray.gateway.grpc.router import PlainHandler, Router
 from etcray.gateway.health_checks import HealthChecks, add_health, tell_version
@@ -44,6 +44,7 @@ from etcray.gateway.watch.feed import WatchFeed
 from etcray.gateway.watch.hub import PROGRESS_SECONDS
 from etcray.gateway.watchers import WatchersApi
 from etcray.spec import DEFAULT_AUTH, DEFAULT_TIMING, ClientAuth, ClientTls, Timing
+from etcray.transport.link import AsyncLink
 from etcray.tuning import DEFAULT_TUNING, Tuning
 from etcray_storage.errors import ListenError
 from etcray_storage.types import ClusterId, MemberId
@@ -55,7 +56,7 @@ class GatewayServer:
     def __init__(
         self,
         cluster_id: ClusterId,
-        channels: Mapping[MemberId, MemberChannel],
+        links: Mapping[MemberId, AsyncLink],
         endpoints: list[str],
         rng: random.Random,
         progress_seconds: float = PROGRESS_SECONDS,
@@ -67,7 +68,7 @@ class GatewayServer:
     ) -> None:
         """`listener`: hears of all requests. Raises TlsFileError, and OptionsError for a key of tokens."""
         self._tls = None if client_tls is None else ServerTls(client_tls)
-        self.dispatcher = Dispatcher(channels, rng, tuning, timing)
+        self.dispatcher = Dispatcher(links, rng, tuning, timing)
         tokens = web_tokens(client_auth.token)
         callers = Callers(self.dispatcher, client_auth.token_ttl_seconds, tokens)
         self.context = ServiceContext(cluster_id, self.dispatcher, endpoints, callers)

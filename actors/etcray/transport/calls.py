@@ -26,7 +26,7 @@ import msgspec
 from etcray.member import api
 from etcray.member.waiters import Steps
 from etcray.tick_clock import TickClock
-from etcray.transport.link import Address, Kind, MemberUnreachableError, Observer, Service
+from etcray.transport.link import Address, Kind, MemberUnreachableError, Observer, Service, failed_call
 from etcray_storage.limits import MIB
 from etcray_storage.types import NOBODY, MemberId
 
@@ -121,7 +121,10 @@ class AsyncCallLink(_Calling):
     """See `link.AsyncLink`."""
 
     def call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
-        return self._open_callee().call_async(kind, request)
+        try:
+            return self._open_callee().call_async(kind, request)
+        except MemberUnreachableError as error:
+            return failed_call(error)
 
 
 class _Exchange(NamedTuple):

@@ -16,6 +16,7 @@ from typing import Final, cast
 from etcray.transport.addresses import DialFailure, MemberUnreachableError, StreamAddress, is_here, prepare
 from etcray.transport.frames import NUMBER_MAX, Frame, FrameDecoder, FrameError, Kind, header
 from etcray.transport.handshake import NONCE_BYTES, Claim, Credentials, StrangerError, check_welcome, prove
+from etcray.transport.link import failed_call
 from etcray.transport.sealed import context_of
 from etcray_storage.limits import (
     STREAM_ANSWER_BYTES_MAX,
@@ -63,7 +64,10 @@ class AsyncDirectLink:
         connection = self._connection
         if connection is None or connection.is_cut:
             return self._connect_and_call(kind, request)
-        return connection.call(kind, request)
+        try:
+            return connection.call(kind, request)
+        except MemberUnreachableError as error:
+            return failed_call(error)
 
     async def _connect_and_call(self, kind: Kind, request: bytes) -> bytes:
         return await (await self._connect()).call(kind, request)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Generic, Protocol, TypeVar
@@ -81,7 +82,15 @@ class AsyncLink(_Addressed, Protocol):
     """To one member, for an event loop, with many calls in flight."""
 
     def call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
-        """The call may leave before it is awaited. It may raise MemberUnreachableError, or never return."""
+        """The call may leave before it is awaited. Awaiting it may raise MemberUnreachableError, or never
+        return."""
+
+
+def failed_call(error: MemberUnreachableError) -> Awaitable[bytes]:
+    """What `AsyncLink.call` returns if the call cannot be made."""
+    call: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+    call.set_exception(error)
+    return call
 
 
 class Service(Protocol):

@@ -14,7 +14,7 @@ from typing import Final
 
 from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.member import api
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.transport.link import Kind, MemberUnreachableError
 from etcray_storage.errors import TIMEOUT, error_by_number
 from etcray_storage.types import MemberId
 
@@ -83,11 +83,13 @@ class TokenUses:
                 questions.popitem()[1].set_result(otherwise)
 
     async def _call(self, member: MemberId, request: bytes) -> api.KeepAliveReply | None:
-        channel = self._dispatcher.channel(member)
-        if channel is None:
+        link = self._dispatcher.link(member)
+        if link is None:
             return None
         try:
-            answer = await self._dispatcher.clock.within(ANSWER_SECONDS_MAX, channel.keep_alive(request))
+            answer = await self._dispatcher.clock.within(
+                ANSWER_SECONDS_MAX, link.call(Kind.KEEP_ALIVE, request)
+            )
         except (MemberUnreachableError, TimeoutError):
             return None
         return api.decode_keep_alive_reply(answer)

@@ -6,7 +6,7 @@ is named by session and sequence and never changes, so it can be sent to anybody
 `delivery` decides which member a batch goes to, and when it has to go again. All of these are pure: time is
 given to them, and what they want sent is handed out.
 
-`dispatcher` is the asyncio shell around them: it performs the sends over a `MemberChannel`, which is a stream
+`dispatcher` is the asyncio shell around them: it performs the sends over a link to each member
 (`etcray.transport`), and keeps time. `slow_requests` says what clients waited for.
 `leader_guard` ends the streams of clients that asked not to be served without a leader.
 """

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from typing import Any, Final, Protocol, final
+from typing import Any, Final, final
 
 from mypy_extensions import mypyc_attr
 
@@ -27,7 +27,7 @@ from etcray.gateway.dispatch.slow_requests import Oldest, look
 from etcray.member import api
 from etcray.spec import DEFAULT_TIMING, Timing
 from etcray.tick_clock import TickClock
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.transport.link import AsyncLink, Kind, MemberUnreachableError
 from etcray.tuning import DEFAULT_TUNING, Tuning
 from etcray_storage.commands import OWN, By, CommandKind, ReadKind, command_by, read_by
 from etcray_storage.errors import STOPPED, EtcdError, error_by_number
@@ -39,41 +39,6 @@ PROBE_SECONDS_MAX: Final = 0.3
 """A status poll that is not answered by then is not waited for."""
 LEADER_CONFIRMED_SECONDS = 1.0
 """For how long an answer of the leader proves that there is one. Not final, because tests shorten it."""
-
-
-class MemberChannel(Protocol):
-    """The way to one member. Every method may raise `MemberUnreachableError`, or never return. Those that are
-    not coroutines may begin the call at once: then it is on its way before the loop's next turn."""
-
-    def propose(self, batch: bytes) -> Awaitable[bytes]:
-        """Give an encoded `Batch`, get an encoded `api.ProposeReply`."""
-
-    def read(self, request: bytes) -> Awaitable[bytes]:
-        """Give an encoded `api.ReadRequest`, get an encoded `api.ReadReply`."""
-
-    def keep_alive(self, request: bytes) -> Awaitable[bytes]:
-        """Give an encoded `api.KeepAliveRequest`, get an encoded `api.KeepAliveReply`."""
-
-    async def watch(self, poll: bytes) -> bytes:
-        """Give an encoded `api.WatchPoll`, get an encoded `api.WatchEvents`, which may take a while."""
-
-    async def history(self, request: bytes) -> bytes:
-        """Give an encoded `api.HistoryRequest`, get an encoded `api.HistoryReply`."""
-
-    async def status(self) -> bytes:
-        """Get an encoded `api.MemberStatus`."""
-
-    async def transfer_leadership(self, request: bytes) -> bytes:
-        """Give an encoded `api.TransferRequest`, get an encoded `api.TransferReply`."""
-
-    async def hash_kv(self, request: bytes) -> bytes:
-        """Give an encoded `api.HashKVRequest`, get an encoded `api.HashKVReply`; may take seconds."""
-
-    async def defragment(self) -> bytes:
-        """Get an encoded `api.DefragmentReply`; may take long."""
-
-    async def backup(self, request: bytes) -> bytes:
-        """Give an encoded `api.BackupRequest`, get an encoded `api.BackupPiece`; the first may take long."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -118,7 +83,7 @@ class Dispatcher:
 
     def __init__(
         self,
-        channels: Mapping[MemberId, MemberChannel],
+        links: Mapping[MemberId, AsyncLink],
         rng: random.Random,
         tuning: Tuning = DEFAULT_TUNING,
         timing: Timing = DEFAULT_TIMING,
@@ -126,9 +91,9 @@ class Dispatcher:
         self._loop = asyncio.get_running_loop()
         self.clock = TickClock(self._loop.time)
         """For all patience with the cluster."""
-        self._channels = dict(channels)
+        self._links = dict(links)
         self.election_seconds = timing.election_seconds
-        self.delivery = Delivery(channels)
+        self.delivery = Delivery(links)
         self.delivery.request_seconds = max(REQUEST_SECONDS, 5.0 + 2 * self.election_seconds)
         self.proposals = Proposals(self.delivery, rng, tuning)
         self.reads = {
@@ -208,9 +173,9 @@ class Dispatcher:
         if self._stopped:
             raise error_by_number(STOPPED.number)
 
-    def channel(self, member: MemberId) -> MemberChannel | None:
-        """The way to a member, for calls that are not about a batch."""
-        return self._channels.get(member)
+    def link(self, member: MemberId) -> AsyncLink | None:
+        """To a member, for calls that are not about a batch."""
+        return self._links.get(member)
 
     @property
     def highest_revision(self) -> int:
@@ -219,7 +184,7 @@ class Dispatcher:
 
     @property
     def members(self) -> list[MemberId]:
-        return list(self._channels)
+        return list(self._links)
 
     @property
     def pending_count(self) -> int:
@@ -234,16 +199,16 @@ class Dispatcher:
 
     async def statuses(self) -> list[api.MemberStatus]:
         """The status of every member that answers in time, the leader's first."""
-        answers = await asyncio.gather(*map(self.status_of, self._channels))
+        answers = await asyncio.gather(*map(self.status_of, self._links))
         statuses = [status for status in answers if status is not None]
         statuses.sort(key=lambda status: (-status.term, status.role != "leader", status.member))
         return statuses
 
-    def set_channels(self, channels: Mapping[MemberId, MemberChannel]) -> None:
-        """The members changed, or were re-created: what is under way to a replaced channel goes on by
-        the rules for a silent member."""
-        self._channels = dict(channels)
-        self.delivery.set_members(list(channels))
+    def set_links(self, links: Mapping[MemberId, AsyncLink]) -> None:
+        """The members changed, or restarted: what is in flight to a former process goes on by the rules
+        for a silent member."""
+        self._links = dict(links)
+        self.delivery.set_members(list(links))
         self._schedule_advance()
 
     def member_died(self, member: MemberId) -> None:
@@ -355,12 +320,12 @@ class Dispatcher:
         answer.add_done_callback(lambda answer: self._answered(send, answer))
 
     def _call(self, send: Send) -> Awaitable[bytes]:
-        channel = self._channels.get(send.member)
-        if channel is None:
+        link = self._links.get(send.member)
+        if link is None:
             raise MemberUnreachableError(f"member {send.member:x} is not known")
         if send.lane is Lane.PROPOSE:
-            return channel.propose(send.data)
-        return channel.keep_alive(send.data) if send.lane is Lane.KEEP_ALIVE else channel.read(send.data)
+            return link.call(Kind.PROPOSE, send.data)
+        return link.call(Kind.KEEP_ALIVE if send.lane is Lane.KEEP_ALIVE else Kind.READ, send.data)
 
     def _answered(self, send: Send, answer: asyncio.Future[bytes]) -> None:
         self._calls.discard(answer)
@@ -453,7 +418,7 @@ class Dispatcher:
 
     def _look_around(self) -> None:
         """Ask everybody who leads. Answers are heard as they come; nobody is waited for."""
-        for member in self._channels:
+        for member in self._links:
             if member not in self._probed:
                 self._probed.add(member)
                 self.start(self._probe(member))
@@ -467,11 +432,11 @@ class Dispatcher:
         self, member: MemberId, seconds: float = PROBE_SECONDS_MAX
     ) -> api.MemberStatus | None:
         """None if it does not answer in time."""
-        channel = self._channels.get(member)
+        link = self._links.get(member)
         try:
-            if channel is None:
+            if link is None:
                 return None
-            status = api.decode_status(await self.clock.within(seconds, channel.status()))
+            status = api.decode_status(await self.clock.within(seconds, link.call(Kind.STATUS, b"")))
         except (MemberUnreachableError, TimeoutError):
             return None
         self.delivery.heard(status.member, status.leader, status.term)

@@ -19,7 +19,6 @@ from contextlib import aclosing
 from typing import Final
 
 from etcray.gateway.dispatch.delivery import CATCH_UP_SECONDS
-from etcray.gateway.dispatch.dispatcher import MemberChannel
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
@@ -28,7 +27,7 @@ from etcray.gateway.services.client_urls import deal, front_of
 from etcray.gateway.services.context import SERVER_VERSION, STORAGE_VERSION, ServiceContext, check_size
 from etcray.gateway.services.snapshot import snapshot_responses
 from etcray.member import api
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.transport.link import AsyncLink, Kind, MemberUnreachableError
 from etcray_storage.commands import CommandKind, ReadKind, Right
 from etcray_storage.errors import (
     NO_LEADER,
@@ -121,10 +120,10 @@ class MaintenanceService:
         encoded = api.encode(api.HashKVRequest(message.revision))
         reason = UNHEALTHY
         await self._caught_up()
-        async for channel in self._reachable():
+        async for link in self._reachable():
             try:
                 async with asyncio.timeout(LONG_CALL_SECONDS_MAX):
-                    reply = api.decode_hash_kv_reply(await channel.hash_kv(encoded))
+                    reply = api.decode_hash_kv_reply(await link.call(Kind.HASH_KV, encoded))
             except (MemberUnreachableError, TimeoutError):
                 continue
             if reply.outcome is api.Outcome.ANSWERED:
@@ -168,12 +167,12 @@ class MaintenanceService:
             if port != self._member and compacted == status.compact_revision:
                 done += 1
                 continue
-            channel = self._context.dispatcher.channel(status.member)
-            if channel is None:
+            link = self._context.dispatcher.link(status.member)
+            if link is None:
                 continue
             try:
                 async with asyncio.timeout(LONG_CALL_SECONDS_MAX):
-                    reply = api.decode_defragment_reply(await channel.defragment())
+                    reply = api.decode_defragment_reply(await link.call(Kind.DEFRAGMENT, b""))
             except (MemberUnreachableError, TimeoutError):
                 continue
             if reply.outcome is api.Outcome.ANSWERED:
@@ -220,12 +219,12 @@ class MaintenanceService:
             return False
         if leader.member == target:
             return True
-        channel = self._context.dispatcher.channel(leader.member)
-        if channel is None:
+        link = self._context.dispatcher.link(leader.member)
+        if link is None:
             return False
         try:
             reply = api.decode_transfer_reply(
-                await channel.transfer_leadership(api.encode(api.TransferRequest(target)))
+                await link.call(Kind.TRANSFER_LEADERSHIP, api.encode(api.TransferRequest(target)))
             )
         except MemberUnreachableError:
             return False
@@ -270,12 +269,12 @@ class MaintenanceService:
             await asyncio.sleep(RETRY_SECONDS)
         return status
 
-    async def _reachable(self) -> AsyncIterator[MemberChannel]:
+    async def _reachable(self) -> AsyncIterator[AsyncLink]:
         """The way to each of them."""
         for status in await self.asked():
-            channel = self._context.dispatcher.channel(status.member)
-            if channel is not None:
-                yield channel
+            link = self._context.dispatcher.link(status.member)
+            if link is not None:
+                yield link
 
     def _header(self, status: api.MemberStatus) -> rpc.ResponseHeader:
         return rpc.ResponseHeader(

@@ -13,10 +13,10 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import suppress
 from typing import Final
 
-from etcray.gateway.dispatch.dispatcher import Dispatcher, MemberChannel
+from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.member import api
 from etcray.member.api import BackupPiece, BackupRequest
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.transport.link import AsyncLink, Kind, MemberUnreachableError
 from etcray_storage.bbolt import buckets
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, UNHEALTHY, Code, EtcdError, error_by_number
 from etcray_storage.limits import KIB
@@ -36,12 +36,12 @@ PIECE_SECONDS_MAX: Final = 10.0
 
 
 async def snapshot_responses(
-    dispatcher: Dispatcher, channels: AsyncIterator[MemberChannel]
+    dispatcher: Dispatcher, links: AsyncIterator[AsyncLink]
 ) -> AsyncGenerator[bytes, None]:
     """The file of the first of these members that has one, then its SHA-256. Raises EtcdError."""
-    made = asyncio.ensure_future(_make(channels))
+    made = asyncio.ensure_future(_make(links))
     try:
-        channel, piece = await asyncio.shield(made)
+        link, piece = await asyncio.shield(made)
         digest = hashlib.sha256()
         size = remaining = piece.size_bytes
         while True:
@@ -52,7 +52,7 @@ async def snapshot_responses(
                 yield _response(remaining, blob)
             if not remaining:
                 break
-            piece = await _next_piece(channel, BackupRequest(piece.number, size - remaining, PIECE_BYTES))
+            piece = await _next_piece(link, BackupRequest(piece.number, size - remaining, PIECE_BYTES))
         yield _response(0, digest.digest())
     finally:
         dispatcher.start(_let_go(made))
@@ -64,18 +64,18 @@ def _response(remaining_bytes: int, blob: bytes) -> bytes:
     ).SerializeToString()
 
 
-async def _make(channels: AsyncIterator[MemberChannel]) -> tuple[MemberChannel, BackupPiece]:
+async def _make(links: AsyncIterator[AsyncLink]) -> tuple[AsyncLink, BackupPiece]:
     """The first piece of a new file, and who has it."""
     encoded = api.encode(BackupRequest(0, 0, PIECE_BYTES))
     reason = error_by_number(UNHEALTHY.number)
-    async for channel in channels:
+    async for link in links:
         try:
             async with asyncio.timeout(MAKE_SECONDS_MAX):
-                piece = api.decode_backup_piece(await channel.backup(encoded))
+                piece = api.decode_backup_piece(await link.call(Kind.BACKUP, encoded))
         except (MemberUnreachableError, TimeoutError):
             continue
         if piece.piece:
-            return channel, piece
+            return link, piece
         if piece.problem:
             reason = EtcdError(Code.UNKNOWN, f"etcray: cannot create a snapshot: {piece.problem}")
         elif piece.outcome is api.Outcome.BUSY:
@@ -83,11 +83,11 @@ async def _make(channels: AsyncIterator[MemberChannel]) -> tuple[MemberChannel, 
     raise reason
 
 
-async def _next_piece(channel: MemberChannel, request: BackupRequest) -> BackupPiece:
+async def _next_piece(link: AsyncLink, request: BackupRequest) -> BackupPiece:
     """Raises EtcdError if there is none: the client has to begin anew."""
     try:
         async with asyncio.timeout(PIECE_SECONDS_MAX):
-            piece = api.decode_backup_piece(await channel.backup(api.encode(request)))
+            piece = api.decode_backup_piece(await link.call(Kind.BACKUP, api.encode(request)))
     except (MemberUnreachableError, TimeoutError) as error:
         raise EtcdError(Code.UNAVAILABLE, "etcray: the member that made the snapshot is gone") from error
     if not piece.piece:
@@ -95,9 +95,9 @@ async def _next_piece(channel: MemberChannel, request: BackupRequest) -> BackupP
     return piece
 
 
-async def _let_go(made: asyncio.Future[tuple[MemberChannel, BackupPiece]]) -> None:
+async def _let_go(made: asyncio.Future[tuple[AsyncLink, BackupPiece]]) -> None:
     """In the background: nobody waits for it."""
     with suppress(EtcdError, MemberUnreachableError, TimeoutError):
-        channel, piece = await made
+        link, piece = await made
         async with asyncio.timeout(PIECE_SECONDS_MAX):
-            await channel.backup(api.encode(BackupRequest(piece.number, 0, 0)))
+            await link.call(Kind.BACKUP, api.encode(BackupRequest(piece.number, 0, 0)))

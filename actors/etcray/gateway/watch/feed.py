@@ -25,7 +25,7 @@ from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.gateway.watch.catch_up import CatchUp
 from etcray.gateway.watch.hub import PROGRESS_SECONDS, WatchHub
 from etcray.member import api
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.transport.link import Kind, MemberUnreachableError
 from etcray_storage.errors import STOPPED, error_by_number
 from etcray_storage.limits import WATCH_POLL_SECONDS
 from etcray_storage.types import NOBODY, ClusterId, MemberId
@@ -175,14 +175,14 @@ class WatchFeed:
 
     async def _call_watch(self, member: MemberId, poll: bytes) -> api.WatchEvents | None:
         """The answer; None if there is none, or if another member leads by now: this one may be cut off."""
-        channel = self._dispatcher.channel(member)
-        if channel is None:
+        link = self._dispatcher.link(member)
+        if link is None:
             return None
         try:
             async with asyncio.timeout(None) as patience:
                 deadline = self._dispatcher.clock() + POLL_TIMEOUT_SECONDS
                 self._look_around(patience, member, self._dispatcher.delivery.leader, deadline)
-                return api.decode_watch_events(await channel.watch(poll))
+                return api.decode_watch_events(await link.call(Kind.WATCH, poll))
         except (MemberUnreachableError, TimeoutError):
             return None
         finally:
@@ -224,10 +224,10 @@ class WatchFeed:
         """None if the call failed or took too long; it may go on behind our back. The member that sends the
         events is given all the time: somebody has to answer where all are slow."""
         dispatcher = self._dispatcher
-        channel = dispatcher.channel(member)
-        if channel is None:
+        link = dispatcher.link(member)
+        if link is None:
             return None
-        call = asyncio.ensure_future(channel.history(request))
+        call = asyncio.ensure_future(link.call(Kind.HISTORY, request))
         deadline = dispatcher.clock() + HISTORY_TIMEOUT_SECONDS
         try:
             while not call.done() and dispatcher.clock() < deadline:
