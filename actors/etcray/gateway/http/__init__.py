@@ -1,21 +1,20 @@
-"""HTTP on one port: requests out of bytes, and answers into bytes. Nothing here knows gRPC or etcd.
+"""HTTP on one port: parses requests and writes responses. Nothing here knows gRPC or etcd.
 
-`listener` holds the sockets. A connection's first bytes say which engine reads it:
+`listener` owns the sockets. A connection's first bytes select the protocol:
 
-- `http2` turns bytes into streams, by `http2_frames` and `header_compression`; `request_head` judges how a
-  request begins. `http2_streams` has all that goes out: windows, their order, trailers.
-- `http1` reads one request after the other. One that asks for it becomes a `websocket`.
+- `http2` turns bytes into streams, using `http2_frames` and `header_compression`; `request_head` validates
+  request headers. `http2_streams` handles output: flow control, scheduling and trailers.
+- `http1` reads one request at a time. An upgrade request becomes a `websocket`.
 
-`tls` lies between a socket and its connection if clients speak TLS, as `tls_context` reads etcd's options.
+With TLS, `tls` sits between the socket and the protocol, configured by `tls_context` from etcd's options.
 `tls_reload` reloads its files when they change, and `tls_validity` warns when they expire.
 
-`messages` are what the engines and their neighbours say to each other: the socket below, the application
-above. A `peer` is who is at the other end. A `plain_stream` is a request over HTTP/2 that the application
-answers as one over HTTP/1.1. `origins` keeps out the pages of strangers, which a browser runs as well.
+`messages` defines the interfaces to the socket below and the application above. A `peer` describes the
+client. A `plain_stream` is a non-gRPC request over HTTP/2, which the application handles like one over
+HTTP/1.1. `origins` implements CORS.
 
-Clients end in two ways that HTTP does not tell: `vanished` finds those whose machine is gone, and `farewell`
-closes a connection whose client may still be sending, so that it reads the answer.
+`vanished` detects clients whose machine is gone. `farewell` does a lingering close, so that a client that is
+still sending can read the response.
 
-What a client may send is bounded everywhere: heads, frames, streams, and what waits for a client that does
-not read.
+Everything that a client can send is bounded: headers, frames, streams, and output that it does not read.
 """
