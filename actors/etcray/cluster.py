@@ -21,7 +21,7 @@ from etcray.launching import ray_connection, ray_runtime, run_file
 from etcray.launching.backing_up import back_up
 from etcray.launching.client_auth import NO_AUTH_OPTIONS, ClientAuthOptions
 from etcray.launching.client_tls import NOTHING_SAID, ClientTlsOptions, files_for_own_clients
-from etcray.launching.finding import client_urls, places
+from etcray.launching.finding import advice, client_urls, places
 from etcray.launching.options import LaunchOptions
 from etcray.launching.ray_connection import RaySession
 from etcray.launching.ray_runtime import STATUS_SECONDS
@@ -208,8 +208,7 @@ class Cluster(Membership):
                 return cls(name, supervisor, session, None)
             ray_connection.leave(session)
         raise ClusterNotFoundError(
-            f"no cluster named {name!r} runs in the Ray at {session.address}. "
-            f"Start it with `etcray up --name {name}`, or choose another name"
+            f"no cluster named {name!r} is running in the Ray at {session.address}. {advice(name)}"
         )
 
     # --- use ----------------------------------------------------------------------------------
