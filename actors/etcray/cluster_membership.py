@@ -140,7 +140,7 @@ class Membership(ABC):
             try:
                 refusal: str = ray.get(reference)
             except ray.exceptions.RayError as error:
-                raise ClusterNotFoundError(f"the cluster {self.name!r} does not run any more") from error
+                raise ClusterNotFoundError(f"the cluster {self.name!r} is no longer running") from error
             if refusal:
                 raise MembershipError(refusal)
         return self.status()

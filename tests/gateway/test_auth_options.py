@@ -65,7 +65,7 @@ def test_an_unknown_token_option_is_ignored_with_a_warning(kind: str) -> None:
 @pytest.mark.parametrize(
     ("said", "complaint"),
     [
-        (ClientAuthOptions(bcrypt_cost=3), "--bcrypt-cost is between 4 and 31, not 3"),
+        (ClientAuthOptions(bcrypt_cost=3), "--bcrypt-cost must be between 4 and 31, not 3"),
         (ClientAuthOptions(auth_token_ttl=0), "above 0, not 0"),
         (ClientAuthOptions(auth_token="jwt"), "sign-method must be one of"),
         (ClientAuthOptions(cors="private,example.com"), "not 'example.com'"),

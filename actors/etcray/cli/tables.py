@@ -38,12 +38,12 @@ def write(table: pa.Table, output_format: str, output: str | None) -> None:
     """Print the table, or write it to a file. Raises OptionsError, CommandFailedError."""
     writer = _WRITERS.get(output_format)
     if writer is None:
-        raise OptionsError(f"--format is one of {', '.join(_WRITERS)}, not {output_format!r}")
+        raise OptionsError(f"--format must be one of {', '.join(_WRITERS)}, not {output_format!r}")
     if output is not None:
         _write_file(Path(output), table, writer)
         return
     if output_format in _BINARY and sys.stdout.isatty():
-        raise OptionsError(f"{output_format} is not for a terminal: add --output FILE, or send it on")
+        raise OptionsError(f"{output_format} is a binary format: use --output FILE, or redirect the output")
     if sys.stdout.isatty() and output_format != "table":
         content = io.BytesIO()
         writer(table, content)

@@ -42,7 +42,7 @@ def chosen(stored: ClientAuth, options: ClientAuthOptions) -> ClientAuth:
         raise OptionsError(f"--auth-token-ttl must be above 0, not {auth.token_ttl_seconds}")
     if auth.bcrypt_cost not in BCRYPT_COSTS:
         least, most = BCRYPT_COSTS[0], BCRYPT_COSTS[-1]
-        raise OptionsError(f"--bcrypt-cost is between {least} and {most}, not {auth.bcrypt_cost}")
+        raise OptionsError(f"--bcrypt-cost must be between {least} and {most}, not {auth.bcrypt_cost}")
     web_tokens(auth.token)
     for origin in auth.cors.split(","):
         if not is_origin(origin):

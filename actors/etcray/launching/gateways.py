@@ -68,7 +68,9 @@ def parse_client_urls(urls: str | Sequence[str] | None) -> tuple[str, ...]:
                 f"--advertise-client-urls must be comma-separated http://HOST:PORT URLs, not {endpoint!r}"
             )
         if is_every_address(host.strip("[]")):
-            raise OptionsError(f"--advertise-client-urls: nobody can dial {endpoint}, name an address")
+            raise OptionsError(
+                f"--advertise-client-urls: clients cannot connect to {endpoint}; use a specific address"
+            )
     return told
 
 

@@ -59,9 +59,9 @@ def check(options: LaunchOptions) -> None:
 
 def _check_audit(options: LaunchOptions) -> None:
     if isinstance(options.audit, int) and options.audit < AUDIT_BYTES_MIN:
-        raise OptionsError(f"--audit is {show_bytes(AUDIT_BYTES_MIN)} or more, or {OFF}")
+        raise OptionsError(f"--audit must be at least {show_bytes(AUDIT_BYTES_MIN)}, or {OFF}")
     if isinstance(options.audit, int) and not options.history:
-        raise OptionsError("--audit makes no sense with --no-history, which would keep what was asked")
+        raise OptionsError("--audit cannot be used with --no-history: the history stores the audit log")
 
 
 def with_history(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:

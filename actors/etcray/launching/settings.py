@@ -77,4 +77,4 @@ def changes(before: ClusterSpec, now: ClusterSpec) -> Iterator[str]:
     for option, value in settings_of(now).items():
         if value != old.get(option, ""):
             was, is_now = (text or "as by default" for text in (old.get(option, ""), value))
-            yield f"--{option} is {is_now} from now on; it was {was}"
+            yield f"--{option} is now {is_now}; it was {was}"

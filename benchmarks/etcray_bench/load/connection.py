@@ -449,7 +449,7 @@ class Connection(asyncio.Protocol):
         elif kind == frames.RST_STREAM:
             self._over(stream, now, f"stream reset, code {frames.number(payload)}")
         elif kind == frames.GOAWAY:
-            self._lose(ConnectionError(f"the server says goodbye: {payload[8:]!r}"))
+            self._lose(ConnectionError(f"the server sent GOAWAY: {payload[8:]!r}"))
 
     def _on_credit(self, stream: int, more: int) -> None:
         if stream == 0:

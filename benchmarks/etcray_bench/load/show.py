@@ -82,8 +82,8 @@ def run(load: Load, output: Format) -> None:
         print_table(result, surroundings)
     if result.failures and not load.tolerate_failures:
         raise LoadError(
-            f"{result.failed} operations failed, the first with: {result.first_failure}. "
-            "--tolerate-failures says that this is expected"
+            f"{result.failed} operations failed, the first with: {result.first_failure}. Use "
+            "--tolerate-failures if failures are expected"
         )
 
 
@@ -238,18 +238,20 @@ def _notes(result: LoadResult) -> list[str]:
         found.append(f"{checked.leases:,} leases")
     lines = [f"checked: {', '.join(found)}"]
     if checked.unknown_outcomes:
-        lines[0] += f"; {checked.unknown_outcomes:,} writes without an answer, either way accepted"
+        lines[0] += f"; {checked.unknown_outcomes:,} unanswered writes, either outcome accepted"
     if result.conflicts:
         lines.append(f"guarded writes that lost a race: {result.conflicts:,}")
     if result.unstarted:
-        lines.append(f"operations that no client was free for: {result.unstarted:,}; more --clients may help")
+        lines.append(
+            f"operations not started for lack of a free client: {result.unstarted:,}; more --clients may help"
+        )
     if result.connections_lost:
         pause = result.longest_pause_ms
         lines.append(f"connections lost: {result.connections_lost}; nothing was answered for {pause:,.0f} ms")
     for text, count in list(result.failures.items())[:FAILURES_SHOWN]:
         lines.append(f"failed, {count:,} times: {text}")
     lines.append(
-        f"generator: {result.generator_cpu_us_per_request:.1f} us of CPU for a request, "
+        f"generator: {result.generator_cpu_us_per_request:.1f} us of CPU per request, "
         f"{result.generator_cpu_seconds / result.seconds:.0%} of a core"
     )
     return lines
