@@ -65,7 +65,9 @@ def hear(systemd, message):
 
 def test_it_survives_a_logout_and_the_death_of_its_ray(tmp_path, systemd):
     name = f"--name=service-{os.getpid()}"
-    options = ["--nodes=1", "--no-history", "--listen=127.0.0.1:0", "--durability=written"]
+    with socket.create_server(("127.0.0.1", 0)) as free:  # a fixed port: a restart must find it free again
+        endpoint = f"127.0.0.1:{free.getsockname()[1]}"
+    options = ["--nodes=1", "--no-history", f"--listen={endpoint}", "--durability=written"]
     started = etcray("up", name, f"--data-dir={tmp_path / 'data'}", *options, "--detach", "--json")
     assert started.returncode == 0, started.stderr
     answer = json.loads(started.stdout)
@@ -75,7 +77,7 @@ def test_it_survives_a_logout_and_the_death_of_its_ray(tmp_path, systemd):
         assert "WARNING: durability" in started.stderr
         hear(systemd, "READY=1")
         assert sum(title.startswith("ray::") for title in titles(launcher).values()) <= 4
-        with Client(answer["endpoints"], timeout=PATIENCE_SECONDS) as kv:
+        with Client(endpoint, timeout=PATIENCE_SECONDS) as kv:
             kv.put("kept", "yes")
 
         shutil.rmtree(tmp_path / "XDG_RUNTIME_DIR")
@@ -89,7 +91,7 @@ def test_it_survives_a_logout_and_the_death_of_its_ray(tmp_path, systemd):
             hear(systemd, f"STATUS=Ray's {victim} died")
             hear(systemd, "READY=1")
             assert (wait_until_gone(list(before), 5.0), os.path.exists(directory)) == ([], False)
-            with Client(run_file.read(answer["name"]).endpoints, timeout=PATIENCE_SECONDS) as kv:
+            with Client(endpoint, timeout=PATIENCE_SECONDS) as kv:
                 assert kv.get("kept").text == "yes"
 
         assert etcray("down", name).returncode == 0

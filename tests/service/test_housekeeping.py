@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -11,7 +12,7 @@ import pytest
 
 from etcray.errors import OptionsError
 from etcray.launching import ray_directory, run_file
-from etcray.launching.processes import boot_id, process_started
+from etcray.launching.processes import boot_id, process_lives, process_started, stat_fields, wait_until_gone
 from tests.cluster.background import until
 
 LIVING = run_file.RunRecord(
@@ -120,3 +121,16 @@ def test_an_unfit_place_for_rays_directory_is_reported(monkeypatch, chosen, why)
     assert directory.parent == Path("/tmp")
     (warning,) = ray_directory.warnings()
     assert why in warning
+
+
+def test_a_process_lives_until_its_last_thread_has_ended():
+    """Only then are its ports and locks free."""
+    code = (
+        "import ctypes, threading; threading.Thread(target=input).start()"
+        "; ctypes.CDLL(None).pthread_exit(0)"
+    )
+    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE) as process:
+        until(lambda: stat_fields(process.pid)[0] == "Z", lambda: "a running main thread")
+        is_alive = process_lives(process.pid)
+        process.kill()
+        assert (is_alive, wait_until_gone([process.pid], 30.0)) == (True, [])

@@ -152,7 +152,7 @@ class LiveScreen:
         parts += [Text(line, style="bold red") for line in deviations(status.tuning)]
         if status.serving:
             parts += [Text(line) for line in how_to_connect(status)]
-            parts.append(Text(f"data in {self._data_directory}", style="dim"))
+            parts.append(Text(f"data in {self._data_directory}; transport {status.transport}", style="dim"))
             if status.history is not None:
                 parts.append(Text(f"the history {retention_of(status.history)}", style="dim"))
             parts.append(Text("Ctrl-C stops the cluster cleanly.", style="dim"))
@@ -325,6 +325,7 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
         lines.append(f"{name} {holds}, {retention_of(status.history)}, {process}, {state}")
         lines += filter(None, [backups_of(status.history)])
     lines.append(f"supervisor, {process_of(status, status.supervisor)}")
+    lines.append(f"transport {status.transport}")
     lines += deviations(status.tuning)
     return lines + how_to_connect(status)
 

@@ -5,8 +5,7 @@
 - Options: `options` are the user's choices, checked alone and against the stored cluster. `upkeep` handles
   quota and compaction, `history_options` the history and its backups, `client_tls` certificates,
   `client_auth` passwords and tokens, `transports` the transport; `settings` describes stored settings.
-  `platforms` refuses systems other than Linux,
-  `existing_data` an empty cluster in place of a stored one.
+  `platforms` refuses systems other than Linux, `existing_data` an empty cluster in place of a stored one.
 - Life cycle: `readiness` decides how long to wait for a start, and `systemd` reports it. `finding` locates a
   running cluster. `restarting` is the rolling restart, `restoring` creates a cluster from a snapshot or a
   backup, `backing_up` asks the history for a backup, and `recovery` continues from one member after the loss

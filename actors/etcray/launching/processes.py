@@ -48,7 +48,9 @@ def process_lives(process_id: int, started: float = 0.0) -> bool:
     fields = stat_fields(process_id)
     if not fields:  # It has just ended, unless /proc does not show it (`hidepid`), or is not there.
         return is_anothers or not Path("/proc/self/stat").exists()
-    return fields[0] not in ("Z", "X") and (started == 0.0 or float(fields[19]) == started)
+    # The state is the main thread's. Until the other threads have ended too, ports and locks are held.
+    has_ended = fields[0] in ("Z", "X") and int(fields[17]) <= 1
+    return not has_ended and (started == 0.0 or float(fields[19]) == started)
 
 
 def wait_until_gone(process_ids: list[int], seconds: float) -> list[int]:

@@ -441,6 +441,8 @@ def _end(ours: _Connection) -> None:
 
         has_failed = bool(_dead_process(ours.ray))
         processes = _own_processes() if ours.ray.is_own else []
+        if has_failed:  # now, because a worker that has begun to exit can no longer be recognised
+            processes += ray_directory.processes_of(ours.ray.directory)
         with _calls.none():
             ray.shutdown()
         if has_failed:

@@ -93,20 +93,28 @@ def write_token(directory: Path) -> Path:
     return path
 
 
-def end_processes(directory: str) -> None:
-    """Kill what is left of that Ray: children of this process with the directory on their command line, and
-    workers that have lost their raylet, whose standard error is a file in the directory."""
+def processes_of(directory: str) -> list[int]:
+    """Those of that Ray: children of this process with the directory on their command line, and workers,
+    even without their raylet, whose standard error is a file in the directory."""
     below = set(descendants(os.getpid()))
     inside = os.path.realpath(directory) + os.sep
-    killed = []
+    found = []
     for process in Path("/proc").glob("[0-9]*"):
         process_id = int(process.name)
         with suppress(OSError):
             is_child = process_id in below and os.fsencode(directory) in (process / "cmdline").read_bytes()
             if is_child or str((process / "fd" / "2").readlink()).startswith(inside):
-                os.kill(process_id, signal.SIGKILL)
-                killed.append(process_id)
-    wait_until_gone(killed, END_SECONDS)
+                found.append(process_id)
+    return found
+
+
+def end_processes(directory: str) -> None:
+    """Kill what is left of that Ray, and wait for it."""
+    left = processes_of(directory)
+    for process_id in left:
+        with suppress(OSError):
+            os.kill(process_id, signal.SIGKILL)
+    wait_until_gone(left, END_SECONDS)
 
 
 def remove(directory: str) -> None:
