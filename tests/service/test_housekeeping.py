@@ -126,8 +126,7 @@ def test_an_unfit_place_for_rays_directory_is_reported(monkeypatch, chosen, why)
 def test_a_process_lives_until_its_last_thread_has_ended():
     """Only then are its ports and locks free."""
     code = (
-        "import ctypes, threading; threading.Thread(target=input).start()"
-        "; ctypes.CDLL(None).pthread_exit(0)"
+        "import ctypes, threading; threading.Thread(target=input).start(); ctypes.CDLL(None).pthread_exit(0)"
     )
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE) as process:
         until(lambda: stat_fields(process.pid)[0] == "Z", lambda: "a running main thread")

@@ -108,7 +108,8 @@ def create_actor(
     import ray
 
     usual = {"max_restarts": 0, "max_task_retries": 0, "scheduling_strategy": on_node(node)}
-    remote: Any = ray.remote(num_cpus=0, enable_task_events=False, **usual | options)
+    decorator: Any = ray.remote  # its annotations lack several options
+    remote = decorator(num_cpus=0, enable_task_events=False, **usual | options)
     configured = remote(actor_class).options(name=name, namespace=RAY_NAMESPACE, lifetime="detached")
     return configured.remote(*arguments)
 
