@@ -15,10 +15,12 @@ from typer.testing import CliRunner
 
 from etcray.cli import up
 from etcray.cli.main import app, exit_code_of
+from etcray.cli.screen import changes
 from etcray.errors import ClusterError, ClusterNotFoundError, NotReadyError
 from etcray.launching import ray_settings
 from etcray.launching.options import LaunchOptions
 from etcray.launching.ray_connection import RayDiedError
+from etcray.launching.readiness import describe_missing
 from etcray.launching.systemd import Notifier
 from tests.cli.test_running_clusters import STATUS
 
@@ -172,3 +174,11 @@ def test_systemd_accepts_the_unit_in_the_manual(tmp_path):
     command = ["systemd-analyze", "verify", "--man=no", tmp_path / "etcray.service"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (done.returncode, [line for line in done.stderr.splitlines() if "etcray" in line]) == (0, [])
+
+
+def test_a_member_that_cannot_reach_another_is_reported_during_and_after_the_start():
+    member = msgspec.structs.replace(STATUS.members[0], unreachable="cannot reach member2")
+    cut_off = msgspec.structs.replace(STATUS, members=(member,))
+    assert describe_missing(cut_off) == "member1 cannot reach member2"
+    assert changes(STATUS, cut_off) == ["member1 (pid 7) is serving: cannot reach member2"]
+    assert changes(cut_off, STATUS) == ["member1 (pid 7) is serving"]

@@ -350,7 +350,12 @@ def changes(before: ClusterStatus | None, now: ClusterStatus) -> list[str]:
     for actor in now.actors:
         was = known.get(actor.name)
         moved = was is not None and actor.process_id and was.process_id and actor.process_id != was.process_id
-        if was is None or was.phase != actor.phase or moved:
+        if (
+            was is None
+            or was.phase != actor.phase
+            or moved
+            or bool(was.unreachable) != bool(actor.unreachable)
+        ):
             process = f" (pid {actor.process_id})" if actor.process_id else ""
             lines.append(f"{actor.name}{process} is {state_of(actor)}")
     if before is None or headline(before) != headline(now):

@@ -105,6 +105,7 @@ def describe_missing(status: ClusterStatus) -> str:
     parts = [_describe(actor) for actor in actors if actor.name not in unborn]
     if unborn:
         parts.append(f"Ray starts {', '.join(unborn)}")
+    parts += [f"{a.name} {a.unreachable}" for a in (*status.members, *status.gateways) if a.unreachable]
     if not status.leader:
         serving = sum(member.phase == Phase.SERVING for member in status.members)
         parts.append(f"{serving} of {len(status.members)} members serve, and there is no leader")
