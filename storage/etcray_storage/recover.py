@@ -68,6 +68,8 @@ class Survivor(NamedTuple):
     """When its last entry was written, by the leader's clock; 0 if it has none in its log."""
     members: tuple[ListedMember, ...] = ()
     """After all its entries."""
+    committed_revision: int = 0
+    """The revision at `commit`. Up to here it cannot differ from any other member."""
 
     @property
     def reach(self) -> tuple[int, int, int]:
@@ -135,6 +137,7 @@ def _look(directory: DataDirectory, founders: list[ListedMember]) -> Survivor:
             revision=machine.revision,
             time_ms=time_ms,
             members=machine.members,
+            committed_revision=opened.committed_revision,
         )
 
 
@@ -194,6 +197,7 @@ class _Opened:
             self.log.close()
             self.tables.close()
             raise
+        self.committed_revision = self.machine.revision
 
     def __enter__(self) -> _Opened:
         return self
@@ -216,6 +220,8 @@ class _Opened:
             first = Index(machine.applied_index + 1)
             for entry in log.entries(first, log.last_index, LOG_RECORD_BYTES_MAX):
                 machine.apply(entry)
+                if entry.index <= log.hard_state.commit:
+                    self.committed_revision = machine.revision
                 if entry.data:
                     time_ms = max(time_ms, decode_payload(entry.data).time_ms)
             self._flush()

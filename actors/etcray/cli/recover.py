@@ -48,7 +48,8 @@ def recover(
     of_name = "" if name == "default" else f" --name {name}"
     of_directory = "" if data_dir == "./etcray-data" else f" --data-dir {data_dir}"
     next_steps = _next_steps(prospect, of_name, of_directory) if yes else [NOTHING_DONE]
-    at.answer({**_as_json(prospect), "recovered": yes}, [*_lines(prospect), *next_steps])
+    content = {**_as_json(prospect), "recovered": yes, "notes": recovery.notes}
+    at.answer(content, [*_lines(prospect), *recovery.notes, *next_steps])
 
 
 def _next_steps(prospect: Prospect, of_name: str, of_directory: str) -> list[str]:

@@ -8,6 +8,7 @@ same call again finds the epoch ahead of the directory, and finishes.
 from __future__ import annotations
 
 import socket
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -16,9 +17,13 @@ import msgspec
 from etcray.errors import OptionsError
 from etcray.launching import state_file
 from etcray.member.recovery import founders_of
-from etcray.spec import ClusterSpec, MemberSpec, NodePin, derive_cluster_id
+from etcray.spec import HISTORY_NAME, ClusterSpec, MemberSpec, NodePin, derive_cluster_id
 from etcray_storage import recover
-from etcray_storage.errors import DataDirectoryError
+from etcray_storage.backup.restoring import copy_history
+from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, OperatingError
+from etcray_storage.history.manifest import NAME, Manifest, read_checked, write_manifest
+from etcray_storage.history.retention import Retention
+from etcray_storage.history.store import HistoryStore
 from etcray_storage.recover import Loss, Survivor
 from etcray_storage.types import ClusterId
 
@@ -40,6 +45,8 @@ class Recovery:
     def __init__(self, directory: Path, name: str) -> None:
         """Raises DataDirectoryError if there is no such cluster, ClusterRunningError if it runs."""
         self._directory = directory
+        self.notes: list[str] = []
+        """What `carry_out` did to the history and its backups, for the user."""
         if not directory.is_dir():
             raise OptionsError(
                 f"there is no cluster {name!r} in {directory.parent}. Choose another --data-dir"
@@ -87,12 +94,58 @@ class Recovery:
         state_file.save(self._directory, spec)
         founders = founders_of(self._spec)
         old = self._cluster_ids()[chosen.epoch]
+        self._carry_over_history(prospect, f"{old:x}", f"{spec.cluster_id:x}")
+        if spec.history is not None and spec.history.backups is not None:
+            self.notes.append(
+                f"The backups in {spec.history.backups.directory} are of the old cluster ID, so scheduled "
+                "backups fail there: start with another --backup-dir"
+            )
         recover.make_sole_member(chosen.path, old, spec.cluster_id, spec.name, founders)
         state_file.save(chosen.path, spec)
         for survivor in prospect.survivors:
             if survivor.path != chosen.path:
                 state_file.set_aside(survivor.path)
         return spec
+
+    def _carry_over_history(self, prospect: Prospect, old_id: str, new_id: str) -> None:
+        """Give the history the new cluster id. If it may have writes that the survivor lacks, it is set aside
+        and only the revisions that both are sure to share are copied back. A history that cannot be used does
+        not hold up the recovery."""
+        history = self._directory / HISTORY_NAME
+        if not (history / NAME).exists():
+            return
+        chosen = prospect.chosen
+        shared = chosen.committed_revision if prospect.loss.is_possible else chosen.revision
+        try:
+            if msgspec.json.decode(read_checked(history / NAME), type=Manifest).cluster_id == new_id:
+                return  # an interrupted recovery got this far
+            with closing(HistoryStore.open(history, old_id, Retention(), lambda: 0)) as store:
+                self.notes += (f"The history is damaged: {damage}" for damage in store.damage)
+                if store.position <= shared:
+                    write_manifest(history, msgspec.structs.replace(store.manifest, cluster_id=new_id))
+                    return
+                store.seal()
+                manifest, position = (
+                    msgspec.structs.replace(store.manifest, cluster_id=new_id),
+                    store.position,
+                )
+        except DataDirectoryInUseError:
+            raise
+        except (OperatingError, OSError, msgspec.MsgspecError) as error:
+            aside = _set_aside(history)
+            self.notes.append(f"The history is rebuilt from the member; the old one is in {aside}: {error}")
+            return
+        aside = _set_aside(history)
+        self.notes.append(
+            f"The history reached revision {position}, and what follows {shared} may differ from "
+            f"{chosen.name}. It is kept in {aside}"
+        )
+        shared = min([shared, *(gap.first - 1 for gap in manifest.gaps if gap.first <= shared <= gap.last)])
+        try:
+            if shared:
+                copy_history(aside, manifest, shared, history, shared)
+        except (OperatingError, OSError) as error:
+            self.notes.append(f"It could not be copied, and is rebuilt from the member: {error}")
 
     def _in_new_epoch(self, chosen: Survivor) -> ClusterSpec:
         old = self._spec
@@ -119,6 +172,14 @@ class Recovery:
         """Those of all epochs up to now, by epoch."""
         spec = self._spec
         return [derive_cluster_id(spec.name, spec.token, epoch) for epoch in range(spec.epoch + 1)]
+
+
+def _set_aside(directory: Path) -> Path:
+    """Returns its new path."""
+    before = set(directory.parent.iterdir())
+    state_file.set_aside(directory)
+    (aside,) = set(directory.parent.iterdir()) - before
+    return aside
 
 
 def _pin_here(pin: NodePin | None) -> NodePin | None:

@@ -24,7 +24,7 @@ from etcray_storage.backup.writing import copy_part
 from etcray_storage.bbolt.restore import FirstState, attached_leases
 from etcray_storage.commands import SECRET_BYTES
 from etcray_storage.disk_space import check_room
-from etcray_storage.history.manifest import PARTS, Part
+from etcray_storage.history.manifest import FORMAT, PARTS, Manifest, Part
 from etcray_storage.history.parts import write_part
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import ROWS_SCHEMA, Compaction, HistoryBatch
@@ -105,16 +105,30 @@ def restore_history(
     compactions = _compactions(found)
     if bump_revision:
         compactions.append(Compaction(position, time_ms))
+    manifest = Manifest(FORMAT, cluster_id, 0, found.backup.parts, found.backup.gaps, tuple(compactions))
+    copy_history(directory, manifest, found.revision, history, position, tell)
+
+
+def copy_history(
+    source: Path,
+    manifest: Manifest,
+    revision: int,
+    history: Path,
+    position: int,
+    tell: Callable[[int], None] = lambda revisions: None,
+) -> None:
+    """Create a history at `position` with the rows up to `revision`, which is in no gap. `manifest` has the
+    new cluster id, and names the parts in `source`."""
     history.mkdir(mode=0o700)
-    store = HistoryStore.open(history, cluster_id, Retention(), lambda: time_ms)
+    store = HistoryStore.open(history, manifest.cluster_id, Retention(), lambda: 0)
     try:
         parts: list[Part] = []
-        for part in found.backup.parts:
-            if part.first_revision <= found.revision:
-                parts += filter(None, [_copy_through(directory, part, found.revision, history)])
+        for part in manifest.parts:
+            if part.first_revision <= revision:
+                parts += filter(None, [_copy_through(source, part, revision, history)])
                 tell(sum(one.rows for one in parts))
-        gaps = tuple(gap for gap in found.backup.gaps if gap.last < found.revision)
-        store.commit(tuple(parts), gaps, position)
+        store.commit(tuple(parts), tuple(gap for gap in manifest.gaps if gap.last < revision), position)
+        compactions = [one for one in manifest.compactions if one.revision <= position]
         store.append(HistoryBatch(position, position, ROWS_SCHEMA.empty_table(), compactions))
     finally:
         store.close()
