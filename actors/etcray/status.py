@@ -121,6 +121,8 @@ class HistoryReport(ActorReport, frozen=True, kw_only=True):
     """Of the newest,"""
     backup_time_ms: int = 0
     """and its time; 0: there is none yet."""
+    backup_warning: str = ""
+    """Damage that the newest scheduled backup found in its directory."""
     backup_problem: str = ""
     """Why there is no newer one."""
 
