@@ -1,26 +1,30 @@
-"""Alarms for people: which member stands behind each, what it refuses, and what to do about it."""
+"""The text of alarms and of the warnings before them: the cause, what is refused, and what to do."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import PurePath
 from typing import Final
 
+from etcray.history.api import HistoryStatus
 from etcray.member.api import QUOTA_ENOUGH_PERCENT, MemberStatus
-from etcray.quantities import show_key, show_size
+from etcray.member.disk_use import BACKUPS, HISTORY, MEMBERS, OTHER
+from etcray.quantities import show_bytes, show_key, show_size
 from etcray.status import AlarmReport
-from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, MIB
+from etcray_storage.disk_space import DISK_FREE_WARNING_BYTES, is_nearly_full
+from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmType
 from etcray_storage.types import MemberId
 
+GIB: Final = 1024 * MIB
 QUOTA_WARNING_PERCENT: Final = 80
-_QUOTA_ADVICE: Final = (
-    "delete what is not needed and compact, or start the cluster again with a larger --quota-backend-bytes"
-)
+_QUOTA_ADVICE: Final = "delete keys and compact, or restart the cluster with a larger --quota-backend-bytes"
+_MEMBERS_ADVICE: Final = "delete keys, compact, and run `etcdctl defrag`"
 _REFUSED: Final[dict[int, str]] = {NOSPACE: "puts", CORRUPT: "writes"}
 
 
 def report_alarms(statuses: Sequence[MemberStatus]) -> tuple[AlarmReport, ...]:
-    """Those that are raised, by what the members say; the one that has applied most knows the alarms."""
+    """The active alarms, according to the member that has applied most."""
     newest = max(statuses, key=lambda status: status.applied_index, default=None)
     if newest is None:
         return ()
@@ -38,9 +42,19 @@ def report_alarms(statuses: Sequence[MemberStatus]) -> tuple[AlarmReport, ...]:
     )
 
 
-def warn_of_quota(statuses: Sequence[MemberStatus]) -> str:
-    """What to do before puts are refused, in one line; empty if there is time."""
-    return _warn_of_whole(statuses) or _warn_of_prefix(statuses)
+def warn_of_space(statuses: Sequence[MemberStatus]) -> str:
+    """What to do before a full quota or disk refuses puts, in one line; empty if there is time."""
+    return _warn_of_quota(statuses) or _warn_of_disk(statuses) or _warn_of_prefix(statuses)
+
+
+def warn_of_history(directory: str, status: HistoryStatus) -> str:
+    """The same for a history that shares its disk with no member."""
+    if status.free_bytes is None or not is_nearly_full(status.free_bytes, status.size_bytes):
+        return ""
+    return (
+        f"the history has {_size(status.free_bytes)} left on {directory}, and stops recording when the "
+        f"disk is full. {_history_advice(directory, status.size_bytes, status.free_bytes)}"
+    )
 
 
 def _warn_of_prefix(statuses: Sequence[MemberStatus]) -> str:
@@ -53,13 +67,12 @@ def _warn_of_prefix(statuses: Sequence[MemberStatus]) -> str:
         return ""
     return (
         f"keys below {show_key(prefix)} take {show_size(used)} of their quota of {show_size(quota)}, "
-        f"{percent} %, "
-        "and puts beyond it are refused: delete what is not needed, or start the cluster again with a larger "
+        f"{percent} %, and puts beyond it are refused: delete keys, or restart the cluster with a larger "
         "--quota-prefix"
     )
 
 
-def _warn_of_whole(statuses: Sequence[MemberStatus]) -> str:
+def _warn_of_quota(statuses: Sequence[MemberStatus]) -> str:
     fullest = max(statuses, key=lambda status: status.size_in_use_bytes, default=None)
     if fullest is None or not fullest.quota_bytes:
         return ""
@@ -69,9 +82,54 @@ def _warn_of_whole(statuses: Sequence[MemberStatus]) -> str:
     return f"{_use_of_quota(fullest)}, {percent} %: {_QUOTA_ADVICE}"
 
 
+def _warn_of_disk(statuses: Sequence[MemberStatus]) -> str:
+    """Other files alone are no reason to warn while a large disk has much space left."""
+
+    def is_short(status: MemberStatus) -> bool:
+        own = sum(size for what, size in status.disk_use.items() if what != OTHER)
+        return bool(status.disk_use) and is_nearly_full(status.free_bytes, own)
+
+    fullest = min(filter(is_short, statuses), key=lambda status: status.free_bytes, default=None)
+    if fullest is None:
+        return ""
+    return f"{_use_of_disk(fullest.name, fullest)}. Puts are refused below {_size(DISK_FREE_LOW_BYTES)}"
+
+
 def _use_of_quota(status: MemberStatus) -> str:
     used, quota = status.size_in_use_bytes // MIB, status.quota_bytes // MIB
     return f"keys take {used} MiB of their quota of {quota} MiB"
+
+
+def _use_of_disk(name: str, status: MemberStatus) -> str:
+    """What takes the space, the largest first, each with its remedy."""
+    left = f"{name} has {_size(status.free_bytes)} left on {status.data_directory}"
+    sizes = status.disk_use
+    history, members, backups, other = (sizes.get(what, 0) for what in (HISTORY, MEMBERS, BACKUPS, OTHER))
+    advice = [
+        (history, _history_advice(status.data_directory, history, status.free_bytes)),
+        (members, f"Members take {_size(members)}: {_MEMBERS_ADVICE}"),
+        (backups, f"Backups take {_size(backups)}: move them, and --backup-dir, to another disk"),
+        (other, f"Other files take {_size(other)}"),
+    ]
+    told = [text for size, text in sorted(advice, reverse=True) if size >= MIB]
+    return ". ".join([left, *told]) if told else f"{left}: remove other files there, or {_MEMBERS_ADVICE}"
+
+
+def _history_advice(directory: str, size_bytes: int, free_bytes: int) -> str:
+    """`directory` is any in the cluster's, which has the cluster's name. The command frees at least half of
+    the history, and enough to end the warning if the history is large enough for that."""
+    keep_bytes = max(0, min(size_bytes // 2, size_bytes + free_bytes - 2 * DISK_FREE_WARNING_BYTES))
+    unit = GIB if keep_bytes >= 10 * GIB else MIB
+    keep = show_bytes(keep_bytes // unit * unit) if keep_bytes >= MIB else "0"
+    command = f"etcray history prune --name {PurePath(directory).parent.name} --keep {keep}"
+    return (
+        f"The history takes {_size(size_bytes)}: `{command}` drops its oldest revisions, and "
+        "`etcray up --history-retention-bytes` limits it"
+    )
+
+
+def _size(count: int) -> str:
+    return show_size(count) if count >= GIB else f"{count // MIB} MiB"
 
 
 def _advice(kind: int, member: MemberId, name: str, status: MemberStatus | None) -> str:
@@ -85,23 +143,23 @@ def _advice(kind: int, member: MemberId, name: str, status: MemberStatus | None)
         )
     if kind == CORRUPT:
         return (
-            f"{name} holds other data than the majority: `etcray member remove {name}` ends the alarm, and "
-            "`etcray resize` brings a new member"
+            f"{name} holds different data than the majority: `etcray member remove {name}` clears the alarm, "
+            "and `etcray resize` adds a new member"
         )
-    return f"{shown} has an alarm that refuses nothing: `etcdctl alarm disarm` ends it"
+    return f"{shown} has an alarm that refuses nothing: `etcdctl alarm disarm` clears it"
 
 
 def _advice_on_space(name: str, status: MemberStatus | None) -> str:
+    """Of the disk and of the quota, if both are full."""
+    causes = []
     if status is not None and 0 < status.quota_bytes * QUOTA_ENOUGH_PERCENT < status.size_in_use_bytes * 100:
-        return f"{_use_of_quota(status)}: {_QUOTA_ADVICE}; puts are taken again by themselves"
-    enough = f"{DISK_FREE_ENOUGH_BYTES // MIB} MiB"
+        causes.append(f"{_use_of_quota(status)}: {_QUOTA_ADVICE}. Puts resume at {QUOTA_ENOUGH_PERCENT} %")
     if status is not None and status.free_bytes < DISK_FREE_ENOUGH_BYTES:
-        return (
-            f"{name} has {status.free_bytes // MIB} MiB left on {status.data_directory}: remove other files "
-            f"there, or delete keys, compact and defragment; with {enough} free, puts are taken again"
-        )
-    found = "is not heard of" if status is None else "has room again"
+        causes.append(f"{_use_of_disk(name, status)}. Puts resume with {_size(DISK_FREE_ENOUGH_BYTES)} free")
+    if causes:
+        return "; ".join(causes)
+    found = "does not answer" if status is None else "has space again"
     return (
-        f"{name} had no space, and {found}: the alarm ends by itself in some seconds, or by `etcdctl alarm "
-        "disarm` if somebody raised it by hand"
+        f"{name} had no space, and {found}: the alarm clears itself within seconds. If it was raised "
+        "manually, run `etcdctl alarm disarm`"
     )

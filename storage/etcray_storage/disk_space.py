@@ -10,15 +10,21 @@ from __future__ import annotations
 
 import errno
 import os
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from etcray_storage.errors import StorageFullError
-from etcray_storage.limits import BALLAST_BYTES, MIB
+from etcray_storage.limits import BALLAST_BYTES, DISK_FREE_ENOUGH_BYTES, MIB
 
 MAINTENANCE_FREE_BYTES_MIN: Final = 32 * MIB
 """What can wait (a checkpoint, a rewrite, a snapshot) leaves so much of the disk for what cannot."""
 
+DISK_WARNING_PERCENT: Final = 80
+DISK_FREE_WARNING_BYTES: Final = 2 * DISK_FREE_ENOUGH_BYTES
+MEASURED_FILES_MAX: Final = 100_000
+"""`directory_bytes` stops after so many files."""
 
 BALLAST: Final = "BALLAST"
 FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
@@ -29,6 +35,21 @@ def free_bytes(path: Path) -> int:
     """What this process may still write on the filesystem of `path`."""
     found = os.statvfs(path)
     return found.f_bavail * found.f_frsize
+
+
+def is_nearly_full(free: int, used: int) -> bool:
+    """Whether something that takes `used` bytes is about to run out of the space that is `free`."""
+    return free < DISK_FREE_WARNING_BYTES or used * 100 >= (used + free) * DISK_WARNING_PERCENT
+
+
+def directory_bytes(directory: Path) -> int:
+    """The size of all files below it, without reserves."""
+    files = (Path(path, name) for path, _, names in os.walk(directory) for name in names if name != BALLAST)
+    total = 0
+    for file in islice(files, MEASURED_FILES_MAX):
+        with suppress(OSError):  # it was just removed
+            total += file.lstat().st_size
+    return total
 
 
 def check_room(path: Path, needed_bytes: int) -> None:

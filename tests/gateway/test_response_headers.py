@@ -49,7 +49,7 @@ def revision_of(gateway: ServingGateway, method: str, request: bytes = b"") -> i
 
 
 def serve_by(gateway: ServingGateway, member: LocalMember) -> None:
-    gateway.call(lambda: gateway.server.dispatcher.set_channels({MEMBER_ID: member}))
+    gateway.call(lambda: gateway.server.dispatcher.set_links({MEMBER_ID: member}))
 
 
 def write_elsewhere(gateway: ServingGateway) -> None:

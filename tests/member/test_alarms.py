@@ -262,3 +262,25 @@ def test_keys_that_exceed_their_quota_are_refused_until_some_are_compacted(
         puts.compact(leader.status().revision)
         wait_for(lambda: puts.put() == 0 or None, "puts to be taken again")
         assert leader.status().alarms == ()
+
+
+def test_compacted_values_never_raise_the_alarm_also_after_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("etcray.member.flusher.FLUSH_INTERVAL_SECONDS", 3600)
+    monkeypatch.setattr("etcray_storage.mvcc.tables.COUNTED_AT_OPEN_BYTES", 0)
+    with LocalCluster(tmp_path, nodes=1, upkeep=Upkeep(quota_bytes=2 * MIB)) as cluster:
+        puts, member = Puts(cluster), cluster.spec.members[0].id
+        for number in range(100):
+            assert puts.put(b"%d" % number) == 0
+        for _ in range(5):
+            for _ in range(5):
+                assert puts.put(b"large", os.urandom(200_000)) == 0
+            puts.compact(cluster.leader().status().revision)
+            opened(cluster, member).flush()
+            opened(cluster, member).tables.count_space()
+        cluster.stop(member)
+        cluster.start(member)
+        status = cluster.board.members[member].status()
+        assert 200_000 < status.size_in_use_bytes < 220_000 < 2 * status.quota_bytes < status.size_bytes
+        assert puts.put() == 0

@@ -383,7 +383,9 @@ class Tables:
         ]
         return take_piece(found, last, revisions_max, bytes_max)
 
-    def maintain(self, force: bool = False, read_through: int = 0) -> None:
+    def count_space(self) -> None: ...
+
+    def maintain(self, force: bool = False, read_through: int = 0, quota_bytes: int = 0) -> None:
         """Rewrite without what the compaction left no need for; there is no history here that reads."""
         with self._write_lock:
             compact_revision = self.compact_revision

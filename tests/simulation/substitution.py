@@ -20,6 +20,7 @@ from typing import Any
 import etcray.member.member  # so that every module of a member is loaded
 import etcray_storage.log.writer
 from etcray.event_log import EventLog
+from etcray.member import disk_use
 from etcray.member.leader_log import LeaderLog
 from etcray.raft.config import RaftConfig
 from etcray.raft.raft import Raft
@@ -108,6 +109,7 @@ def substituted(
             (Tables, files.Tables),
             (SnapshotReceiver, files.SnapshotReceiver),
             (Ballast, files.Ballast),
+            (disk_use.measure, lambda *_: {}),
             (prepare_install, files.prepare_install),
             (LeaderLog, leader_log.LeaderLog),
             (EventLog, leader_log.EventLog),

@@ -5,8 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from etcray.alarm_reports import report_alarms
+from etcray.alarm_reports import report_alarms, warn_of_history, warn_of_space
 from etcray.cli.screen import changes, describe, headline
+from etcray.history.api import HistoryStatus
 from etcray.member.api import MemberStatus
 from etcray.status import AlarmReport, ClusterStatus, SupervisorReport, as_json
 from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, MIB
@@ -64,11 +65,53 @@ def test_a_member_without_space_is_named_with_its_directory_and_what_ends_the_al
     (alarm,) = report_alarms([status_of(FIRST, 5, 1 << 40), status_of(SECOND, 9, 7 * MIB, (SECOND, NOSPACE))])
     assert (alarm.kind, alarm.member, alarm.name, alarm.refuses) == ("NOSPACE", SECOND, "member2", "puts")
     assert alarm.advice.startswith("member2 has 7 MiB left on /data/2: ")
-    assert "with 192 MiB free, puts are taken again" in alarm.advice
+    assert "Puts resume with 192 MiB free" in alarm.advice
+
+
+def with_disk(free_mib: int, *alarms: tuple[MemberId, int], **mib: int) -> list[MemberStatus]:
+    use = {what: size * MIB for what, size in mib.items()}
+    status = status_of(FIRST, 9, free_mib * MIB, *alarms)
+    return [msgspec.structs.replace(status, disk_use=use, data_directory="/data/jobs/member1")]
+
+
+def test_the_alarm_names_what_takes_the_space_the_largest_first() -> None:
+    (alarm,) = report_alarms(
+        with_disk(99, (FIRST, NOSPACE), history=12_288, members=300, backups=0, other=1024)
+    )
+    assert alarm.advice == (
+        "member1 has 99 MiB left on /data/jobs/member1. The history takes 12.0 GiB: `etcray history prune "
+        "--name jobs --keep 6G` drops its oldest revisions, and `etcray up --history-retention-bytes` limits "
+        "it. Other files take 1.0 GiB. Members take 300 MiB: delete keys, compact, and run `etcdctl defrag`. "
+        "Puts resume with 192 MiB free"
+    )
+
+
+def test_a_full_disk_is_not_hidden_by_a_full_quota() -> None:
+    (status,) = with_disk(99, (FIRST, NOSPACE), history=500)
+    (alarm,) = report_alarms([msgspec.structs.replace(status, size_in_use_bytes=MIB, quota_bytes=MIB)])
+    assert "--quota-backend-bytes" in alarm.advice
+    assert "--keep 0`" in alarm.advice
 
 
 @pytest.mark.parametrize(
-    ("free_bytes", "state"), [(None, "is not heard of"), (DISK_FREE_ENOUGH_BYTES, "has room again")]
+    ("free", "history", "other", "is_warned"),
+    [(2001, 8000, 0, False), (2000, 8000, 0, True), (2000, 100, 90_000, False), (383, 100, 90_000, True)],
+)
+def test_the_warning_comes_at_80_percent_or_with_little_left(
+    free: int, history: int, other: int, is_warned: bool
+) -> None:
+    warning = warn_of_space(with_disk(free, history=history, other=other))
+    assert ("etcray history prune --name jobs" in warning) == bool(warning) == is_warned
+    alone = HistoryStatus(
+        process_id=1, revision=1, first_revision=1, lag_revisions=0, is_following=True, source=1, rows=1,
+        parts=1, size_bytes=history * MIB, queries=0, query_count=0, problem="", damage=[],
+        free_bytes=free * MIB,
+    )  # fmt: skip
+    assert ("etcray history prune --name jobs" in warn_of_history("/data/jobs/history", alone)) == is_warned
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "state"), [(None, "does not answer"), (DISK_FREE_ENOUGH_BYTES, "has space again")]
 )
 def test_an_alarm_that_nothing_stands_behind_ends_by_itself_or_by_hand(
     free_bytes: int | None, state: str

@@ -10,7 +10,7 @@ import typer
 
 from etcray.cli.client_options import PatientAt
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import Key, Prefix, Running
+from etcray.cli.options import DataDirectory, Key, Prefix, Running
 
 Stale = Annotated[
     bool,
@@ -118,6 +118,34 @@ def status(*, at: Running) -> None:
     from etcray.cli import history_status
 
     history_status.status(at)
+
+
+@history_app.command()
+def prune(
+    keep: Annotated[
+        str | None,
+        typer.Option(
+            "--keep", metavar="SIZE", help="Keep the newest revisions that fit in this, such as 10G."
+        ),
+    ] = None,
+    everything: Annotated[
+        bool,
+        typer.Option(
+            "--all", help="Drop every revision that the members have compacted. Needs no free space."
+        ),
+    ] = False,
+    data_dir: DataDirectory = "./etcray-data",
+    *,
+    at: Running,
+) -> None:
+    """Free disk space by dropping the oldest revisions from the history, for good.
+
+    Current keys are not affected. It works on a full disk. If the history is not running, it is pruned in
+    --data-dir on this machine. To limit the history from now on, use `etcray up --history-retention-bytes`.
+    """
+    from etcray.cli import history_prune
+
+    history_prune.prune(keep, everything, data_dir, at)
 
 
 @history_app.command()

@@ -45,6 +45,7 @@ Leases and members have no history. Their tables show what the leader knows when
 
 Modules: `follower` decides whom to ask for what, `following` is the thread that does it, `channels` the way
 to the members (by `streams`), `cluster_reads` the read index and what has no revisions,
-`backups` makes backups, `service` puts them together with the store and the pool of `etcray_storage.history`,
+`backups` makes backups, `pruning` frees disk space on request,
+`service` puts them together with the store and the pool of `etcray_storage.history`,
 `api` has the messages, `actor` is the Ray shell.
 """

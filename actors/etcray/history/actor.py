@@ -67,6 +67,10 @@ class HistoryActor:
         """Back up into a directory of this machine. An encoded `api.BackupReply`."""
         return api.encode(self._service.backup(directory))
 
+    def prune(self, keep_bytes: int | None) -> bytes:
+        """Drop the oldest revisions, or with None all. An encoded `api.PruneReply`."""
+        return api.encode(self._service.prune(keep_bytes))
+
     def status(self) -> bytes:
         """An encoded `api.HistoryStatus`."""
         return api.encode(self._service.status())

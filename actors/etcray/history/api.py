@@ -87,6 +87,19 @@ class BackupStatus(msgspec.Struct, frozen=True):
     """Why there is no newer one."""
 
 
+class PruneReply(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of `etcray history prune`."""
+
+    problem: str = ""
+    """Empty if it succeeded."""
+    before_bytes: int = 0
+    size_bytes: int = 0
+    free_bytes: int = 0
+    """On the history's disk, afterwards."""
+    first_revision: int = 0
+    """The oldest revision whose state can still be queried."""
+
+
 Asked = tuple[int, str, str, str, bytes, bytes, int, int, int, str]
 """One request as a gateway heard of it: microseconds since 1970, user, address, method, key, end of the
 range, bytes received and sent, microseconds, and the code of the answer."""
@@ -129,11 +142,14 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The first and the last of revisions that it lacks, in order."""
     backup: BackupStatus | None = None
     """None: there is no schedule."""
+    free_bytes: int | None = None
+    """On its disk; None if that is not known."""
 
 
 encode = msgspec.msgpack.Encoder().encode
 decode_query_request = msgspec.msgpack.Decoder(QueryRequest).decode
 decode_query_reply = msgspec.msgpack.Decoder(QueryReply).decode
 decode_backup_reply = msgspec.msgpack.Decoder(BackupReply).decode
+decode_prune_reply = msgspec.msgpack.Decoder(PruneReply).decode
 decode_requests_note = msgspec.msgpack.Decoder(RequestsNote).decode
 decode_status = msgspec.msgpack.Decoder(HistoryStatus).decode

@@ -18,6 +18,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import Final
 
@@ -76,6 +77,8 @@ class Following:
         self.source = NOBODY
         self._is_damaged = False
         """A part could not be read: the follower has the store look for damage."""
+        self._clearings: list[Future[None]] = []
+        """Requests to drop everything, which only the follower may do. One for each caller that waits."""
         self._threads = [
             threading.Thread(target=self._run, args=(turn,), name=name, daemon=True)
             for name, turn in (("follower", self._turn), ("teller", self._tell), ("forgetter", self._forget))
@@ -93,6 +96,8 @@ class Following:
         for thread in self._threads:
             if thread.is_alive():
                 thread.join()
+        for clearing in self._clearings:
+            clearing.set_result(None)
         self._drop_base()
 
     # --- for other threads ------------------------------------------------------------------------
@@ -135,6 +140,16 @@ class Following:
         self._is_damaged = True
         self.wake()
 
+    def clear(self) -> None:
+        """Drop the whole history, and follow again from what the members have. Returns once that is done, or
+        following is closed. Raises StorageFullError."""
+        clearing: Future[None] = Future()
+        with self._moved:
+            if self._closed:
+                return
+            self._clearings.append(clearing)
+        clearing.result()
+
     def wake(self) -> None:
         """Have waiting queries look whether they are cancelled."""
         with self._moved:
@@ -165,7 +180,7 @@ class Following:
             has_more = self._store.forget(lambda: self._closed)
             self.forget_problem = ""
         except StorageFullError as error:
-            self.forget_problem = f"retention needs room for what it keeps: {error}"
+            self.forget_problem = f"retention needs free space for the keys that it keeps: {error}"
         except StorageCorruptError:
             self._is_damaged = True
         if not has_more:
@@ -178,6 +193,8 @@ class Following:
     def _turn(self) -> None:
         """What fails halfway has changed nothing, but for a base, which begins anew."""
         try:
+            if self._clearings:
+                self._clear()
             if self._is_damaged:
                 self._store.verify()
                 self._is_damaged = False
@@ -188,8 +205,22 @@ class Following:
             self._drop_base()
             with self._moved:
                 self._follower.base_revision = 0
-            self.problem = f"the history cannot be written: {error}"
+            advice = "" if self._is_damaged else "; `etcray history prune` frees space"
+            self.problem = f"the history cannot be written: {error}{advice}"
             self._wait(STORAGE_SECONDS)
+
+    def _clear(self) -> None:
+        self._drop_base()
+        with self._moved:
+            clearing = self._clearings.pop()
+            self._follower.base_revision = 0
+        try:
+            self._store.clear()
+        except BaseException as error:
+            clearing.set_exception(error)
+            raise
+        self._advance()
+        clearing.set_result(None)
 
     def _follow(self) -> None:
         started = time.monotonic()

@@ -29,6 +29,7 @@ from etcray.history.api import (
     EVERYTHING,
     BackupReply,
     HistoryStatus,
+    PruneReply,
     QueryReply,
     QueryRequest,
     RequestsNote,
@@ -37,13 +38,16 @@ from etcray.history.backups import Backups
 from etcray.history.channels import BlockingMemberChannel, Channels
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
 from etcray.history.following import Following
+from etcray.history.pruning import prune_store
 from etcray.spec import HISTORY_NAME, ClusterSpec
 from etcray.tick_clock import wall_ms
 from etcray_storage.backup.writing import Origin
+from etcray_storage.disk_space import directory_bytes, free_bytes
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history.messages import BUSY, CANCELLED, INVALID, TIMEOUT, UNAVAILABLE, Query, QueryAnswer
 from etcray_storage.history.parts import may_be_damage
 from etcray_storage.history.pool import QueryPool
+from etcray_storage.history.pruning import make_reserve
 from etcray_storage.history.requests import REQUESTS, RequestLog
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import REQUESTS_SCHEMA, Requests, empty_sides
@@ -250,6 +254,18 @@ class HistoryService:
             return BackupReply(problem="the history is being opened: ask again in a moment")
         return opened.backups.make(directory)
 
+    def prune(self, keep_bytes: int | None) -> PruneReply:
+        """Drop the oldest revisions until so many bytes are left, or with None all."""
+        opened = self._opened
+        if opened is None:
+            return PruneReply(problem="the history is starting: try again in a moment")
+        reply = prune_store(
+            opened.store, keep_bytes, opened.following.clear, lambda: self._opened is not opened
+        )
+        if not reply.problem:
+            opened.log.note("pruned", revision=reply.first_revision, size_bytes=reply.size_bytes)
+        return reply
+
     def status(self) -> HistoryStatus:
         opened = self._opened
         with self._queries_lock:
@@ -270,7 +286,8 @@ class HistoryService:
             source=following.source,
             rows=store.rows,
             parts=store.parts,
-            size_bytes=size_of(Path(self._spec.directory)),
+            size_bytes=directory_bytes(opened.store.directory),
+            free_bytes=_free_bytes(opened.store.directory),
             queries=running,
             query_count=count,
             problem=following.problem or following.forget_problem,
@@ -304,6 +321,7 @@ class _Opened:
         try:
             if self.keeps_requests or (directory / REQUESTS).is_dir():  # those of before can be asked, too
                 self.requests = RequestLog(directory, spec.audit_bytes or sys.maxsize)
+            make_reserve(self.store)
             self.pool = QueryPool(directory)
         except BaseException:
             self.store.close()
@@ -326,7 +344,8 @@ class _Opened:
         self.backups.close()
         self.following.close()
         self.pool.close()
-        self.store.close()
+        with self.store.forgetting:  # a cancelled pruning ends first
+            self.store.close()
         if self.requests is not None:
             self.requests.close()
         self.log.note("closed")
@@ -365,6 +384,13 @@ _NOBODY_KNOWS: Final = (
 _CANCELLED: Final = QueryAnswer(CANCELLED, "the query was cancelled", 0)
 
 
+def _free_bytes(directory: Path) -> int | None:
+    try:
+        return free_bytes(directory)
+    except OSError:  # the status is still wanted when the directory is gone
+        return None
+
+
 def _error(code: str, message: str) -> QueryReply:
     return QueryReply(error_code=code, error_message=message)
 
@@ -377,15 +403,3 @@ def _behind(position: int, problem: str, present: Present) -> QueryAnswer:
         "later, or for a stale answer",
         0,
     )
-
-
-def size_of(directory: Path) -> int:
-    """Bytes of all files in it; of those that are there when it looks."""
-    total = 0
-    for path, _, names in os.walk(directory):
-        for name in names:
-            try:
-                total += os.lstat(os.path.join(path, name)).st_size
-            except OSError:
-                continue
-    return total

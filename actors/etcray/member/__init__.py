@@ -38,7 +38,8 @@ simulation can run it), `recovery` reads the disk, `driver` performs the core's 
 `peer_links`, `envelope` and `exchange` carry messages, `fence` knows whose count, `applier` applies, `calls`
 are what gateways ask and `waiters` how a call waits, `reconfiguration` has the rules for changes of members,
 `renewals` asks who may renew, `reports` and `alarms` what members say of themselves and what comes of it (a
-full disk, a state that differs), `compactor` when old revisions go; the leader sees to both by
+full disk, a state that differs), `disk_use` what fills a disk,
+`compactor` when old revisions go; the leader sees to both by
 `own_commands`. `snapshots` brings a lagging member back, `lessor` and `leases` end leases, `event_ring`,
 `history` and `watching` have events for watchers, `row_feed` all revisions for the history actor, `backups`
 makes files of etcd's, `counts` copies what was counted, `token_table` knows which auth tokens are in use,

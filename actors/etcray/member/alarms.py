@@ -1,19 +1,17 @@
-"""What a leader does about what members say of themselves: it raises alarms, through the log.
+"""The leader raises and clears alarms, through the log, from what members report about themselves.
 
-CORRUPT is raised for the member whose state differs from the others' (see `reports`), and stays until
-somebody takes it away. NOSPACE is raised for a member whose disk has little room left, and taken back when
-it has room again: by a command of its own (`SpaceReport`), of which the state machine remembers that it was
-this command that raised the alarm. So an alarm that somebody raised or re-raised by hand is not taken
-back here, and one that is taken away by hand while the disk is as full as before comes back, as in etcd.
-In between, when there is more room than raises an alarm and less than ends it, a hand decides for good.
-Keys that take more than their quota are a lack of room, too: the leader's, because all members have the same.
+CORRUPT is raised for a member whose state differs from the others' (see `reports`), and stays until a user
+disarms it. NOSPACE is raised for a member with little free disk space, and for the leader when the keys
+exceed the quota. It is cleared when there is space again. Both steps use `SpaceReport`, so the state machine
+knows which alarms are automatic: one that a user raised is never cleared here. One that a user disarms comes
+back while the disk is still full, as in etcd, but not between the two thresholds.
 
-An alarm holds up every client of the cluster, so it needs a member that stands behind it:
+An alarm affects every client, so it lasts only while its member confirms it:
 
-1. A member that has no space dies. Nobody knows now how much room its disk has, and nothing is written to
-   it. Once it has been silent for a while its NOSPACE is taken back.
-2. It comes back. Its first message says what its disk is like, and if that is full the alarm is back, too.
-3. It is removed instead, or replaced: all its alarms go with it, however they were raised.
+1. A member without space dies. Nothing is written to its disk, so after `BELIEVED_SECONDS` of silence its
+   NOSPACE is cleared.
+2. It restarts. Its first message reports its disk, and if that is still full the alarm is raised again.
+3. If it is removed or replaced instead, all its alarms are cleared, however they were raised.
 """
 
 from __future__ import annotations

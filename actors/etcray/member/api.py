@@ -353,6 +353,8 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Where it listens, if members and gateways talk by streams."""
     counts: MemberCounts | None = None
     """None before it is open."""
+    disk_use: dict[str, int] = {}
+    """Bytes on its disk by what takes them; empty while the disk has much free space. See `disk_use`."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
+from etcray.member import disk_use
 from etcray.member.api import MemberStatus, PeerView
 from etcray.member.applier import Applier
 from etcray.member.backups import Backups
@@ -36,6 +37,7 @@ from etcray_storage.errors import OperatingError, StorageCorruptError, StorageFu
 from etcray_storage.histogram import Histogram, disk_histogram
 from etcray_storage.limits import (
     BALLAST_BYTES,
+    DISK_FREE_ENOUGH_BYTES,
     DISK_FREE_LOW_BYTES,
     FLUSH_ROWS,
     MAINTENANCE_RETRY_SECONDS,
@@ -43,7 +45,7 @@ from etcray_storage.limits import (
 )
 from etcray_storage.log import LogWriter
 from etcray_storage.mvcc.rows import RevisionRow
-from etcray_storage.mvcc.space import NOTHING_UNREAD
+from etcray_storage.mvcc.space import NOTHING_UNREAD, QUOTA_TIGHT_SHARE
 from etcray_storage.mvcc.tables import Tables
 from etcray_storage.mvcc.verification import Verifier
 from etcray_storage.progress import Job
@@ -147,7 +149,7 @@ class OpenMember:
         self.installer = SnapshotInstaller(self)
         self.links = links
         self.replica = self._make_replica(recovered)
-        self.replica.free_bytes = measure_room(self.directory.path)
+        self._measure_space()
         self.watching = WatchServer(spec.id, self, self.driver)
         self.row_feed = RowFeed(spec.id, self, self.driver, self.clock)
         backups = self.directory.path / "backups"
@@ -161,6 +163,14 @@ class OpenMember:
         self.replica.leases.start()
         self._catch_up()
         self._notes.opened(time.monotonic() - begun)
+
+    def _measure_space(self) -> None:
+        """Before the member takes part, so that its first report raises no alarm without a reason."""
+        if 0 < self.cluster.upkeep.quota_bytes * QUOTA_TIGHT_SHARE < self.tables.size_bytes:
+            self.tables.count_space()  # until then the whole file counts
+        self._disk_use: dict[str, int] = {}
+        self._measure_at = 0.0
+        self._look_at_disk()
 
     def _catch_up(self) -> None:
         """Apply what the log knows to be committed, as far as the tables lag behind it: clients who read
@@ -288,10 +298,17 @@ class OpenMember:
         now = time.monotonic()
         if now >= self._look_at:
             self._look_at = now + DISK_LOOK_SECONDS
-            self.replica.free_bytes = free = self._measure_room(self.directory.path)
-            if free >= DISK_FREE_LOW_BYTES + BALLAST_BYTES:
+            if self._look_at_disk() >= DISK_FREE_LOW_BYTES + BALLAST_BYTES:
                 self._ballast.make()
         self.replica.look()
+
+    def _look_at_disk(self) -> int:
+        """Returns the free bytes. What takes the space is measured before an alarm can be raised for it."""
+        free = self._measure_room(self.directory.path)
+        if free < DISK_FREE_ENOUGH_BYTES and not self._disk_use:
+            self._disk_use = disk_use.measure(self.directory.path, self.cluster, free)
+        self.replica.free_bytes = free
+        return free
 
     def _name_of(self, member: MemberId) -> str:
         names = {one.id: one.name for one in self.cluster.members}
@@ -317,9 +334,14 @@ class OpenMember:
         """What may take long, or can wait: run when no other job does. One piece of the check at a time,
         so that it never takes the disk from anybody: all of it is read again and again, slowly."""
         now = time.monotonic()
+        self.tables.count_space()
+        if now >= self._measure_at:
+            self._measure_at = now + disk_use.MEASURE_SECONDS
+            self._disk_use = disk_use.measure(self.directory.path, self.cluster, self.replica.free_bytes)
         if now >= self._maintain_at:
             try:
-                self.tables.maintain(read_through=self.read_by_history)
+                quota = self.cluster.upkeep.quota_bytes
+                self.tables.maintain(read_through=self.read_by_history, quota_bytes=quota)
             except StorageFullError:  # it needs more room than is free, which may still be much
                 self._maintain_at = now + MAINTENANCE_RETRY_SECONDS
         if now >= self._verify_at:
@@ -394,6 +416,7 @@ class OpenMember:
             ),
             free_bytes=self.replica.free_bytes,
             low_on_space=self.replica.free_bytes < DISK_FREE_LOW_BYTES,
+            disk_use=self._disk_use,
             incarnation=self.directory.incarnation,
             process_id=os.getpid(),
             ray_node=self._ray_node,

@@ -7,12 +7,12 @@ from typing import Any
 
 import msgspec
 
-from etcray.alarm_reports import report_alarms, warn_of_quota
+from etcray.alarm_reports import report_alarms, warn_of_history, warn_of_space
 from etcray.member.api import MemberStatus
 from etcray.spec import ClusterSpec
 from etcray.status import ClusterStatus, GatewayReport, HistoryReport, MemberReport, SupervisorReport
 from etcray.supervisor.keeper import Keeper
-from etcray.supervisor.watched import Watched, WatchedGateway, members_of
+from etcray.supervisor.watched import Watched, WatchedGateway, WatchedHistory, members_of
 from etcray_storage.types import NOBODY, MemberId
 
 
@@ -39,7 +39,7 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
         history=next(histories, None),
         supervisor=SupervisorReport(process_id=os.getpid(), ray_node=keeper.node, node=keeper.node_name),
         alarms=alarms,
-        warning="" if alarms else warn_of_quota(statuses),
+        warning="" if alarms else warn_of_space(statuses) or _warn_of_history(keeper),
         membership=membership,
         next_name=next_name,
         transport=spec.transport.value,
@@ -47,6 +47,13 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
         client_tls=spec.client_tls,
         authority=_authority_of(spec),
     )
+
+
+def _warn_of_history(keeper: Keeper) -> str:
+    for watched in keeper.watched.values():
+        if isinstance(watched, WatchedHistory) and watched.status is not None:
+            return warn_of_history(watched.spec.directory, watched.status)
+    return ""
 
 
 def _authority_of(spec: ClusterSpec) -> str:

@@ -22,8 +22,9 @@ On disk
 Rows arrive in the tail. When it is large enough it is written as a part, and a new tail begins. The
 manifest makes this one step: 1. the part is written, synced, renamed. 2. The new tail is created, holding
 the position. 3. The manifest is replaced. 4. The old tail is removed. What nothing names is removed at the
-next start. `retention` drops parts in the same way and puts a base in their place; `base` begins again
-behind a gap. Arrow writes all of this, and `merge` reads parts side by side, in the same memory for any
+next start. `retention` drops parts in the same way and puts a base in their place, and `pruning` does
+so on request; `base` begins again behind a gap.
+Arrow writes all of this, and `merge` reads parts side by side, in the same memory for any
 size. DuckDB answers the queries.
 
 A query

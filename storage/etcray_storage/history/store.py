@@ -7,6 +7,7 @@ import os
 import threading
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import Final
@@ -78,8 +79,8 @@ class Snapshot:
 
 
 class HistoryStore:
-    """One directory. `append`, `seal`, `begin_base`, `verify` and `close` belong to one thread, `forget` to
-    another one; `snapshot`, `status` and `Snapshot.release` may be called from any.
+    """One directory. `append`, `seal`, `begin_base`, `verify`, `clear` and `close` belong to one thread;
+    `forget`, `snapshot`, `status` and `Snapshot.release` may be called from any.
 
     After a StorageFatalError the store has to be closed and opened again. After a StorageFullError all is as
     it was, and may be tried again.
@@ -94,6 +95,8 @@ class HistoryStore:
         self._manifest = manifest
         self._tail = tail
         self._now_ms: Callable[[], int] = lambda: 0
+        self.forgetting = threading.RLock()
+        """Held by whoever drops parts. Taken before `changing`."""
         self.changing = threading.RLock()
         """Held by whoever writes the tail or the manifest, for as long as that takes."""
         self._mutex = threading.Lock()
@@ -257,14 +260,21 @@ class HistoryStore:
         assert self.needs_base(compact_revision), f"a base at {compact_revision} for position {self.position}"
         return BaseBuilder(self, compact_revision)
 
-    def forget(self, is_cancelled: Callable[[], bool] = lambda: False) -> bool:
+    def forget(
+        self, is_cancelled: Callable[[], bool] = lambda: False, retention: Retention | None = None
+    ) -> bool:
         """Drop what retention does not ask to keep, the oldest first, or some of it: True if there is more.
         Following goes on meanwhile. Raises StorageCorruptError if a part is damaged: `verify` knows which."""
+        with self.forgetting:
+            return self._forget(is_cancelled, retention or self.retention)
+
+    def _forget(self, is_cancelled: Callable[[], bool], retention: Retention) -> bool:
         with self.changing:
-            if not self._droppable():
+            if not self._droppable(retention):
                 return False
-            self.seal()  # the newest part always stays: that is not the one before the tail
-            dropped, sequence = self._manifest.parts[: self._droppable()], self._manifest.sequence
+            with suppress(StorageFullError):  # dropping may be what makes the space
+                self.seal()  # the newest part always stays: that is not the one before the tail
+            dropped, sequence = self._manifest.parts[: self._droppable(retention)], self._manifest.sequence
             snapshot = self.snapshot()
         try:
             paths = [self.directory / PARTS / part.name for part in dropped]
@@ -279,7 +289,7 @@ class HistoryStore:
                 self._put_in_place(dropped, base)
         finally:
             snapshot.release()
-        return self._droppable() > 0
+        return self._droppable(retention) > 0
 
     def _put_in_place(self, dropped: tuple[Part, ...], base: Part | None) -> None:
         """Replace the oldest parts by what is kept of them; not if damage was found in them meanwhile."""
@@ -289,10 +299,27 @@ class HistoryStore:
                 return
             kept = (() if base is None else (base,)) + manifest.parts[len(dropped) :]
             gaps = gaps_after_cut(manifest.gaps, dropped[-1].last_revision)
-            self._replace(msgspec.structs.replace(manifest, parts=kept, gaps=gaps), self._tail)
+            try:
+                self._replace(msgspec.structs.replace(manifest, parts=kept, gaps=gaps), self._tail)
+            except StorageFullError:
+                if base is not None:
+                    (self.directory / PARTS / base.name).unlink()
+                raise
 
-    def _droppable(self) -> int:
-        return parts_to_drop(self._manifest.parts, self.retention, self.position, self._now_ms())
+    def _droppable(self, retention: Retention) -> int:
+        return parts_to_drop(self._manifest.parts, retention, self.position, self._now_ms())
+
+    def clear(self) -> None:
+        """Drop everything, also on a disk without a free byte. The position goes back to the beginning."""
+        with self.forgetting, self.changing:
+            try:
+                self.commit((), (), 1)
+            except StorageFullError:
+                # After a crash in between, the next start finds the parts missing, and begins anew too.
+                with translated("remove old parts"):
+                    for part in self._manifest.parts:
+                        (self.directory / PARTS / part.name).unlink(missing_ok=True)
+                self.commit((), (), 1)
 
     # --- reading ------------------------------------------------------------------------------
     def snapshot(self) -> Snapshot:

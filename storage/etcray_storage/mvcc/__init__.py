@@ -2,48 +2,46 @@
 
 What it promises
 ----------------
-Nothing is overwritten. A change makes a new *main revision*, one for the whole command or transaction;
-changes within it are numbered by *sub revision*. A deletion is a revision too, a tombstone, and what
-follows it is a new life: version 1, a new creation. A read names a revision and gets the store as it was
-then, until a compaction forbids it. A fresh store is at revision 1. The revision never goes back, and moves
-for changes of keys alone.
+Nothing is overwritten. Each command or transaction that changes keys makes one new *main revision*; its
+changes are numbered by *sub revision*. A deletion is a revision too, a tombstone, and the next put creates
+the key again with version 1. A read at a revision sees the store as it was then, until that revision is
+compacted. A new store is at revision 1. The revision never decreases, and only changes of keys advance it.
 
-Two halves
-----------
-- *Memory* (`key_index`, `store`, `range`) answers clients: for each key the newest pair, as the bytes that
-  a response needs, and the numbers of its older revisions. `pair` reads such bytes. `children` sees the keys
-  as a tree.
-- *Disk* (`tables`, `schema`) has a row for each revision ever made and not compacted: the old values, which
-  memory does not hold. It serves SQL, and is what a member starts from. Rows on their way there are `staged`;
-  `table_file`, `current_file` and `generations` say which file counts while a new one takes its place.
+Memory and disk
+---------------
+- *Memory* (`key_index`, `store`, `range`) answers clients. For each key it holds the newest pair, serialized
+  as a response needs it, and the numbers of its older revisions. `pair` reads such bytes. `children` presents
+  the keys as a tree.
+- *Disk* (`tables`, `schema`) has a row for each revision that is not compacted, including the old values,
+  which memory does not hold. A member starts from it. Rows that wait to be written are `staged`;
+  `table_file`, `current_file` and `generations` decide which file is current while a new one replaces it.
 
-`rows` is the contract between them. Memory hands out a `flush` from time to time, with the index of the log
-entry up to which it is complete, and the tables store it in one transaction; `loading` reads it again. What
-a crash loses is in the log. When a read of an old revision needs a value, memory knows which rows it wants
-(`Point`s), and asks for all of them in one call.
+`rows` is the contract between them. Memory periodically hands out a `flush`, with the index of the last log
+entry that it includes, and the tables store it in one transaction; `loading` reads it back. What a crash
+loses is replayed from the log. A read of old revisions asks the tables for all the rows that it needs
+(`Point`s) in one call.
 
-A key changes at most once in a main revision (`machine.validate`). So (key, main) names a row, and a key's
-history in memory is one number a revision.
+A key changes at most once in a main revision (`machine.validate`). So (key, main) identifies a row, and a
+key's history in memory is one number per revision.
 
-Every member does for every put what is here, and most of that time is spent waiting for memory. So the
-stored pair is the only object that a put leaves behind. What the state hash and the watchers need of it is
-packed with the other changes of its entry (`change`), and its row is appended to `columns`.
+Every member runs this code for every put, and memory latency dominates its cost. So the stored pair is the
+only object that a put allocates for good. What the state hash and the watchers need is packed with the other
+changes of its entry (`change`), and its row is appended to `columns`.
 
-Compacting at revision R keeps, for each key, the newest revision at or below R unless that is a tombstone,
-and all above R. Reads below R fail from then on. In memory, what has become unreachable is dropped piece by
-piece with the entries that follow, by a queue of changes, so it costs what is dropped, not what is kept.
-Reads do not see the difference, so members need not be in step. On disk, `rewrite` copies what is left into
-a new file when that is worth it (`space`).
+Compacting at revision R keeps all revisions above R and, for each key, the newest at or below R unless that
+is a tombstone. Reads below R fail from then on. Memory drops unreachable revisions incrementally as later
+entries are applied, at a cost proportional to what is dropped. Reads cannot see that, so members need not be
+in step. On disk, `space` counts the live bytes exactly, for the quota, and decides when `rewrite` copies them
+into a new file.
 
-`events` reads the past for watchers, `feed` for the history actor, both in `pieces`. A `snapshot` brings a
-lagging member back: `export` writes it, `install` takes it over.
+`events` reads past revisions for watchers, `feed` for the history actor, both in `pieces`. A `snapshot`
+catches up a lagging member: `export` writes it, `install` loads it.
 
-`kv_hash` gives one number for a revision, equal on all members that hold the same keys at it.
-`verification` reads everything from the disk again, bit by bit, in the background.
+`kv_hash` hashes the keys at a revision, equally on all members. `verification` rereads everything from disk
+incrementally, in the background.
 
 What it leaves out
 ------------------
-Who is told of changes: `Store.end_entry` gives those of an entry, `Tables.events` and `Tables.feed` older
-ones. Which leases there are, and when they end: a pair carries the id of its lease, and the index finds the
-pairs by it.
+Notifying watchers: `Store.end_entry` returns the changes of an entry, `Tables.events` and `Tables.feed` older
+ones. Leases and their expiry: a pair carries the id of its lease, and the index finds the pairs by it.
 """

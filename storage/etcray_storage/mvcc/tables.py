@@ -256,8 +256,8 @@ class Tables:
             schema.insert_meta(engine, meta)
         # The first commit after a checkpoint creates the WAL's file; its name must last, too.
         sync_directory(self._directory)
-        self._meta = meta
         self._space.wrote(staged)
+        self._meta = meta
         with self._staged_lock:
             self._staged = self._staged[len(staged) :]
 

@@ -1,0 +1,52 @@
+"""Pruning the history on request, in the history actor or in the directory of a stopped one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from etcray.history.api import PruneReply
+from etcray.tick_clock import wall_ms
+from etcray_storage.disk_space import directory_bytes, free_bytes
+from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.history.pruning import make_reserve, prune
+from etcray_storage.history.retention import Retention
+from etcray_storage.history.store import HistoryStore
+
+
+def prune_store(
+    store: HistoryStore, keep_bytes: int | None, clear: Callable[[], None], is_cancelled: Callable[[], bool]
+) -> PruneReply:
+    """Keep at most so many bytes; with None, `clear` drops everything."""
+    before, problem = directory_bytes(store.directory), ""
+    try:
+        if keep_bytes is None:
+            clear()
+        else:
+            prune(store, keep_bytes, is_cancelled)
+    except (StorageFullError, StorageCorruptError) as error:
+        problem = f"the history cannot be pruned: {error}"
+        if keep_bytes is not None:
+            problem += (
+                ". Pruning first rewrites the keys that exist at the cut. `etcray history prune --all` needs "
+                "no free space, and drops every revision that the members have compacted"
+            )
+    if is_cancelled():
+        problem = "the history stopped while it was pruned. Try again"
+    make_reserve(store)
+    return PruneReply(
+        problem=problem,
+        before_bytes=before,
+        size_bytes=directory_bytes(store.directory),
+        free_bytes=free_bytes(store.directory),
+        first_revision=store.status().first_revision,
+    )
+
+
+def prune_directory(directory: Path, cluster_id: str, keep_bytes: int | None) -> PruneReply:
+    """Raises DataDirectoryError, also if the history is open in another process."""
+    store = HistoryStore.open(directory, cluster_id, Retention(), wall_ms)
+    try:
+        return prune_store(store, keep_bytes, store.clear, lambda: False)
+    finally:
+        store.close()

@@ -1,0 +1,45 @@
+"""Free disk space by dropping the oldest revisions of the history once, on request.
+
+Pruning is retention by size. It has to write the state at the cut before it can remove anything, so the
+history's directory holds a reserve (`Ballast`) that is released when the disk has no other space.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from etcray_storage.disk_space import Ballast, free_bytes
+from etcray_storage.errors import StorageFullError
+from etcray_storage.history.retention import Retention
+from etcray_storage.history.store import HistoryStore
+from etcray_storage.limits import BALLAST_BYTES, DISK_FREE_ENOUGH_BYTES
+
+
+def make_reserve(store: HistoryStore) -> None:
+    """Unless it exists, or would take space that the members need."""
+    if free_bytes(store.directory) >= DISK_FREE_ENOUGH_BYTES + BALLAST_BYTES:
+        Ballast(store.directory).make()
+
+
+def prune(store: HistoryStore, keep_bytes: int, is_cancelled: Callable[[], bool] = lambda: False) -> None:
+    """Drop the oldest parts until the rest takes at most `keep_bytes`, or only the newest part and its base
+    are left. Raises StorageFullError if there is no space for the base, StorageCorruptError as `forget`."""
+    retention = Retention(bytes=keep_bytes)
+    with store.forgetting:
+        _drop(store, retention, is_cancelled)
+        with suppress(StorageFullError):
+            store.seal()  # only now is there space for it, and only as a part does the tail count
+        _drop(store, retention, is_cancelled)
+
+
+def _drop(store: HistoryStore, retention: Retention, is_cancelled: Callable[[], bool]) -> None:
+    has_more = True
+    while has_more and not is_cancelled():
+        try:
+            has_more = store.forget(is_cancelled, retention)
+        except StorageFullError:
+            with store.changing:  # or new rows would take the reserve
+                if not Ballast(store.directory).release():
+                    raise
+                has_more = store.forget(is_cancelled, retention)
