@@ -42,7 +42,7 @@ How it is built
     recover      a lost majority, offline
     sql          one query; `sql_prompt` many; `tables` prints results in every format
     history      log and diff; `history_export`, `history_prune`,
-                 `history_restore`, `history_status`, `history_prune`
+                 `history_restore`, `history_status`
 
 Importing `main` imports neither Ray nor DuckDB: a `get` is over before Ray would have been imported.
 
