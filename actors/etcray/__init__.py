@@ -25,7 +25,7 @@ How a cluster is made and kept
     member        one Ray actor each: `raft` decides, and the package `etcray_storage` keeps
     gateway       stateless Ray actors; clients talk to them
     history       a Ray actor with a copy of every revision, which answers SQL
-    transport     the messages between these actors
+    transport     carries the messages between these actors, which `protocol` defines
     migration     copies a running etcd into a cluster, through the client API
     maps          `Cluster.map`: Ray tasks that resume after a crash
     client, cli   the Python client, the command `etcray`; `sql` has results of queries for both

@@ -16,6 +16,7 @@ from google.protobuf.message import DecodeError
 from etcray.gateway.grpc.calls import Audit, Call
 from etcray.gateway.grpc.router import PlainHandler
 from etcray.gateway.http.messages import HttpRequest, HttpResponse
+from etcray.protocol.rpcs import METHODS
 from etcray_storage.commands import By
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.proto import election_pb2, lock_pb2
@@ -60,21 +61,7 @@ _STATUSES: Final = {
     503: Code.UNAVAILABLE,
 }
 _LOGIN: Final = "/etcdserverpb.Auth/Authenticate"
-_MESSAGES: Final[dict[str, Any]] = {
-    "/etcdserverpb.KV/Range": rpc.RangeRequest,
-    "/etcdserverpb.KV/RangeStream": rpc.RangeRequest,
-    "/etcdserverpb.KV/Put": rpc.PutRequest,
-    "/etcdserverpb.KV/DeleteRange": rpc.DeleteRangeRequest,
-    "/etcdserverpb.KV/Txn": rpc.TxnRequest,
-    "/etcdserverpb.Watch/Watch": rpc.WatchRequest,
-    "/v3lockpb.Lock/Lock": lock_pb2.LockRequest,
-    "/v3lockpb.Lock/Unlock": lock_pb2.UnlockRequest,
-    "/v3electionpb.Election/Campaign": election_pb2.CampaignRequest,
-    "/v3electionpb.Election/Proclaim": election_pb2.ProclaimRequest,
-    "/v3electionpb.Election/Leader": election_pb2.LeaderRequest,
-    "/v3electionpb.Election/Observe": election_pb2.LeaderRequest,
-    "/v3electionpb.Election/Resign": election_pb2.ResignRequest,
-}
+_MESSAGES: Final = {path: method.request for path, method in METHODS.items() if method.rpc.names_keys}
 """Of requests that are about keys."""
 
 Range = tuple[bytes, bytes]

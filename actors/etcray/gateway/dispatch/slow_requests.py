@@ -18,8 +18,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
+from etcray.protocol.rpcs import METHODS
 from etcray_storage.commands import OWN, CommandKind, ReadKind, decode_by_user
-from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
 
 SLOW_REQUEST_SECONDS: Final = 0.3
 """From its arrival to its answer; as etcd's."""
@@ -83,10 +83,8 @@ def _unwrapped(kind: CommandKind | ReadKind, request: bytes) -> tuple[CommandKin
 
 def key_of(kind: CommandKind | ReadKind, request: bytes) -> bytes | None:
     """Of a request that has one."""
-    if kind is CommandKind.PUT:
-        return PutRequest.FromString(request).key
-    if kind is CommandKind.DELETE_RANGE:
-        return DeleteRangeRequest.FromString(request).key
-    if kind is ReadKind.RANGE or kind is ReadKind.KEY:
-        return RangeRequest.FromString(request).key
+    for method in METHODS.values():
+        if any(kind is one for one in method.rpc.sent_as):  # a command and a read may have the same number
+            key: bytes = method.request.FromString(request).key
+            return key
     return None

@@ -12,16 +12,11 @@ from etcray.gateway.operations.rates import per_second, took
 from etcray.gateway.status import GatewayCounters
 from etcray.member.api import MemberStatus
 from etcray.member.counts import Durations
+from etcray.protocol.rpcs import METHODS
 from etcray.status import ClusterStatus, as_json
 from etcray_storage.types import MemberId
 
-CALLS: Final = {
-    "/etcdserverpb.KV/Put": "put",
-    "/etcdserverpb.KV/Range": "range",
-    "/etcdserverpb.KV/Txn": "txn",
-    "/etcdserverpb.KV/DeleteRange": "delete",
-    "/etcdserverpb.Lease/LeaseGrant": "lease grant",
-}
+CALLS: Final = {path: method.rpc.shown_as for path, method in METHODS.items() if method.rpc.shown_as}
 """Whose latency is shown, and what they are called there."""
 
 
