@@ -72,6 +72,10 @@ class Path:
     def exists(self) -> bool:
         return self._path in self.disk.files
 
+    def iterdir(self) -> Iterator[Path]:
+        """Only for the directory of `etcdctl snapshot save`, which no simulated client calls."""
+        raise FileNotFoundError(self._path)
+
     def open(self, _mode: str) -> io.BytesIO:
         self.disk.read()
         return io.BytesIO(self.disk.files[self._path])
