@@ -4,19 +4,26 @@ from __future__ import annotations
 
 import json
 import random
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
+import msgspec
 import pytest
 from typer.testing import CliRunner
 
+from etcray.cli import backups
 from etcray.cli.main import app
+from etcray.cli.screen import backups_of
 from etcray.errors import CommandFailedError
+from etcray.history.api import BackupReply
 from etcray_storage.backup import Point
 from etcray_storage.backup.files import Checker, Users, find, path_of
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.store import HistoryStore
 from tests.backup.test_backups import back_up, pairs_at, restored
+from tests.cli.test_running_clusters import STATUS
 from tests.history.model import Model, open_store
 
 
@@ -117,6 +124,17 @@ def test_a_cluster_that_was_rolled_back_does_not_get_the_old_rows(model: Model, 
         store.close()
     assert "is at revision 20, but backup 2 ends at 30" in written[-1].warnings[0]
     assert restored(tmp_path / "b", Point(), tmp_path / "tables").pairs[20] == pairs_at(other, 20)
+
+
+def test_the_command_prints_warnings(capsys: pytest.CaptureFixture[str]) -> None:
+    cluster = SimpleNamespace(backup=lambda _: BackupReply(warnings=["a part is damaged"]))
+    backups.make("b", SimpleNamespace(connected=lambda: nullcontext(cluster), answer=lambda *_: None))
+    assert capsys.readouterr().err == "Warning: a part is damaged\n"
+
+
+def test_status_shows_the_warning_of_a_scheduled_backup() -> None:
+    history = msgspec.structs.replace(STATUS.history, backup_directory="/b", backup_warning="damage")
+    assert backups_of(history).endswith("; warning: damage")
 
 
 def test_check_lists_every_backup_and_fails_on_damage(two: Path) -> None:

@@ -120,12 +120,21 @@ def test_the_history_directory(tmp_path: Path) -> None:
     assert not left & files_in(tmp_path)
 
 
+def test_a_history_without_its_manifest_says_so(store: HistoryStore, tmp_path: Path) -> None:
+    shutil.copytree(store.directory, tmp_path / "copy", ignore=shutil.ignore_patterns("manifest.json"))
+    plant(tmp_path / "copy", "tail-whatever.txt")
+    again = open_store(tmp_path / "copy")
+    again.close()
+    assert "manifest.json is missing" in again.damage[0]
+
+
 def test_a_member_directory(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, nodes=1) as cluster:
         member = cluster.leader().spec
         cluster.stop(member.id)
         directory = Path(member.data_directory)
         planted = plant(directory, "backups/monday.db", "notes.txt")
+        planted |= plant(directory / "tables", "mvcc-notes.txt", "mvcc-00000000.duckdb.bak")
         left = plant(directory, "backups/db", "backups/snapshot-2-9.tar")
         cluster.start(member.id)
         cluster.leader()

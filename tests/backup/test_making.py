@@ -144,6 +144,20 @@ def test_by_itself(tmp_path: Path) -> None:
             assert problem == f"cannot write backups to {plan.directory}: Not a directory"
 
 
+def test_damage_reaches_the_reply_the_status_and_the_log(tmp_path: Path) -> None:
+    (tmp_path / "b").mkdir()
+    (tmp_path / "b" / "backup-00000001.json").write_text("half")
+    plan, damage = BackupPlan(directory=str(tmp_path / "b"), every_seconds=3600, keep=2), "1.json is damaged"
+    with (
+        LocalCluster(tmp_path / "members", nodes=1) as cluster,
+        serving_history(cluster, tmp_path / "history", plan) as service,
+    ):
+        assert damage in wait_for(lambda: service.status().backup.warning or None, "a warning")
+        assert damage in service.backup(plan.directory).warnings[0]
+        log = tmp_path / "history" / "events.log"
+        wait_for(lambda: (log.exists() and damage in log.read_text()) or None, "a line in the log")
+
+
 def said(service: HistoryService) -> str | None:
     status = service.status().backup
     return status.problem or None if status else None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import msgspec
@@ -9,6 +10,7 @@ import msgspec
 from etcray.cli.options import Answering, Running
 from etcray.errors import CommandFailedError
 from etcray.quantities import show_size, show_time
+from etcray.terminal import say
 
 
 def make(directory: str, at: Running) -> None:
@@ -25,6 +27,8 @@ def make(directory: str, at: Running) -> None:
         lost = ", ".join(f"{first} to {last}" for first, last in reply.gaps)
         lines.append(f"it lacks revisions {lost}, which the history no longer has")
     at.answer(msgspec.to_builtins(reply), lines)
+    for warning in reply.warnings:
+        say(f"Warning: {warning}", sys.stderr)
 
 
 def check(directory: str, at: Answering) -> None:

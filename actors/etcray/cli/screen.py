@@ -256,6 +256,7 @@ def backups_of(history: HistoryReport) -> str:
         return ""
     newest = show_time(history.backup_time_ms) if history.backup_time_ms else "none yet"
     problem = f"; no newer one: {history.backup_problem}" if history.backup_problem else ""
+    problem += f"; warning: {history.backup_warning}" if history.backup_warning else ""
     return f"newest backup in {history.backup_directory}: {newest}{problem}"
 
 

@@ -75,6 +75,8 @@ class BackupReply(msgspec.Struct, frozen=True, kw_only=True):
     written_bytes: int = 0
     """Of these; the rest was there from earlier ones."""
     gaps: list[tuple[int, int]] = []
+    warnings: list[str] = []
+    """Damage that was found in the backup directory. The new backup is intact."""
 
 
 class BackupStatus(msgspec.Struct, frozen=True):
@@ -85,6 +87,8 @@ class BackupStatus(msgspec.Struct, frozen=True):
     time_ms: int = 0
     problem: str = ""
     """Why there is no newer one."""
+    warning: str = ""
+    """Damage that the newest backup found in its directory."""
 
 
 class PruneReply(msgspec.Struct, frozen=True, kw_only=True):

@@ -111,6 +111,7 @@ class Backups:
             size_bytes=backup.bytes,
             written_bytes=written.bytes,
             gaps=[(gap.first, gap.last) for gap in backup.gaps],
+            warnings=written.warnings,
         )
 
     def _run(self, plan: BackupPlan) -> None:
@@ -122,7 +123,9 @@ class Backups:
                 if reply.problem:
                     self.status = BackupStatus(self.status.revision, self.status.time_ms, reply.problem)
                 else:
-                    self.status = BackupStatus(reply.revision, reply.time_ms)
+                    self.status = BackupStatus(
+                        reply.revision, reply.time_ms, warning="; ".join(reply.warnings)
+                    )
                 pause = min(RETRY_SECONDS, plan.every_seconds) if reply.problem else plan.every_seconds
         except BaseException as error:
             if not self._closing.is_set():

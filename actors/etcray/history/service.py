@@ -366,6 +366,8 @@ class _Opened:
             self.log.note("trouble", reason=f"no backup: {backup.problem}")
         elif backup != self._backup_told:
             self.log.note("backed_up", revision=backup.revision)
+            if backup.warning:
+                self.log.note("trouble", reason=backup.warning)
         self._backup_told = backup
         problem, now = self.following.problem or self.following.forget_problem, time.monotonic()
         if not problem:

@@ -22,7 +22,7 @@ from etcray_storage.errors import (
     StorageFullError,
 )
 from etcray_storage.history.base import BaseBuilder
-from etcray_storage.history.manifest import FORMAT, PARTS, Manifest, Part, read_manifest, write_manifest
+from etcray_storage.history.manifest import FORMAT, NAME, PARTS, Manifest, Part, read_manifest, write_manifest
 from etcray_storage.history.merge import in_groups_by_key, newest_rows, side_by_side, without_deletions
 from etcray_storage.history.parts import remove_strangers, why_damaged, write_part
 from etcray_storage.history.retention import Retention, gaps_after_cut, parts_to_drop
@@ -39,6 +39,8 @@ COPIED_TAIL_PART: Final = 1 / 8
 """Of its limit: a larger tail is sealed before the history is copied."""
 
 _LOCK: Final = "LOCK"
+_NUMBER: Final = "[0-9]" * 8
+"""A glob for the sequence number in a file name."""
 
 
 class StoreStatus(msgspec.Struct, frozen=True):
@@ -147,6 +149,8 @@ class HistoryStore:
             damage.append(str(e))
             manifest = None
         if manifest is None:
+            if not damage and any((directory / PARTS).glob(f"{_NUMBER}-*.parquet")):
+                damage.append(f"{directory / NAME} is missing: the history is rebuilt from the members")
             manifest = Manifest(FORMAT, cluster_id, sequence=0)
             return cls._begin_anew(directory, lock, manifest, damage)
         intact = _intact(directory, manifest, damage, thorough=False)
@@ -417,5 +421,5 @@ def _cut(manifest: Manifest, intact: tuple[Part, ...]) -> Manifest:
 
 def _free_sequence(directory: Path, manifest: Manifest) -> int:
     """A tail number that no file of the directory has."""
-    taken = [int(path.name[5:13]) for path in directory.glob("tail-????????.*")]
+    taken = [int(path.name[5:13]) for path in directory.glob(f"tail-{_NUMBER}.*")]
     return max([manifest.sequence, *taken]) + 1

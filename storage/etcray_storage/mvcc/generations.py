@@ -29,6 +29,8 @@ from etcray_storage.mvcc.schema import CREATE_TABLES
 from etcray_storage.syncing import sync_directory, sync_file
 
 _NAME: Final = re.compile(r"mvcc-(\d{8})\.duckdb")
+_OWN: Final = re.compile(r"mvcc-(\d{8}\.duckdb|[a-z]+\.(building|work))(\.(wal|checkpoint|recovery|tmp))*")
+"""The names that etcray and DuckDB give to files here. Nothing else is ever removed."""
 _PREFIX: Final = "mvcc-"
 BUILDING: Final = ".building"
 
@@ -77,6 +79,8 @@ def publish(building: Path, directory: Path) -> int:
 
 
 def _remove(path: Path) -> None:
+    if not _OWN.fullmatch(path.name):
+        return
     with translated(f"remove {path}"):
         if path.is_dir():
             shutil.rmtree(path)
