@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from etcray.gateway.grpc.tally import ALL_TIMED, TIMED_EVERY, Tally
-from etcray.member.counts import MemberCounts
 from etcray.member.member import Member
+from etcray.protocol.counts import MemberCounts
 from tests.member.local_cluster import LocalCluster, put_batch, wait_for
 
 SESSION = 9

@@ -14,7 +14,7 @@ import msgspec
 from etcray.gateway.http.messages import HttpRequest, HttpResponse, error_response, json_response
 from etcray.gateway.services.context import ServiceContext
 from etcray.gateway.watch.hub import WatchHub
-from etcray.gateway.watch.index import UNBOUNDED, Bucket
+from etcray.gateway.watch.stream import UNBOUNDED, Bucket
 from etcray_storage.commands import Right
 
 DEPTH_MAX: Final = 16

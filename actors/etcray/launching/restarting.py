@@ -10,21 +10,29 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from etcray.errors import ClusterError, NotReadyError
 from etcray.launching import ray_runtime
 from etcray.spec import gateway_actor_name, history_actor_name, member_actor_name, supervisor_actor_name
 from etcray.status import ActorReport, ClusterStatus, MemberReport
 
-if TYPE_CHECKING:
-    from etcray.cluster import Cluster
-
 LOOK_SECONDS: Final = 0.2
 STOP_SECONDS: Final = 15.0
 """For a clean end."""
 LAG_MAX: Final = 100
 """Entries that a member may lack and count as there: under load the newest are always on their way."""
+
+
+class Cluster(Protocol):
+    """What a restart needs of `etcray.Cluster`."""
+
+    @property
+    def name(self) -> str: ...
+
+    def status(self) -> ClusterStatus: ...
+
+    def move_leader(self, member: int, /) -> object: ...
 
 
 def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None]) -> None:

@@ -33,17 +33,17 @@ Patience goes by one clock (`etcray.tick_clock`), on which a pause of the whole 
 the leader stays. Nothing that has to be true depends on it. `leader_log` has why the leader changed,
 `event_notes` what else people ask about.
 
-Modules: `member` is a member from outside, `opened` what has files and threads, `replica` what has neither (a
-simulation can run it), `recovery` reads the disk, `driver` performs the core's effects, `peers`,
-`peer_links`, `envelope` and `exchange` carry messages, `fence` knows whose count, `applier` applies, `calls`
-are what gateways ask and `waiters` how a call waits, `reconfiguration` has the rules for changes of members,
-`renewals` asks who may renew, `reports` and `alarms` what members say of themselves and what comes of it (a
-full disk, a state that differs), `disk_use` what fills a disk,
-`compactor` when old revisions go; the leader sees to both by
-`own_commands`. `snapshots` brings a lagging member back, `lessor` and `leases` end leases, `event_ring`,
-`history` and `watching` have events for watchers, `row_feed` all revisions for the history actor, `backups`
-makes files of etcd's, `counts` copies what was counted, `token_table` knows which auth tokens are in use,
-`api` says what may be asked, `actor` is the Ray shell, `serving` the table of its methods.
+Modules: `member` is a member from outside, `opened` what has files and threads (`owner` to its parts),
+`replica` what has neither (a simulation can run it), `recovery` reads the disk, `driver` performs the core's
+effects, `peers`, `peer_links`, `envelope` and `exchange` carry messages, `fence` knows whose count, `applier`
+applies, `calls` are what gateways ask and `waiters` how a call waits, `reconfiguration` has the rules for
+changes of members, `renewals` asks who may renew, `reports` and `alarms` what members say of themselves and
+what comes of it (a full disk, a state that differs), `disk_use` what fills a disk, `compactor` when old
+revisions go; the leader sees to both by `own_commands`. `snapshots` brings a lagging member back, `lessor`
+and `leases` end leases, `event_ring`, `history` and `watching` have events for watchers, `row_feed` all
+revisions for the history actor, `backups` makes files of etcd's, `counts` copies what was counted,
+`token_table` knows which auth tokens are in use, `api` says what may be asked, `actor` is the Ray shell,
+`serving` the table of its methods.
 
 What it leaves out
 ------------------

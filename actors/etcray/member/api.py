@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from etcray.member.counts import MemberCounts
+from etcray.protocol.counts import MemberCounts
 from etcray.transport.addresses import StreamAddress
 from etcray_storage.commands import BatchAnswer, By
 from etcray_storage.machine.members import ListedMember as ClusterMember

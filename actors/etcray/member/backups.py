@@ -21,19 +21,17 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from etcray.member.api import BackupPiece, BackupRequest, Outcome
 from etcray.member.driver import Driver
+from etcray.member.owner import Owner
 from etcray_storage.bbolt.saving import DATABASE, SaveFailedError, Saving
 from etcray_storage.disk_space import check_room
 from etcray_storage.errors import StorageFullError
 from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.types import MemberId
-
-if TYPE_CHECKING:
-    from etcray.member.opened import OpenMember
 
 BACKUPS_MAX: Final = 2
 """Files that are held at once. One more is made only when one was let go."""
@@ -69,7 +67,7 @@ class Backups:
     def __init__(
         self,
         member: MemberId,
-        owner: OpenMember,
+        owner: Owner,
         driver: Driver,
         founders: Sequence[ListedMember],
         directory: Path,

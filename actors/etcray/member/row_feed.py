@@ -16,13 +16,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import pyarrow as pa
 
 from etcray.member.api import HistoryRowsReply, HistoryRowsRequest, Outcome, decode_history_rows_request
 from etcray.member.driver import Driver
 from etcray.member.history import ATTEMPTS
+from etcray.member.owner import Owner
 from etcray.member.waiters import run
 from etcray.member.watching import WAIT_SECONDS_MAX
 from etcray_storage.limits import HISTORY_FEED_BYTES, HISTORY_UNREAD_SECONDS_MAX
@@ -30,9 +31,6 @@ from etcray_storage.mvcc.feed import FeedRows
 from etcray_storage.mvcc.schema import REVISIONS_ARROW
 from etcray_storage.mvcc.space import NOTHING_UNREAD
 from etcray_storage.types import NOBODY, MemberId
-
-if TYPE_CHECKING:
-    from etcray.member.opened import OpenMember
 
 HISTORY_FEEDS_MAX: Final = 4
 """Copies of the history that one member serves at once: one, and what is left of its predecessors."""
@@ -64,9 +62,7 @@ class CopyProgress:
 class RowFeed:
     """Bounds how many calls are served at once; each of them holds a thread of the member."""
 
-    def __init__(
-        self, member: MemberId, owner: OpenMember, driver: Driver, clock: Callable[[], float]
-    ) -> None:
+    def __init__(self, member: MemberId, owner: Owner, driver: Driver, clock: Callable[[], float]) -> None:
         self._member = member
         self._owner = owner
         self._driver = driver

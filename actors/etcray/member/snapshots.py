@@ -22,7 +22,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from etcray.member.envelope import (
     SnapshotChunk,
@@ -31,6 +31,7 @@ from etcray.member.envelope import (
     decode_snapshot_chunk_reply,
     encode,
 )
+from etcray.member.owner import Owner
 from etcray.member.recovery import machine_of
 from etcray.raft.messages import InstallSnapshotRequest, Message
 from etcray.raft.ready import SnapshotWanted
@@ -41,9 +42,6 @@ from etcray_storage.mvcc.install import prepare_install
 from etcray_storage.mvcc.snapshot import SnapshotFile, SnapshotReceiver
 from etcray_storage.mvcc.tables import Tables
 from etcray_storage.types import MemberId, SnapshotMeta
-
-if TYPE_CHECKING:
-    from etcray.member.opened import OpenMember
 
 CHUNK_SECONDS: Final = 30.0
 """Timeout for one chunk. The call with the last one returns after the whole snapshot is verified."""
@@ -56,7 +54,7 @@ is no room for it."""
 class SnapshotSender:
     """Sends the newest state to peers whose entries are no longer in the log."""
 
-    def __init__(self, member: OpenMember) -> None:
+    def __init__(self, member: Owner) -> None:
         self._member = member
         self._lock = threading.Lock()
         self._sending: set[MemberId] = set()
@@ -133,7 +131,7 @@ class SnapshotSender:
 class SnapshotInstaller:
     """Receives a snapshot, and takes it over when the core says so."""
 
-    def __init__(self, member: OpenMember) -> None:
+    def __init__(self, member: Owner) -> None:
         self._member = member
         self._receiver = SnapshotReceiver(member.directory.path / "incoming")
         self._lock = threading.Lock()

@@ -19,17 +19,18 @@ nothing names.
 
 from __future__ import annotations
 
+import threading
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from operator import methodcaller
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import pyarrow as pa
 import pyarrow.compute as compute
 
 from etcray_storage.engine import translated
-from etcray_storage.history.manifest import PARTS, Part
+from etcray_storage.history.manifest import PARTS, Manifest, Part
 from etcray_storage.history.merge import (
     KEYS_SCHEMA,
     newest_rows,
@@ -43,15 +44,31 @@ from etcray_storage.history.tail import above
 from etcray_storage.limits import HISTORY_MERGE_PARTS, HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
 from etcray_storage.mvcc.rows import RevisionRow
 
-if TYPE_CHECKING:
-    from etcray_storage.history.store import HistoryStore
+
+class Store(Protocol):
+    """What a base needs of `store.HistoryStore`, where these are described."""
+
+    changing: threading.RLock
+
+    @property
+    def directory(self) -> Path: ...
+
+    @property
+    def position(self) -> int: ...
+
+    @property
+    def manifest(self) -> Manifest: ...
+
+    def write_tail(self) -> Part | None: ...
+
+    def commit(self, parts: tuple[Part, ...], gaps: tuple[Gap, ...], position: int) -> None: ...
 
 
 class BaseBuilder:
     """Takes the rows of a base and makes parts of them. Used on the store's thread, and nothing else of the
     store is used there meanwhile but reading."""
 
-    def __init__(self, store: HistoryStore, compact_revision: int) -> None:
+    def __init__(self, store: Store, compact_revision: int) -> None:
         self._store = store
         self._position = store.position
         self._compact_revision: Final = compact_revision

@@ -9,7 +9,7 @@ from etcray.gateway.grpc.tally import CODES, UNARY, Tally
 from etcray.gateway.http.listener import Traffic
 from etcray.gateway.metrics.text import Page, labels
 from etcray.gateway.status import GatewayCounters
-from etcray.member.counts import durations
+from etcray.protocol.counts import durations
 from etcray_storage.errors import Code
 
 _CODES: Final = [

@@ -16,7 +16,7 @@ from etcray.gateway.operations.overview import CALLS, Sample, following, look
 from etcray.gateway.services.context import ServiceContext
 from etcray.gateway.status import GatewayCounters
 from etcray.log_files import in_order
-from etcray.member.counts import durations
+from etcray.protocol.counts import durations
 from etcray.status import ClusterStatus, decode_status
 
 PERIOD_SECONDS: Final = 1.0

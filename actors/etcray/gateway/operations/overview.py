@@ -11,7 +11,7 @@ import msgspec
 from etcray.gateway.operations.rates import per_second, took
 from etcray.gateway.status import GatewayCounters
 from etcray.member.api import MemberStatus
-from etcray.member.counts import Durations
+from etcray.protocol.counts import Durations
 from etcray.protocol.rpcs import METHODS
 from etcray.status import ClusterStatus, as_json
 from etcray_storage.types import MemberId

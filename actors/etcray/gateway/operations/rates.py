@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from etcray.member.counts import Durations
+from etcray.protocol.counts import Durations
 
 
 class Took(NamedTuple):

@@ -10,17 +10,13 @@ not read at all, once a member has confirmed that it is not compacted.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final, Protocol
 
-from etcray.gateway.watch.responses import Piece
-from etcray.gateway.watch.stream import Watcher
+from etcray.gateway.watch.responses import Identity, Piece, Variants
+from etcray.gateway.watch.stream import Bucket, Watcher
 from etcray.member.api import HistoryReply, HistoryRequest, Outcome
 from etcray_storage.limits import MIB
-
-if TYPE_CHECKING:
-    from etcray.gateway.watch.hub import Variants, WatchHub
-    from etcray.gateway.watch.index import Bucket
-
 
 WATCH_CATCH_UPS_MAX: Final = 4
 """Reads of the past that one gateway has under way."""
@@ -38,6 +34,24 @@ WATCH_CATCH_UP_BYTES: Final = 1 * MIB
 WATCH_RECENT_BYTES: Final = 8 * MIB
 WATCH_RECENT_REVISIONS: Final = 5_000
 """Newest events that a gateway keeps, so that catching up ends in memory."""
+
+
+class Hub(Protocol):
+    """What catching up needs of `hub.WatchHub`, where these are described."""
+
+    identity: Identity
+    position: int | None
+    schedule: Callable[[], None]
+
+    def hits_of(self, piece: Piece) -> dict[Bucket, list[int]]: ...
+
+    def deliver(self, watcher: Watcher, piece: Piece, hits: list[int], variants: Variants) -> int | None: ...
+
+    def move_on(self, watcher: Watcher, position: int) -> None: ...
+
+    def park(self, watcher: Watcher, position: int) -> None: ...
+
+    def cancel_compacted(self, watcher: Watcher, compact_revision: int) -> None: ...
 
 
 class CatchUp:
@@ -59,7 +73,7 @@ class CatchUps:
     """Each watcher that is behind is in exactly one of: `_waiting`, the watchers of one read under way,
     the parked of its stream."""
 
-    def __init__(self, hub: WatchHub) -> None:
+    def __init__(self, hub: Hub) -> None:
         self._hub = hub
         self._waiting: dict[Watcher, None] = {}
         self._under_way: dict[CatchUp, None] = {}

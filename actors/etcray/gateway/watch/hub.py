@@ -38,9 +38,9 @@ from typing import Final
 
 from etcray.gateway.watch import responses
 from etcray.gateway.watch.catch_up import CatchUps
-from etcray.gateway.watch.index import Bucket, WatchIndex
-from etcray.gateway.watch.responses import Encoded, Identity, Piece
-from etcray.gateway.watch.stream import NO_BUCKET, Watcher, WatchStream
+from etcray.gateway.watch.index import WatchIndex
+from etcray.gateway.watch.responses import Identity, Piece, Variants
+from etcray.gateway.watch.stream import NO_BUCKET, Bucket, Watcher, WatchStream
 from etcray.member.api import Outcome, WatchEvents, WatchPoll
 from etcray_storage.errors import (
     COMPACTED,
@@ -73,9 +73,6 @@ TAKEN_BYTES: Final = 16 * 1024
 
 EMPTY_RANGE_TEXT: Final = "mvcc: watcher range is empty"
 DUPLICATE_ID_TEXT: Final = "mvcc: duplicate watch ID provided on the WatchStream"
-
-Variants = dict[tuple[bool, bool, bool, bool, int], list[Encoded]]
-"""What was encoded already of one piece for one bucket: by previous, filters, fragment, first event."""
 
 
 class WatchHub:

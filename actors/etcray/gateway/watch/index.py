@@ -15,40 +15,14 @@ find the buckets of a key:
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import TYPE_CHECKING, Final, final
+from typing import Final
 
-from mypy_extensions import mypyc_attr
-
-if TYPE_CHECKING:
-    from etcray.gateway.watch.stream import Watcher
-
-UNBOUNDED: Final = b"\0"
-"""As a range end: every key from the start on."""
+from etcray.gateway.watch.stream import UNBOUNDED, Bucket, Watcher
 
 BLOCK: Final = 64
 UNSORTED_MAX: Final = 64
 """Ranges that may be outside of the sorted array, or gone and still in it, before it is rebuilt. A
 larger array may have a quarter of its size."""
-
-
-@mypyc_attr(acyclic=True)
-@final
-class Bucket:
-    """The watchers of one range."""
-
-    __slots__ = ("key", "range_end", "watchers")
-
-    def __init__(self, key: bytes, range_end: bytes) -> None:
-        self.key = key
-        self.range_end = range_end
-        """Empty: the single key."""
-        self.watchers: list[Watcher] = []
-        """In no order: a watcher knows its place and the last one fills the place of one that leaves."""
-
-    def holds(self, key: bytes) -> bool:
-        if not self.range_end:
-            return key == self.key
-        return key >= self.key and (self.range_end == UNBOUNDED or key < self.range_end)
 
 
 def prefix_of(key: bytes, range_end: bytes) -> bytes | None:

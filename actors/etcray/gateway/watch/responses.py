@@ -207,3 +207,7 @@ def canceled(
 
 def progress(identity: Identity, revision: int, watch_id: int) -> bytes:
     return identity.header(revision) + id_field(watch_id)
+
+
+Variants = dict[tuple[bool, bool, bool, bool, int], list[Encoded]]
+"""What was encoded already of one piece for one bucket: by previous, filters, fragment, first event."""

@@ -8,9 +8,32 @@ from typing import Final, final
 
 from mypy_extensions import mypyc_attr
 
-from etcray.gateway.watch.index import Bucket
 from etcray_storage.errors import EtcdError
 from etcray_storage.limits import WATCH_STREAM_BYTES_MAX, WATCH_STREAM_RESPONSES_MAX
+
+UNBOUNDED: Final = b"\0"
+"""As a range end: every key from the start on."""
+
+
+@mypyc_attr(acyclic=True)
+@final
+class Bucket:
+    """The watchers of one range."""
+
+    __slots__ = ("key", "range_end", "watchers")
+
+    def __init__(self, key: bytes, range_end: bytes) -> None:
+        self.key = key
+        self.range_end = range_end
+        """Empty: the single key."""
+        self.watchers: list[Watcher] = []
+        """In no order: a watcher knows its place and the last one fills the place of one that leaves."""
+
+    def holds(self, key: bytes) -> bool:
+        if not self.range_end:
+            return key == self.key
+        return key >= self.key and (self.range_end == UNBOUNDED or key < self.range_end)
+
 
 NO_BUCKET: Final = Bucket(b"", b"")
 """Of a watcher that is not in the index, before and after its life."""
