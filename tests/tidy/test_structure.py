@@ -19,7 +19,7 @@ SOURCES = sorted(
     if not path.name.endswith("_pb2.py")
 )
 PRODUCT = [
-    path for path in SOURCES if path.is_relative_to(ROOT / "actors") or path.is_relative_to(ROOT / "storage")
+    path for path in SOURCES if any(path.is_relative_to(ROOT / top) for top in ("actors/etcray", "storage"))
 ]
 
 KNOWN_CYCLES = Path(__file__).with_name("known_import_cycles.txt")
