@@ -203,7 +203,8 @@ def test_members_killed_and_restarted_cost_no_event_and_repeat_none(
             seen += islice(watch, 20)
             private_etcd.restart(victim)
             seen += islice(watch, 20)
-            time.sleep(0.5)
+            with Client(private_etcd.endpoints[victim], timeout=60.0) as restarted:
+                restarted.get("k")  # it has caught up: the next kill leaves a majority
         stop.set()
         thread.join()
         while seen[-1].revision < written[-1]:

@@ -9,7 +9,6 @@ import re
 import select
 import signal
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,6 +20,7 @@ from typer.testing import CliRunner
 from etcray import Client, Cluster
 from etcray.cli.main import app, exit_code_of
 from tests.cluster.writers import wait_for
+from tests.gateway.json_calls import request
 
 pytestmark = pytest.mark.cluster
 
@@ -207,7 +207,7 @@ def terminal(endpoint: str, tmp_path: Path) -> Iterator[Terminal]:
 
 
 def test_the_prompt_answers_stops_and_remembers(
-    terminal: Terminal, revisions: list[int], tmp_path: Path
+    terminal: Terminal, endpoint: str, revisions: list[int], tmp_path: Path
 ) -> None:
     terminal.shows("etcray>")
     terminal.types("SELECT 6 * 7\r")
@@ -218,7 +218,10 @@ def test_the_prompt_answers_stops_and_remembers(
     terminal.types(".describe kv\r")
     terminal.shows("create_revision")
     terminal.types("SELECT count(*) FROM range(100000000000) a, range(1000) b;\r")
-    time.sleep(1)
+    wait_for(
+        lambda: "\netcray_history_queries 1\n" in request(endpoint, "GET", "/metrics/history").body,
+        "the query",
+    )
     terminal.types("\x03")
     terminal.shows("stopped\r\n")  # and not "stopped after" its time was over
     terminal.types("SELECT nonsense;\r")

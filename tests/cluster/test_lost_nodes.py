@@ -153,7 +153,7 @@ def test_a_lost_node_is_replaced_and_lost_rays_are_survived(story: Story) -> Non
     (story.directory / "data" / NAME / "cluster.json").unlink()
     story.begin(*(name for name in NODES if name != victim["node"]))
     refused = story.up("--nodes", "5")
-    assert refused.returncode == 1
+    assert refused.returncode == 2
     assert "has 3 members, --nodes 5" in refused.stderr
     again = story.up()
     assert again.returncode == 0, again.stderr
