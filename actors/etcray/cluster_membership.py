@@ -97,7 +97,7 @@ class Membership(ABC):
         """Promote a learner to a voter once it has caught up."""
         found = goals.find_member(self.status(), member)
         if not found.learner:
-            raise MembershipError(f"{found.name} is no learner, it votes already")
+            raise MembershipError(f"{found.name} is already a voter")
         return self._reach(goals.Promote(found.id), timeout, tell)
 
     def update_member(

@@ -133,7 +133,7 @@ def test_headers_of_any_order_of_methods_are_understood_by_hpack(token: str) -> 
     ("options", "found"),
     [
         ({"workload": "putt"}, "there is no workload 'putt'"),
-        ({"clients": 0}, "--clients is from 1"),
+        ({"clients": 0}, "--clients must be from 1"),
         ({"value_bytes": 19}, "value sizes must be from 20"),
         ({"value_bytes": 50, "value_bytes_max": 40}, "not 50 to 40"),
         ({"rate": 0.0}, "--rate must be above 0"),

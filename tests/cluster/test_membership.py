@@ -199,7 +199,7 @@ def test_a_learner_is_added_promoted_and_leads_and_what_makes_no_sense_is_refuse
         with pytest.raises(MembershipError, match=reason):
             whole.move_leader(member)
     assert ctl.refused("move-leader", f"{pupil.id:x}")[1].endswith("bad leader transferee")
-    with pytest.raises(MembershipError, match="votes already"):
+    with pytest.raises(MembershipError, match="already a voter"):
         whole.promote_member("0x" + f"{leader_of(whole).id:x}")
     with pytest.raises(MembershipError, match="by-hand is still a learner"):
         whole.resize(5)

@@ -103,7 +103,7 @@ def test_files_are_let_go(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
     assert ask(member).outcome is Outcome.BUSY
     monkeypatch.setattr(backups, "BACKUP_IDLE_SECONDS", 0.0)
     wait_for(lambda: open_files(member) == 0 or None, "files that nobody asks for")
-    assert ask(member, held[0]).problem == "nobody asked for its next piece in time"
+    assert ask(member, held[0]).problem == "the client did not request the next chunk in time"
     assert not [path for path in Path(member.spec.data_directory).rglob("*") if "backup" in path.name]
 
 

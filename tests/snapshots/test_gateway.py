@@ -118,7 +118,7 @@ def test_a_file_that_is_gone_ends_the_stream_with_an_error(gateway: ServingGatew
     with grpc.insecure_channel(gateway.address) as channel:
         responses = iter(server_stream(channel, SNAPSHOT)(b"", timeout=20))
         next(responses)
-        gateway.member.lack_of_room = "nobody asked for its next piece in time"
+        gateway.member.lack_of_room = "the client did not request the next chunk in time"
         gone.set()
         with pytest.raises(grpc.RpcError) as refused:
             list(responses)

@@ -99,7 +99,7 @@ def test_a_start_that_stands_still_is_given_up_and_what_stands_still_is_named() 
     with pytest.raises(NotReadyError, match="member1 loads keys, 40 %") as raised:
         waiting.is_over(stuck, 11.0 + STILL_SECONDS)
     assert "1 of 2 members serve" in str(raised.value)
-    assert "data is as it was" in str(raised.value)
+    assert "data is unchanged" in str(raised.value)
 
 
 def test_a_member_that_ends_and_begins_anew_for_ever_does_not_get_on() -> None:

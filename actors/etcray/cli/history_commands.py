@@ -14,17 +14,23 @@ from etcray.cli.options import DataDirectory, Key, Prefix, Running
 
 Stale = Annotated[
     bool,
-    typer.Option("--stale", help="Answer from what the history has now, without waiting for newer writes."),
+    typer.Option("--stale", help="Do not wait for the history to catch up; the result may be stale."),
 ]
 Output = Annotated[
     str | None,
-    typer.Option("--output", "-o", metavar="FILE", help="Instead of standard output.", show_default=False),
+    typer.Option(
+        "--output",
+        "-o",
+        metavar="FILE",
+        help="Write to this file instead of standard output.",
+        show_default=False,
+    ),
 ]
-RowsMax = Annotated[int, typer.Option("--rows-max", help="A result with more rows is an error.")]
+RowsMax = Annotated[int, typer.Option("--rows-max", help="Fail if the result has more rows.")]
 
 app = Commands()
 history_app = Commands(
-    help="The history of all revisions: its state, copies of it, values from it.", no_args_is_help=True
+    help="Inspect, export and prune the history, and restore values from it.", no_args_is_help=True
 )
 app.add_typer(history_app, name="history")
 
@@ -34,13 +40,18 @@ def sql(
     query: Annotated[
         str | None,
         typer.Argument(
-            metavar="QUERY", help="- reads it from standard input. None: a prompt.", show_default=False
+            metavar="QUERY",
+            help="SQL query; - reads it from standard input. If omitted, starts an interactive prompt.",
+            show_default=False,
         ),
     ] = None,
     parameter: Annotated[
         list[str] | None,
         typer.Option(
-            "--param", "-p", metavar="[NAME=]VALUE", help="For ? or $NAME in the query; may be repeated."
+            "--param",
+            "-p",
+            metavar="[NAME=]VALUE",
+            help="Value for ? or $NAME in the query; may be repeated.",
         ),
     ] = None,
     output_format: Annotated[
@@ -48,7 +59,7 @@ def sql(
         typer.Option(
             "--format",
             "-f",
-            help="table, json, csv, parquet or arrow. Default: how FILE ends, or a table.",
+            help="table, json, csv, parquet or arrow. Default: by the extension of --output, or table.",
             show_default=False,
         ),
     ] = None,
@@ -58,13 +69,13 @@ def sql(
     *,
     at: PatientAt,
 ) -> None:
-    """Ask the history of all revisions in DuckDB's SQL; SHOW TABLES and DESCRIBE say what there is.
+    """Query the history in DuckDB's SQL. SHOW TABLES and DESCRIBE show the tables.
 
-    A time without a zone is understood in the local one (TZ), and the answer says what it meant.
+    Timestamps without a zone are in the local time zone (TZ); the result shows how they were interpreted.
 
-    In CSV, a text that a spreadsheet would take for a formula has a ' before it. To get the exact text back,
-    take the first ' off each cell that begins with one or more ' and then =, +, -, @, a tab or a carriage
-    return.
+    In CSV, text that a spreadsheet would treat as a formula is prefixed with '. To get the exact text back,
+    remove the first ' from each cell that begins with one or more ' followed by =, +, -, @, a tab or a
+    carriage return.
     """
     from etcray.cli import sql as program
     from etcray.cli import sql_prompt, tables
@@ -82,13 +93,15 @@ def sql(
 def log(
     key: Key,
     prefix: Prefix = False,
-    limit: Annotated[int, typer.Option("--limit", "-n", help="The newest so many; 0 is all.")] = 0,
-    values: Annotated[bool, typer.Option("--values", help="Values in full, not their beginnings.")] = False,
+    limit: Annotated[
+        int, typer.Option("--limit", "-n", help="Show only this many of the newest changes; 0 shows all.")
+    ] = 0,
+    values: Annotated[bool, typer.Option("--values", help="Do not truncate values.")] = False,
     stale: Stale = False,
     *,
     at: PatientAt,
 ) -> None:
-    """Show who changed a key, when, and to what; the newest change first."""
+    """Show the changes of a key, newest first, with their time and author."""
     from etcray.cli import history
 
     history.log(key, at, prefix=prefix, limit=limit, full=values, stale=stale)
@@ -98,15 +111,18 @@ def log(
 def diff(
     from_revision: Annotated[int, typer.Argument(metavar="REVISION1", show_default=False)],
     to_revision: Annotated[
-        int | None, typer.Argument(metavar="REVISION2", help="Left out: now.", show_default=False)
+        int | None,
+        typer.Argument(metavar="REVISION2", help="Default: the current revision.", show_default=False),
     ] = None,
-    prefix: Annotated[str, typer.Option("--prefix", help="Only keys that start with this.")] = "",
-    stat: Annotated[bool, typer.Option("--stat", help="Only which keys, and how many.")] = False,
+    prefix: Annotated[str, typer.Option("--prefix", help="Only keys with this prefix.")] = "",
+    stat: Annotated[
+        bool, typer.Option("--stat", help="Show only the changed keys and their number.")
+    ] = False,
     stale: Stale = False,
     *,
     at: PatientAt,
 ) -> None:
-    """Show what is different between two revisions."""
+    """Show the differences between two revisions."""
     from etcray.cli import history
 
     history.diff(from_revision, to_revision, at, prefix=prefix, stat=stat, stale=stale)
@@ -114,7 +130,7 @@ def diff(
 
 @history_app.command()
 def status(*, at: Running) -> None:
-    """Show how far the history of a running cluster is, and what it holds."""
+    """Show the history's revisions, size, gaps and retention."""
     from etcray.cli import history_status
 
     history_status.status(at)
@@ -153,15 +169,16 @@ def export(
     directory: Annotated[str, typer.Argument(metavar="DIRECTORY", show_default=False)],
     from_revision: Annotated[int, typer.Option("--from", help="The first revision.")] = 1,
     to_revision: Annotated[
-        int | None, typer.Option("--to", help="The last revision. Left out: now.", show_default=False)
+        int | None,
+        typer.Option("--to", help="The last revision. Default: the current one.", show_default=False),
     ] = None,
     rows_per_file: Annotated[
-        int, typer.Option("--rows-per-file", help="About so many in each file.")
+        int, typer.Option("--rows-per-file", help="Approximate number of rows per file.")
     ] = 500_000,
     *,
     at: PatientAt,
 ) -> None:
-    """Write revisions as Parquet files, which any tool reads."""
+    """Export revisions as Parquet files."""
     from etcray.cli import history_export
 
     history_export.export(directory, from_revision, to_revision, rows_per_file, at)
@@ -177,7 +194,7 @@ def restore(
     *,
     at: PatientAt,
 ) -> None:
-    """Write the value that a key had at a revision, unless somebody changes the key meanwhile."""
+    """Write a key's value from a past revision again. Fails if the key is modified concurrently."""
     from etcray.cli import history_restore
 
     history_restore.restore(key_at_revision, at, dry_run=dry_run, delete=delete)

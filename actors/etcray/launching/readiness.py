@@ -52,8 +52,8 @@ class Waiting:
                 raise NotReadyError(f"{self._name!r} is not ready after {self._limit:.0f} s: {self._missing}")
         elif now > self._moved_at + STILL_SECONDS:
             raise NotReadyError(
-                f"{self._name!r} does not get ready, and nothing has moved for {STILL_SECONDS:.0f} s: "
-                f"{self._missing}. Its data is as it was: see to that, and start it again"
+                f"{self._name!r} is not ready and has made no progress for {STILL_SECONDS:.0f} s: "
+                f"{self._missing}. Its data is unchanged: fix the cause and start it again"
             )
         return False
 

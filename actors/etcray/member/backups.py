@@ -153,7 +153,9 @@ class Backups:
         with self._lock:
             backup = self._backups.get(number)
             if backup is None:
-                return self._reply(Outcome.ANSWERED, problem="nobody asked for its next piece in time")
+                return self._reply(
+                    Outcome.ANSWERED, problem="the client did not request the next chunk in time"
+                )
             if bytes_max <= 0:
                 self._let_go(number)
                 return self._reply(Outcome.ANSWERED)

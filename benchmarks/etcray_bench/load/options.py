@@ -104,7 +104,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     def _problems(self) -> list[str]:
         found = []
         if self.workload not in WORKLOADS:
-            found.append(f"there is no workload {self.workload!r}, but {', '.join(WORKLOADS)}")
+            found.append(f"there is no workload {self.workload!r}; choose from {', '.join(WORKLOADS)}")
         for name, least, most in (
             ("clients", 1, WRITERS_MAX),
             ("connections", 1, 10_000),
@@ -116,7 +116,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
             ("lease_ttl_seconds", 1, 9_000_000_000),
         ):
             if not least <= getattr(self, name) <= most:
-                found.append(f"{_option(name)} is from {least} to {most}, not {getattr(self, name)}")
+                found.append(f"{_option(name)} must be from {least} to {most}, not {getattr(self, name)}")
         if self.seconds <= 0 or self.warmup_seconds < 0 or self.request_seconds_max <= 0:
             found.append("durations must be above 0 (the warm-up may be 0)")
         if self.rate is not None and not 0 < self.rate <= 1_000_000:

@@ -52,7 +52,7 @@ _FIELDS: Final = {
 def load_from(options: Mapping[str, Any]) -> Load:
     """Of the command's options; raises OptionsError."""
     if options["json"] and options["csv"]:
-        raise OptionsError("--json and --csv exclude each other")
+        raise OptionsError("--json and --csv are mutually exclusive")
     fields = {
         _FIELDS.get(name, name): value for name, value in options.items() if name not in ("json", "csv")
     }
