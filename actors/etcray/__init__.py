@@ -7,45 +7,42 @@
         kv.put("/jobs/17/state", "running")
         print(kv.get("/jobs/17/state").text, "at", cluster.endpoints)
 
-What it promises
-----------------
-- A write that was answered is on the disks of a majority of the members, and no crash, restart or loss of a
-  minority takes it back. Reads see every write that was answered before they began.
-- Whatever dies is created again, where its directory and its port are, without anybody's help. A cluster
-  that was stopped, or killed as a whole, serves what it had when it is launched again on its data
-  directory.
-- Two members never use one directory, two launches never use one data directory, and a member that lost its
-  disk is not taken for one that never promised anything.
+Guarantees
+----------
+- An acknowledged write is on the disks of a quorum, and survives any crash, restart or loss of a minority. A
+  read sees every write that was acknowledged before it began.
+- An actor that dies is restarted automatically, with its directory and port. A cluster that was stopped or
+  killed serves its data again when it is launched on the same data directory.
+- Two members never share a directory, and two launches never share a data directory. A member that lost its
+  disk never restarts empty under its old identity.
 
-How a cluster is made and kept
-------------------------------
-    launching     checks everything, starts or joins Ray, writes what the cluster is, creates the supervisor
-    supervisor    a detached Ray actor that Ray restarts; it creates all others, heals them, and adds and
-                  removes members
-    member        one Ray actor each: `raft` decides, and the package `etcray_storage` keeps
-    gateway       stateless Ray actors; clients talk to them
-    history       a Ray actor with a copy of every revision, which answers SQL
+Packages
+--------
+    launching     validates options, starts or joins Ray, stores the cluster's spec, creates the supervisor
+    supervisor    a detached actor that Ray restarts; creates and restarts all others, changes the membership
+    member        one Ray actor each: `raft` for consensus, the package `etcray_storage` for the disk
+    gateway       stateless Ray actors that serve clients
+    history       a Ray actor with a copy of the revisions, which runs SQL
     transport     carries the messages between these actors, which `protocol` defines
     migration     copies a running etcd into a cluster, through the client API
     maps          `Cluster.map`: Ray tasks that resume after a crash
-    client, cli   the Python client, the command `etcray`; `sql` has results of queries for both
+    client, cli   the Python client and the `etcray` command; `sql` converts query results for both
 
 `cluster` is the class that programs use, with `cluster_membership` and its `errors`. `spec` describes a
 cluster, `tuning` its tunable values, `status` and `alarm_reports` its state, `event_log`, `log_files` and
 `log_places` its logs. `quantities` parses sizes and durations, `terminal` escapes untrusted text, `tls_files`
 reads certificates, `authority` issues them, `tick_clock` skips process pauses, `process_usage` measures CPU.
 
-Without an address, and in a program that is not connected to any Ray, a launch starts one of its own: on
-the loopback interface, with an authentication token, in a temporary directory. It ends with its last
-cluster, or with the program. Otherwise the cluster lives in that Ray beside everything else, its members
-pinned to the machines over which they are spread, and goes on when the launching program ends.
+Without an address, in a program that is not connected to Ray, a launch starts a private Ray instance: on
+loopback, with an authentication token. It ends with its last cluster, or with the program. Otherwise the
+cluster runs in the existing Ray cluster, with each member pinned to a machine, and outlives the program.
 
-What it leaves out
-------------------
-The loss of Ray's head node takes the cluster down until it is launched again; consensus survives it on the
-disks. Whoever can reach Ray's own ports with its token can do anything to the cluster.
+Out of scope
+------------
+The loss of Ray's head node stops the cluster until it is launched again; the data survives on the disks.
+Anyone who can reach Ray's ports with its token has full control of the cluster.
 
-Importing this package imports neither Ray nor DuckDB; the names below are loaded when they are first used.
+Importing this package imports neither Ray nor DuckDB; the names below are loaded on first use.
 """
 
 from __future__ import annotations

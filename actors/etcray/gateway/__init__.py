@@ -1,40 +1,36 @@
-"""The gateway: etcd's API on one port, in front of members that know nothing of clients.
+"""The gateway: serves etcd's API on one port, and forwards requests to the members.
 
-What it promises
-----------------
-Any etcd v3 client works: gRPC over HTTP/2 for the API, plain HTTP/1.1 or 2 for the same API as JSON and for
-/health, /livez, /readyz, /version, /metrics, /sql, /tree and /watchers, told apart by a connection's first
-bytes. A write is applied exactly once, also when the leader dies while it is on its way. A linearizable read
-sees every write that was answered before it was sent. A gateway keeps nothing that matters: it may die at any
-moment, and clients go to another one. The manual lists its limits and its differences from etcd.
+Guarantees
+----------
+Any etcd v3 client works. One port serves gRPC over HTTP/2, and HTTP/1.1 or HTTP/2 for the JSON API, health
+checks, metrics and etcray's own routes; a connection's first bytes select the protocol. A write is applied
+exactly once, even if the leader fails while it is in flight. A linearizable read sees every write that was
+acknowledged before it was sent. A gateway is stateless: it may crash at any time, and clients use another
+one. Its limits and differences from etcd are in actors/docs/limits.md and differences.md.
 
-How a request travels
+The path of a request
 ---------------------
-1. `http` turns bytes into requests, and answers into bytes. It knows neither gRPC nor etcd.
-2. `grpc` finds what a request is: one message, or a stream of them. `routes` has the paths without gRPC
-   (`health_checks`, `sql`, `tree`, `watchers`, `operations`), `json` makes of a POST the call that gRPC would
-   have made, and `console` is what a browser shows.
-3. `services` has one module for each service of etcd. It checks what can be checked without the store, and
-   gives the client's own bytes to `dispatch`. Response bytes come back as they are; only the header is put
-   in front.
-4. `dispatch` collects what arrives while batches are on their way into the next one, and brings each batch
-   to a member until it is answered.
+1. `http` parses requests and writes responses. It knows neither gRPC nor etcd.
+2. `grpc` turns a request into a unary or streaming call. `routes` has the other paths (`health_checks`,
+   `sql`, `tree`, `watchers`, `operations`), `json` maps a POST to the gRPC call, and `console` is the web UI.
+3. `services` has one module per etcd service. It runs the stateless checks and passes the client's bytes to
+   `dispatch`. Response bytes are returned unchanged, with the header prepended.
+4. `dispatch` batches the requests that arrive while earlier batches are in flight, and retries each batch
+   until a member responds.
 
-`watch` has one stream of events from the leader, however many watchers there are. `server` puts all of it
-together; `actor` is the Ray shell. `status` is what a
-gateway says of itself, `metrics` what Prometheus reads, `refusals` what its log says of refused clients,
-`audit` who asked for what, and `request_notes` tells that to the history. `doors` opens ports that stand for
-one member each, `own_certificate` makes what `--auto-tls` asks for.
+`watch` serves all watchers from one event stream from the leader. `server` assembles everything; `actor` is
+the Ray shell. `status` is the gateway's own status, `metrics` the Prometheus metrics, `refusals` logs
+rejected clients, `audit` records requests, and `request_notes` sends those records to the history. `doors`
+opens the per-member ports, and `own_certificate` generates the certificate for `--auto-tls`.
 
-Puts, ranges, transactions, watches and renewals have no task of their own: each is one object from its
-first byte to its last, and is answered from callbacks. What they pass through is compiled, and compiled code
-is fast where it makes few objects and calls nothing but compiled code: that is why HTTP/2 is written here.
-HTTP/1.1, by which few requests come, is httpunk's. Modules with async generators cannot be compiled, so other
-streaming calls are apart.
+Puts, ranges, transactions, watches and keep-alives have no asyncio task: each is one object that is answered
+from callbacks. Their path is compiled, and compiled code is fast only if it allocates little and calls only
+compiled code; that is why HTTP/2 is implemented here. HTTP/1.1, which carries few requests, uses httpunk.
+Modules with async generators cannot be compiled, so the other streaming calls are separate.
 
-What it leaves out
-------------------
-Who may do what: a gateway finds out who asks (`auth`), and members decide. Who leads: answers name the
-leader, and when a call fails or nothing is heard for 250 ms, all members are asked; only a leader in a term
-at least as high as the last one counts.
+Out of scope
+------------
+Authorization: the gateway authenticates (`auth`), and members check permissions. Tracking elections:
+responses name the leader, and when a call fails or gets no response for 250 ms, all members are probed. A
+leader is accepted only if its term is at least the last one seen.
 """

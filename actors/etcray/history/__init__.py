@@ -1,51 +1,49 @@
-"""The history actor: a copy of every revision, and SQL over it, away from the members.
+"""The history actor: keeps a copy of the revisions and runs SQL on it, separately from the members.
 
-What it promises
-----------------
-- A query sees at least everything that was committed when it was asked; a stale one does not wait for that.
-  Both name the revision that they saw, and see nothing beyond it.
-- What the cluster compacts stays here, for as long as the history's own retention says.
-- Nothing that happens here harms the members: users' SQL runs in processes of its own, following takes
-  little of them and is slowed down by the history's disk, and when the actor dies nobody but those who ask
-  at that moment notices.
-- Its directory may be lost at any time. It is filled again from the members, as far back as they remember.
+Guarantees
+----------
+- A query sees at least everything that was committed when it was issued; a stale query does not wait for
+  that. Both report the revision that they saw, and see nothing newer.
+- Compacted revisions stay here until the history's own retention drops them.
+- It cannot harm the members: SQL runs in separate processes, replication is cheap for them and limited by the
+  history's disk, and a crash affects only running queries.
+- Its directory may be lost at any time. It is rebuilt from the revisions that the members still have.
 
-How rows come here
-------------------
+Replication
+-----------
 ::
 
-    member: applied rows on their way to the tables, or the tables --history_rows--> follower thread
-    follower thread --HistoryStore.append--> position moves --> queries that wait go on
+    member: applied rows, staged or in the tables --history_rows--> follower thread
+    follower thread --HistoryStore.append--> position advances --> waiting queries run
 
-The follower asks for what comes behind its position and gets whole revisions as Arrow. Far behind, it asks
-one call after the other for pieces of some MiB; close behind, a call waits at the leader for the next
-revision, and the calls are `PACE_SECONDS` apart, so that a busy leader pays for five a second and not for
-one a batch. A query that waits for a revision ends the pause, so only `--stale` ones see that much less.
+The follower requests the revisions after its position, and gets them as Arrow. When far behind, it fetches
+batches of a few MiB back to back. When caught up, it long-polls the leader every `PACE_SECONDS`, so that a
+busy leader serves five calls a second instead of one per batch. A query that waits for a revision ends the
+pause, so only `--stale` queries see this lag.
 
-What compaction does to it
---------------------------
-A compaction takes no row from the members' tables at once: it only forbids to read. The rows go when the
-tables are rewritten, and a rewrite leaves what the history has not read. Every member is told how far that
-is, by the follower's requests and by its `teller`, because any of them may be the next to be asked. So
-nothing is lost, whatever is compacted while the history is slow, or away.
+Compaction
+----------
+A compaction does not delete rows from the members' tables at once; it only forbids reading them. Rows are
+deleted when the tables are rewritten, and a rewrite keeps those that the history has not read. Every member
+learns the history's position, from the follower's requests and from its `teller`, because any of them may
+become the source. So nothing is lost while the history is slow or down.
 
-That has limits, or a history that never comes back would fill the disks: `HISTORY_UNREAD_BYTES_MAX` and
-`HISTORY_UNREAD_SECONDS_MAX`, and a disk that is short of room. Beyond them, and if its own directory was
-lost, the store begins anew behind a gap, with the state at a compacted revision. It names its gaps.
+This is bounded, so that a history that never returns cannot fill the disks: by `HISTORY_UNREAD_BYTES_MAX`,
+`HISTORY_UNREAD_SECONDS_MAX`, and low disk space. Beyond these, or if its directory was lost, the store
+restarts from the state at a compacted revision, and records the gap.
 
-Damage
-------
-Parts have checksums and the tail its own file. What is damaged when the store is opened is thrown away with
-everything behind it, and fetched again. A failure while it is open ends the process, and the next one looks.
-Two processes never have one store: a lock file is held while it is open.
+Corruption
+----------
+Parts have checksums. When the store is opened, a damaged file and all later ones are dropped and fetched
+again. A failure while it is open ends the process, and the next one checks the files. A lock file keeps two
+processes from opening one store.
 
-What it leaves out
-------------------
-Leases and members have no history. Their tables show what the leader knows when the query begins.
+Out of scope
+------------
+Leases and members have no history. Their tables show the leader's state when the query begins.
 
-Modules: `follower` decides whom to ask for what, `following` is the thread that does it, `channels` the way
-to the members (by `streams`), `cluster_reads` the read index and what has no revisions,
-`backups` makes backups, `pruning` frees disk space on request,
-`service` puts them together with the store and the pool of `etcray_storage.history`,
-`api` has the messages, `actor` is the Ray shell.
+Modules: `follower` decides what to request from which member, `following` is the thread that does it,
+`channels` and `streams` connect to the members, `cluster_reads` gets the read index, leases and members,
+`backups` makes backups, and `pruning` frees disk space on request. `service` combines them with the store and
+the pool of `etcray_storage.history`, `api` has the messages, and `actor` is the Ray shell.
 """

@@ -1,12 +1,12 @@
-"""The way of requests to the members: in batches, again until they are answered, and applied once.
+"""Sends requests to the members: in batches, retried until answered, and applied once.
 
-`proposals`, `reads` and `keep_alives` collect what arrives while batches are on their way into the next one;
-`gathering` says when that leaves, and `questions` is what the last two have in common. A batch of commands
-is named by session and sequence and never changes, so it can be sent to anybody any number of times.
-`delivery` decides which member a batch goes to, and when it has to go again. All of these are pure: time is
-given to them, and what they want sent is handed out.
+`proposals`, `reads` and `keep_alives` batch the requests that arrive while earlier batches are in flight.
+`gathering` decides when a batch is sent, and `questions` is the code that the last two share. A write batch
+is immutable and identified by session and sequence number, so it can be resent to any member. `delivery`
+chooses the member for a batch, and when to retry. All of these are pure: they take the time as an argument
+and return what to send.
 
-`dispatcher` is the asyncio shell around them: it performs the sends over a link to each member
-(`etcray.transport`), and keeps time. `slow_requests` says what clients waited for.
-`leader_guard` ends the streams of clients that asked not to be served without a leader.
+`dispatcher` is their asyncio shell: it sends over a link to each member (`etcray.transport`) and runs the
+timers. `slow_requests` logs where slow requests spent their time. `leader_guard` ends the streams of clients
+that require a leader while there is none.
 """
