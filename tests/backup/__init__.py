@@ -1,1 +1,1 @@
-"""Backups of the history, and clusters that begin with them as they were at a moment."""
+"""Backups of the history, and point-in-time restores from them."""

@@ -1,1 +1,1 @@
-"""The load generator: what it sends is understood, what it reports is true, what it checks is caught."""
+"""The load generator: its requests, its reported figures, and its verification of the data."""

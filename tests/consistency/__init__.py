@@ -1,10 +1,10 @@
-"""Whether clients of real and of simulated clusters see one strictly serial store, decided twice.
+"""Two independent checkers of strict serializability, for real and simulated clusters.
 
-A history is what clients asked, when, and what they were told, with the complete event stream beside it:
+A history is the clients' requests and responses, with their times, and the complete event stream beside it:
 
     history            the records: no protobuf, no Ray, so a simulation may hand in its own
     revision_checker   exact and fast, with the revisions as witness
-                       (replay: what must have been answered; assignment: who did what nobody was told of;
+                       (replay: what must have been answered; assignment: writes without a response;
                        verdict: violations by name)
     search_checker     windows of it, without looking at revisions (plain_model: the store)
     random_histories   a naive store, right or broken on purpose: what the checkers are tested with

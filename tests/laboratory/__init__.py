@@ -1,4 +1,4 @@
-"""The laboratory: results, reports, comparisons, sweeps; and that every experiment can be run.
+"""Experiments: results, reports, comparisons, sweeps; and that every experiment can be run.
 
 synthetic                made-up measurements with known medians, for what reads results
 test_results             a results file: round trip, versions, resuming

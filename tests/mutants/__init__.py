@@ -1,4 +1,4 @@
-"""The tester is tested: mistakes that somebody could make, and the tests that notice them.
+"""Mutation tests: plausible bugs, and the tests that must catch them.
 
 A test that never failed may be one that cannot fail. So here is a catalogue of mistakes, each a small
 change of the product's source: a vote that leaves before it is durable, a compaction that takes one

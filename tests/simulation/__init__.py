@@ -1,4 +1,4 @@
-"""Whole clusters in one thread, in virtual time, decided by a seed: the fourth ring of tests.
+"""Deterministic simulation: whole clusters in one thread, in virtual time, from a seed.
 
     python -m tests.simulation --seeds 1000 --jobs 2       # many
     python -m tests.simulation --seed 17                   # one again: the same to the last message
@@ -30,7 +30,7 @@ What is checked
     snapshot, the same whole state; what a gateway is answered is what the log's entry did when it was first
     applied; two configurations in a row share a voter in any two majorities; each core's own invariants.
     By watchers: every event, once, in order, from any member, over compactions and snapshots.
-    By somebody whose rights change (`users`): he is never served by older ones than he has seen.
+    By a user whose permissions change (`users`): no request is judged by older ones than were seen.
     When the faults are over: every request is answered, broken members are replaced, alarms end, all
     members are in the same state, within a bound of virtual time.
     In the end: the clients' history is strictly serializable, decided exactly by revision

@@ -1,1 +1,1 @@
-"""Files of etcd's own format, both ways: what is written here its tools take, and what they write is read."""
+"""etcd's snapshot format in both directions: its tools read etcray's files, and etcray reads theirs."""
