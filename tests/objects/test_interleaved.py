@@ -10,7 +10,7 @@ import pytest
 from etcray.client import BarrierBrokenError, FencedError, LeaseLostError, LockTimeoutError, Put
 from etcray.client.objects import permits, queue_calls, steps, updates
 from etcray.client.objects.queue_consumer import Consumer
-from etcray.client.objects.queue_items import Layout, id_in, new_item, stamp
+from etcray.client.objects.queue_items import Layout, id_in, item_in, new_item, stamp, unpacked
 from etcray.client.objects.rounds import Participant
 from etcray.client.objects.steps import WAIT_SECONDS_MAX, Pause
 from etcray.maps import records
@@ -151,44 +151,44 @@ def test_participants_of_a_barrier_agree_on_every_round(kv, seed, is_deadly):
 
 
 def test_each_item_of_a_queue_is_committed_once(kv, seed):
-    world, layout, count = World(kv, seed, faults=0.2), Layout(b"/q/"), 36
+    world, layout, count = World(kv, seed, faults=0.2), Layout(b"/q/"), 48
 
     def produce(context, numbers):
-        for at in range(0, len(numbers), 3):
-            due = context.wall_ns() + 300_000_000 if at % 2 else None
-            ids = {stamp(context.wall_ns()) + b"-%d" % number: number for number in numbers[at : at + 3]}
-            items = [
-                (layout.waiting_key(name, due), new_item(number, "json")) for name, number in ids.items()
-            ]
-            yield from queue_calls.put(context, layout, items)
+        while size := min(len(numbers), context.random.randint(1, 6)):
+            now, batch, numbers = context.wall_ns(), numbers[:size], numbers[size:]
+            items = [(stamp(now + n) + b"-%d" % batch[0], new_item(n, "json")) for n in batch]
+            yield from queue_calls.put(
+                context, layout, items, context.random.choice([None, None, now + 10**8])
+            )
 
     def consume(context, consumer):
         while sum(key.startswith(b"/done/") for key in world.state) < count:
-            holder, deliveries = yield from consumer.get(context, context.random.randint(1, 4), 0.5)
-            for one in deliveries:
-                token, fate = (one.key, one.revision), context.random.random()
-                write = Put(b"/done/" + bytes(one.item.value), b"")
-                if fate < 0.05:
+            holder, deliveries = yield from consumer.get(context, context.random.randint(1, 6), 0.5)
+            while deliveries:
+                size, fate = context.random.choice([1, 2, 6]), context.random.random()
+                some, deliveries = deliveries[:size], deliveries[size:]
+                writes = [Put(b"/done/" + bytes(one.item.value), b"") for one in some]
+                if fate < 0.08:
                     world.expire(holder.lease)
-                elif fate < 0.15:
-                    write = Put(*layout.after_failure(one.key, one.item, "no", None))
-                if fate < 0.95:
-                    try:
-                        yield from queue_calls.settle(context, layout, [token], [write], [])
-                        acked.update([write.message.request_put.key])
-                    except FencedError:
-                        pass
-                holder.forget(token, is_settled=fate < 0.95)
+                elif fate < 0.2:
+                    writes = [Put(*layout.after_failure(one.key, one.item, "no", None)) for one in some]
+                with suppress(FencedError):
+                    if fate < 0.92:
+                        assert (yield from queue_calls.settle(context, layout, some, writes, []))
+                        acked.update(write.message.request_put.key for write in writes)
+                for one in some:
+                    holder.forget(one.key, is_settled=fate < 0.92)
 
     def check():
-        places = ("ready", "scheduled", "active", "dead")
-        numbers = [
-            int(id_in(key).split(b"-")[-1]) for key in world.state if key.split(b"/")[2].decode() in places
-        ]
-        numbers += [int(id_in(key)) for key in world.state if key.startswith(b"/done/")]
+        numbers = [int(id_in(key)) for key in world.state if key.startswith(b"/done/")]
+        for key, pair in world.state.items():
+            if key.startswith((layout.ready, layout.scheduled, layout.active)):
+                numbers += [int(bytes(item.value)) for _, item in unpacked(key, item_in(pair))]
         assert len(numbers) == len(set(numbers))
         assert known <= set(numbers)
         known.update(numbers)
+        ready = {id_in(key) for key in world.state if key.startswith(layout.ready) and b"+" in key}
+        assert ready == {id_in(key) for key in world.state if key.startswith(layout.packs)}
 
     def kill_sometimes():
         if victims and world.random.random() < 0.01 and (victim := victims.pop()) in world.processes:

@@ -54,6 +54,30 @@ def test_an_acknowledgement_is_conditional_and_happens_once(kv):
     assert kv.get("/out").text == "a"
 
 
+def test_items_that_were_put_together_are_counted_taken_and_settled_in_any_parts(kv):
+    def counts():
+        return (stats := queue.stats()).ready, stats.active
+
+    queue = kv.queue("q")
+    ids = queue.put_many(range(230))
+    assert kv.get_prefix("/etcray/queues/q/ready/", count_only=True).count == 3
+    whole, first, second = queue.get_many(), queue.get_many(2), queue.get_many(7)
+    assert [message.id for message in whole + first + second] == ids[:108]
+    assert counts() == (122, 108)
+    copy = pickle.loads(pickle.dumps(whole[0]))
+    with copy._queue._client:  # splits the key, which the other messages do not know
+        assert not copy.ack(compare=[Version("/never") == 1])
+    assert queue.ack_many(whole)
+    assert queue.ack_many([first[0], first[0]])
+    with pytest.raises(FencedError):
+        queue.ack_many(first)
+    first[1].nack()
+    assert counts() == (123, 6)
+    queue.close()
+    assert counts() == (129, 0)
+    assert (queue.get().value, queue.get().value) == (101, 102)
+
+
 def test_a_dead_consumers_items_return_and_its_late_writes_are_refused(kv):
     zombie = kv.queue("q")
     zombie.put_many("ab")
@@ -180,11 +204,11 @@ def test_what_a_consumer_cannot_read_does_not_block_the_queue(local):
 
 
 def test_a_get_reads_a_bounded_range_of_a_long_queue(local, monkeypatch):
-    monkeypatch.setattr(queue_consumer, "WINDOW_ITEMS", 16)
+    monkeypatch.setattr(queue_consumer, "WINDOW_KEYS", 16)
     monkeypatch.setattr(queue_consumer, "MAINTENANCE_SECONDS", 1_000.0)
     queue, counts = local.queue("q"), []
     for start in range(0, 400, 4):
-        queue.put_many(range(start, start + 4))
+        local.txn().then(*map(queue.prepare_put, range(start, start + 4))).commit()
     note = queue._consumer._note
     queue._consumer._note = lambda context, page: counts.append(page.count) or note(context, page)
     seen = []

@@ -13,8 +13,8 @@ from etcray.client.keeping import logger
 from etcray.client.objects import codecs, queue_calls, queue_items, steps
 from etcray.client.objects.asynchronous_base import AsyncHandle
 from etcray.client.objects.codecs import Codec
-from etcray.client.objects.queue_consumer import Consumer, Delivery, Holder
-from etcray.client.objects.queue_items import DeadLetter, Layout, QueueStats, delay_ns
+from etcray.client.objects.queue_consumer import Consumer, Holder
+from etcray.client.objects.queue_items import DeadLetter, Delivery, Item, Layout, QueueStats, delay_ns
 from etcray.client.objects.steps import BATCH_ITEMS_MAX
 from etcray.client.requests import Operation, Put
 
@@ -52,32 +52,30 @@ class AsyncQueue(AsyncHandle, Generic[V]):
 
     # --- producers --------------------------------------------------------------------------------
 
-    def _new_items(self, values: Iterable[V], delay: float) -> list[tuple[bytes, bytes]]:
-        """Keys and values. The ids of one handle grow even if its clock is set back."""
+    def _new_items(self, values: Iterable[V], delay: float) -> tuple[list[tuple[bytes, Item]], int | None]:
+        """Ids and items, and when they are due. The ids of one handle grow even if its clock is set back."""
         wait_ns, items = delay_ns(delay), [queue_items.new_item(value, self._codec) for value in values]
         first = max(self._context.wall_ns(), self._newest_ns + 1)
         self._newest_ns = first + len(items)
         suffix = b"-%012x" % self._context.random.getrandbits(48)
-        due = first + wait_ns if wait_ns else None
-        return [
-            (self._layout.waiting_key(queue_items.stamp(at) + suffix, due), item)
-            for at, item in enumerate(items, first + wait_ns)
-        ]
+        named = [(queue_items.stamp(at) + suffix, item) for at, item in enumerate(items, first + wait_ns)]
+        return named, first + wait_ns if wait_ns else None
 
     async def put(self, value: V, delay: float = 0) -> str:
         """Add an item, exactly once, and return its id. It is not delivered for `delay` seconds."""
         return (await self.put_many([value], delay))[0]
 
     async def put_many(self, values: Iterable[V], delay: float = 0) -> list[str]:
-        """All values are encoded before the first is stored. Each batch of up to 100 items and 1 MiB is one
-        transaction."""
-        items = self._new_items(values, delay)
-        await self._run(queue_calls.put(self._context, self._layout, items))
-        return [queue_items.id_in(key).decode() for key, _ in items]
+        """All values are encoded before the first is stored. Up to 100 items and 1 MiB are stored
+        atomically; more may take several transactions."""
+        items, due = self._new_items(values, delay)
+        await self._run(queue_calls.put(self._context, self._layout, items, due))
+        return [name.decode() for name, _ in items]
 
     def prepare_put(self, value: V, delay: float = 0) -> Put:
         """The put as an operation for `Message.ack`, `State.save` or a transaction. Use it once."""
-        return Put(*self._new_items([value], delay)[0])
+        [(name, item)], due = self._new_items([value], delay)
+        return Put(self._layout.waiting_key(name, due), queue_items.encode_item(item))
 
     # --- consumers --------------------------------------------------------------------------------
 
@@ -103,9 +101,9 @@ class AsyncQueue(AsyncHandle, Generic[V]):
             raise ValueError(f"one transaction acknowledges at most {BATCH_ITEMS_MAX} messages")
         if any(message._queue.name != self.name for message in messages):
             raise ValueError(f"a message is from another queue than {self.name!r}")
-        tokens = [message._token for message in messages]
+        deliveries = [message._delivery for message in messages]
         is_done = await self._run(
-            queue_calls.settle(self._context, self._layout, tokens, operations, compare)
+            queue_calls.settle(self._context, self._layout, deliveries, operations, compare)
         )
         if is_done:
             for message in messages:
@@ -161,7 +159,6 @@ class AsyncMessage(Generic[V]):
         self._holder = holder
         self._queue = queue
         self._delivery = delivery
-        self._token = (delivery.key, delivery.revision)
         self._is_settled = self._is_copied = False
         self._decoded: list[V] = []
 
@@ -201,7 +198,7 @@ class AsyncMessage(Generic[V]):
     def _settled(self) -> None:
         self._is_settled = True
         if self._holder is not None:
-            self._holder.forget(self._token, is_settled=True)
+            self._holder.forget(self._delivery.key, is_settled=True)
 
     async def __aenter__(self) -> Self:
         return self
@@ -219,7 +216,7 @@ class AsyncMessage(Generic[V]):
 
     def __del__(self) -> None:
         if self._holder is not None and not self._is_settled:
-            self._holder.forget(self._token, is_settled=self._is_copied)
+            self._holder.forget(self._delivery.key, is_settled=self._is_copied)
 
     def __reduce__(self) -> tuple[Any, ...]:
         self._is_copied = True

@@ -3,28 +3,34 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 from urllib.parse import unquote
 
 from msgspec.structs import replace
 
-from etcray.client.compare import Condition, ModRevision
+from etcray.client.compare import Condition, CreateRevision
 from etcray.client.objects import codecs, steps
 from etcray.client.objects.errors import FencedError
 from etcray.client.objects.queue_items import (
     CONSUMER_GONE,
+    PACK_BYTES_MAX,
     QUEUES,
     SECOND_NS,
     DeadLetter,
+    Delivery,
     Item,
     Layout,
     QueueStats,
+    count_in,
     encode_item,
     id_in,
     item_in,
-    move,
+    packed,
+    replacing,
     time_in,
+    unpacked,
 )
 from etcray.client.objects.steps import BATCH_ITEMS_MAX, Context, Pause, Steps, as_txn
 from etcray.client.requests import Delete, Operation, Put, Range, TxnParts
@@ -35,34 +41,81 @@ from etcray_storage.errors import Code
 JOIN_POLL_SECONDS: Final = 0.2
 
 
-def put(context: Context, layout: Layout, items: Iterable[tuple[bytes, bytes]]) -> Steps[None]:
-    """Keys and values, one transaction per batch."""
-    for batch in steps.batches(items, lambda item: len(item[0]) + len(item[1])):
-        yield from steps.once(context, layout.prefix, [], [Put(key, value) for key, value in batch])
+def put(
+    context: Context, layout: Layout, items: Sequence[tuple[bytes, Item]], due_ns: int | None
+) -> Steps[None]:
+    """Items with consecutive ids. Delayed ones are not packed."""
+    if due_ns is None:
+        packs = steps.batches(items, lambda entry: entry[1].size, PACK_BYTES_MAX)
+        entries = [layout.put_ready(*packed(pack)) for pack in packs]
+    else:
+        entries = [[Put(layout.waiting_key(name, due_ns), encode_item(item))] for name, item in items]
+    for batch in steps.batches(entries, lambda puts: sum(put.message.ByteSize() for put in puts)):
+        puts = [put for entry in batch for put in entry]
+        yield from steps.once(context, layout.prefix, [], steps.grouped(puts, 0))
+
+
+def split_ready(context: Context, layout: Layout, pair: KeyValue, item: Item, size: int) -> Steps[None]:
+    """Into packs of `size` items."""
+    items = list(unpacked(pair.key, item))
+    pieces = (layout.put_ready(*packed(items[at : at + size])) for at in range(0, len(items), size))
+    splitting = layout.leave_ready(pair, *(put for piece in pieces for put in piece))
+    yield from steps.commit(context, TxnParts().then(splitting))
+
+
+def _split_active(context: Context, pair: KeyValue | None) -> Steps[None]:
+    """Into single items."""
+    if pair is not None and (item := item_in(pair)) is not None:
+        folder = pair.key.removesuffix(id_in(pair.key))
+        puts = (Put(folder + name, encode_item(one)) for name, one in unpacked(pair.key, item))
+        yield from steps.commit(context, TxnParts().then(replacing(pair, *puts)))
+
+
+def _keys_of(context: Context, deliveries: Sequence[Delivery]) -> Steps[list[bytes]]:
+    """The keys that hold exactly these items, after splitting the packs that also hold others."""
+    counts = Counter(one.pack.key for one in deliveries if one.pack is not None)
+    keys: dict[bytes, None] = {}
+    split: set[bytes] = set()
+    for one in deliveries:
+        pack = one.pack
+        if pack is not None and not pack.is_split and counts[pack.key] < count_in(pack.key):
+            if pack.key not in split:
+                yield from _split_active(context, (yield from steps.get(context, pack.key)))
+                split.add(pack.key)
+            pack.is_split = True
+        keys[one.key if pack is None or pack.is_split else pack.key] = None
+    return list(keys)
 
 
 def settle(
     context: Context,
     layout: Layout,
-    deliveries: Sequence[tuple[bytes, int]],
+    deliveries: Sequence[Delivery],
     operations: Sequence[Operation],
     conditions: Sequence[Condition],
 ) -> Steps[bool]:
-    """Delete active keys, given with their revisions, together with `operations`. False if a condition
-    does not hold. Raises FencedError if one of the items is no longer this delivery's."""
-    guards = [*(ModRevision(key) == revision for key, revision in deliveries), *conditions]
-    writes = steps.grouped([*(Delete(key) for key, _ in deliveries), *operations], len(guards))
-    if (yield from steps.once(context, layout.prefix, guards, writes)).succeeded:
-        return True
-    found = yield from steps.read(context, *(Range(key, keys_only=True) for key, _ in deliveries))
-    for (key, revision), now in zip(deliveries, found, strict=True):
-        if not now.kvs or now.kvs[0].mod_revision != revision:
-            raise FencedError(
-                Code.FAILED_PRECONDITION,
-                f"message {id_in(key).decode()} was already settled, or returned to the queue because the "
-                "consumer's lease expired; nothing was written",
-            )
-    return False
+    """Delete delivered items together with `operations`. False if a condition does not hold. Raises
+    FencedError if one of the items is no longer this delivery's."""
+    deliveries = list({one.key: one for one in deliveries}.values())
+    while True:
+        keys = yield from _keys_of(context, deliveries)
+        guards = [*(CreateRevision(key) > 0 for key in keys), *conditions]
+        writes = steps.grouped([*map(Delete, keys), *operations], len(guards))
+        if (yield from steps.once(context, layout.prefix, guards, writes)).succeeded:
+            return True
+        found = yield from steps.read(context, *(Range(key, keys_only=True) for key in keys))
+        gone = {key for key, now in zip(keys, found, strict=True) if not now.kvs}
+        if not gone:
+            return False
+        for one in deliveries:
+            if one.key in gone:
+                raise FencedError(
+                    Code.FAILED_PRECONDITION,
+                    f"message {id_in(one.key).decode()} was already settled, or returned to the queue "
+                    "because the consumer's lease expired; nothing was written",
+                )
+            if one.pack is not None and one.pack.key in gone:
+                one.pack.is_split = True  # perhaps by another process: try the items' own keys
 
 
 def move_all(
@@ -71,7 +124,7 @@ def move_all(
     """Returns how many were moved; after a lost answer, that includes those that others moved."""
     moved = 0
     for batch in steps.batches(pairs, lambda pair: 3 * len(pair.key) + len(pair.value)):
-        moves = TxnParts().then(*(move(pair, *target(pair)) for pair in batch))
+        moves = TxnParts().then(*(replacing(pair, Put(*target(pair))) for pair in batch))
         answer, is_resent = yield from steps.commit(context, moves)
         moved += sum(is_resent or as_txn(response).succeeded for response in answer.responses)
     return moved
@@ -103,7 +156,14 @@ def recover(context: Context, layout: Layout) -> Steps[None]:
         context, Range(layout.owners, prefix=True), Range(layout.consumers, prefix=True)
     )
     for name in sorted({id_in(pair.key) for pair in owners} - {id_in(pair.key) for pair in consumers}):
-        yield from _move_prefix(context, layout.active + name + b"/", target)
+        held = layout.active + name + b"/"
+        while (
+            page := (yield from steps.read(context, Range(held, prefix=True, limit=BATCH_ITEMS_MAX)))[0]
+        ).kvs:
+            packs = [pair for pair in page if count_in(pair.key) > 1 and item_in(pair)]
+            for pair in packs:
+                yield from _split_active(context, pair)
+            yield from move_all(context, (pair for pair in page if pair not in packs), target)
         yield from steps.commit(context, TxnParts().then(Delete(layout.owners + name)))
 
 
@@ -147,18 +207,22 @@ def dead_letters(
 
 
 def stats(context: Context, layout: Layout, name: str) -> Steps[QueueStats]:
-    ready, active, *counts = yield from steps.read(
+    ready, packs, active, first, *counts = yield from steps.read(
         context,
         Range(layout.ready, prefix=True, limit=1, keys_only=True),
+        Range(layout.packs, prefix=True, keys_only=True),
+        Range(layout.active, prefix=True, keys_only=True),
         Range(layout.active, prefix=True, limit=1, sort="mod"),
         *(Range(p, prefix=True, count_only=True) for p in (layout.scheduled, layout.dead, layout.consumers)),
     )
     delayed, dead, consumers = (found.count for found in counts)
     now = context.wall_ns() / SECOND_NS
     oldest = max(0.0, now - time_in(ready.kvs[0].key, layout.ready) / SECOND_NS) if ready.kvs else None
-    slowest = item_in(active.kvs[0]) if active.kvs else None
+    slowest = item_in(first.kvs[0]) if first.kvs else None
     longest = max(0.0, now - slowest.since) if slowest else None
-    return QueueStats(name, ready.count, delayed, active.count, dead, consumers, oldest, longest)
+    waiting = ready.count + sum(count_in(pair.key) - 1 for pair in packs)
+    delivered = sum(count_in(pair.key) for pair in active)
+    return QueueStats(name, waiting, delayed, delivered, dead, consumers, oldest, longest)
 
 
 def join(context: Context, layout: Layout, timeout: float | None) -> Steps[bool]:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from itertools import compress
 from typing import Final
 
 from msgspec.structs import replace
@@ -27,27 +27,30 @@ from etcray.client.objects.codecs import VALUE_BYTES_MAX
 from etcray.client.objects.queue_items import (
     CONSUMER_GONE,
     SECOND_NS,
+    ActivePack,
+    Delivery,
     Item,
     Layout,
+    count_in,
     encode_item,
     id_in,
     item_in,
-    move,
     stamp,
     time_in,
+    unpacked,
 )
 from etcray.client.objects.steps import BATCH_ITEMS_MAX, Context, Steps, Wait, as_range, as_txn
-from etcray.client.requests import Put, Range
+from etcray.client.requests import Put, Range, TxnParts
 from etcray.client.results import KeyValue, RangeResult
 from etcray.client.values import prefix_end
 
 MAINTENANCE_SECONDS: Final = 1.0
 SPREAD_MAX: Final = 32
-PAGE_ITEMS_MAX: Final = 400
-"""Colliding consumers choose among at most SPREAD_MAX batches, and at most so many items."""
+PAGE_KEYS_MAX: Final = 400
+"""Colliding consumers choose among at most SPREAD_MAX batches, and at most so many keys."""
 FRESH_SECONDS: Final = 0.25
 """Losing candidates that are older than this is no sign of contention."""
-WINDOW_ITEMS: Final = 2_048
+WINDOW_KEYS: Final = 2_048
 """etcd visits every key of a range to count them, whatever the limit. So the range of a long queue is
 narrowed to about this many."""
 
@@ -71,13 +74,6 @@ class Holder:
             self.lease.is_abandoned = True
 
 
-@dataclass(frozen=True, slots=True)
-class Delivery:
-    key: bytes
-    revision: int
-    item: Item
-
-
 class Consumer:
     def __init__(self, layout: Layout, ttl: int, max_attempts: int, keep_revisions: int | None) -> None:
         self._holder: Holder | None = None
@@ -87,7 +83,8 @@ class Consumer:
         self._keep_revisions = keep_revisions
         self._revision = self._compacted = 0
         self._spread = 1.0
-        self._item_bytes = 1
+        self._key_bytes = self._key_items = 1
+        """The size of a typical key at the head, which decides how many keys to read."""
         self._read_at = self._maintain_at = 0.0
         self._candidates: Sequence[KeyValue] = ()
         self._low = layout.ready
@@ -104,11 +101,11 @@ class Consumer:
     def get(
         self, context: Context, limit: int, timeout: float | None
     ) -> Steps[tuple[Holder | None, list[Delivery]]]:
-        """The caller must `forget` each delivery at the holder, with its key and revision as the token."""
+        """The caller must `forget` each delivery at the holder, with its key as the token."""
         layout, deadline = self._layout, context.deadline(timeout)
         yield from self._compact(context)
         candidates, self._candidates = self._candidates, ()
-        if len(candidates) < limit or context.clock() >= self._maintain_at:
+        if sum(count_in(pair.key) for pair in candidates) < limit or context.clock() >= self._maintain_at:
             candidates = ()
         while True:
             if not candidates:
@@ -131,7 +128,8 @@ class Consumer:
                     self.rewind()
                     continue
             holder = yield from self._usable_holder(context)
-            if deliveries := (yield from self._claim(context, holder, candidates, limit)):
+            claims = yield from self._claimable(context, candidates, limit)
+            if claims and (deliveries := (yield from self._claim(context, holder, claims, limit))):
                 return holder, deliveries
             candidates, self._candidates = self._candidates, ()
 
@@ -145,24 +143,27 @@ class Consumer:
     # --- finding ----------------------------------------------------------------------------------
 
     def _head(self, limit: int) -> Range:
-        room = min(PAGE_ITEMS_MAX, VALUE_BYTES_MAX // self._item_bytes)
+        room = min(PAGE_KEYS_MAX, VALUE_BYTES_MAX // self._key_bytes)
         ready, high = self._layout.ready, self._high_ns
         end = prefix_end(ready) if high is None else ready + stamp(high)
-        return Range(self._low, end, limit=max(1, min(limit * int(self._spread), room)))
+        return Range(
+            self._low, end, limit=max(1, min(-(-limit // self._key_items) * int(self._spread), room))
+        )
 
     def _note(self, context: Context, page: RangeResult) -> None:
         """Move the cursor. Starting at the first live key skips the tombstones that etcd would visit."""
         self._read_at, self._revision = context.clock(), page.revision
         if page.kvs:
-            self._item_bytes = max(1, sum(len(pair.value) for pair in page) // len(page))
+            self._key_bytes = max(1, sum(len(pair.value) for pair in page) // len(page))
+            self._key_items = max(1, sum(count_in(pair.key) for pair in page) // len(page))
         if not page.more:
             self._low, self._high_ns = self._layout.ready, None
             return
         self._low = page.kvs[0].key
-        if page.count > 2 * WINDOW_ITEMS:
+        if page.count > 2 * WINDOW_KEYS:
             first = time_in(self._low, self._layout.ready)
             span = (self._high_ns or context.wall_ns()) - first
-            self._high_ns = first + 1 + span * WINDOW_ITEMS // page.count if first and span > 0 else None
+            self._high_ns = first + 1 + span * WINDOW_KEYS // page.count if first and span > 0 else None
 
     def _look(self, context: Context, limit: int) -> Steps[tuple[RangeResult, float]]:
         """The head of the queue, and when to look again if it is empty."""
@@ -230,57 +231,80 @@ class Consumer:
         return holder
 
     def _choose(self, context: Context, candidates: Sequence[KeyValue], limit: int) -> list[KeyValue]:
-        start = context.random.randrange(0, min(len(candidates), limit * int(self._spread)), limit)
-        batch = candidates[start : start + limit]
-        return next(steps.batches(batch, lambda pair: 3 * len(pair.key) + len(pair.value)))
+        """One of the first batches of at most `limit` items; none if the first key is a larger pack."""
+        choices: list[list[KeyValue]] = [[]]
+        room = limit
+        for pair in candidates:
+            count = count_in(pair.key)
+            if count > limit or (count > room and len(choices) == int(self._spread)):
+                break
+            if count > room:
+                choices.append([])
+                room = limit
+            choices[-1].append(pair)
+            room -= count
+        batch = context.random.choice(choices)
+        return next(steps.batches(batch, lambda pair: 3 * len(pair.key) + len(pair.value)), [])
 
-    def _claim(
-        self, context: Context, holder: Holder, candidates: Sequence[KeyValue], limit: int
-    ) -> Steps[list[Delivery]]:
-        layout, mine = self._layout, self._layout.active + holder.name + b"/"
-        since = context.wall_ns() // 1_000_000 / 1_000
-        claims: list[tuple[KeyValue, bytes, Item]] = []
-        for pair in self._choose(context, candidates, limit):
+    def _claimable(
+        self, context: Context, candidates: Sequence[KeyValue], limit: int
+    ) -> Steps[list[tuple[KeyValue, Item]]]:
+        """Keys to claim, each with its value once it is claimed."""
+        layout, since = self._layout, context.wall_ns() // 1_000_000 / 1_000
+        claims: list[tuple[KeyValue, Item]] = []
+        for pair in self._choose(context, candidates, limit) or candidates[:1]:
             item = item_in(pair)
             if item is None:
-                yield from queue_calls.move_all(
-                    context, [pair], lambda p: (layout.dead + id_in(p.key), p.value)
-                )
-                continue
-            is_last = item.attempts + 1 >= self._max_attempts
-            # An item that kills its consumer must not use up the last attempt of its whole batch.
-            is_alone = is_last and item.error == CONSUMER_GONE
-            if not (is_alone and claims):
-                claimed = replace(item, attempts=item.attempts + 1, is_last=is_last, since=since)
-                claims.append((pair, mine + id_in(pair.key), claimed))
-            if is_alone:
-                break
+                burial = layout.leave_ready(pair, Put(layout.dead + id_in(pair.key), pair.value))
+                yield from steps.commit(context, TxnParts().then(burial))
+            elif len(item.items) > limit:
+                yield from queue_calls.split_ready(context, layout, pair, item, limit)
+            else:
+                is_last = item.attempts + 1 >= self._max_attempts
+                # An item that kills its consumer must not use up the last attempt of its whole batch.
+                is_alone = is_last and item.error == CONSUMER_GONE
+                if not (is_alone and claims):
+                    claims.append(
+                        (pair, replace(item, attempts=item.attempts + 1, is_last=is_last, since=since))
+                    )
+                if is_alone:
+                    break
+        return claims
+
+    def _claim(
+        self, context: Context, holder: Holder, claims: Sequence[tuple[KeyValue, Item]], limit: int
+    ) -> Steps[list[Delivery]]:
+        layout = self._layout
+        mine = layout.active + b"%s/%d/" % (holder.name, next(context.numbers))
+        keys = [mine + id_in(pair.key) for pair, _ in claims]
         is_fresh = context.clock() - self._read_at < FRESH_SECONDS
-        token, is_known = object(), False
-        holder.outstanding.add(token)
+        is_known = False
+        holder.outstanding.add(mine)
         try:
-            moves = [move(pair, key, encode_item(item)) for pair, key, item in claims]
+            moves = [
+                layout.leave_ready(pair, Put(key, encode_item(item)))
+                for key, (pair, item) in zip(keys, claims, strict=True)
+            ]
             is_alive = CreateRevision(layout.consumers + holder.name) > 0
             applied = yield from steps.once(context, layout.prefix, [is_alive], [*moves, self._head(limit)])
             if not applied.succeeded:
                 return []
             if applied.responses is None:
-                found = yield from steps.read(context, *(Range(key, keys_only=True) for _, key, _ in claims))
-                won = [any(pair.mod_revision == applied.revision for pair in one) for one in found]
+                found = yield from steps.read(context, *(Range(key, keys_only=True) for key in keys))
+                won = [bool(one.kvs) for one in found]
             else:
                 won = [as_txn(response).succeeded for response in applied.responses[: len(claims)]]
                 page = as_range(applied.responses[len(claims)])
                 self._note(context, page)
                 self._candidates = page.kvs
-            deliveries = [
-                Delivery(key, applied.revision, item)
-                for (_, key, item), is_won in zip(claims, won, strict=True)
-                if is_won
-            ]
-            holder.outstanding.update((delivery.key, delivery.revision) for delivery in deliveries)
+            deliveries: list[Delivery] = []
+            for key, (_, item) in compress(zip(keys, claims, strict=True), won):
+                pack = ActivePack(key) if item.items else None
+                deliveries += (Delivery(mine + name, one, pack) for name, one in unpacked(key, item))
+            holder.outstanding.update(delivery.key for delivery in deliveries)
             is_known = True
         finally:
-            holder.forget(token, is_settled=is_known)
+            holder.forget(mine, is_settled=is_known)
         has_collided = is_fresh and not all(won)
         self._spread = min(self._spread * 2, SPREAD_MAX) if has_collided else max(self._spread * 0.8, 1.0)
         return deliveries

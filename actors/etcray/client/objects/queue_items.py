@@ -1,19 +1,24 @@
 # etcray: pure
 """How a queue is stored. An item is one key, which moves between four prefixes:
 
-    ready/ID            waiting; an ID starts with the producer's clock in nanoseconds, so key order is FIFO
-    scheduled/DUE/ID    delayed until DUE
-    active/LEASE/ID     delivered to the consumer with that lease
-    dead/ID             failed on its last attempt
+    ready/ID               waiting; an ID starts with the producer's time in ns, so key order is FIFO
+    scheduled/DUE/ID       delayed until DUE
+    active/LEASE/CLAIM/ID  delivered to the consumer with that lease; CLAIM makes the key unique to a delivery
+    dead/ID                failed on its last attempt
 
-    consumers/LEASE     on the consumer's lease
-    owners/LEASE        the same without a lease: what is left of a dead consumer until its items are back
+    consumers/LEASE        on the consumer's lease
+    owners/LEASE           the same without a lease: what is left of a dead consumer until its items are back
+
+Servers pay per key, so items that are put together share one: a *pack* `ID+COUNT` below `ready/` or `active/`
+holds COUNT items with consecutive IDs. Whoever needs only some of them splits it first. Each ready pack has
+an empty key `packs/ID+COUNT`, so that counting items does not list the queue.
 
 Every move compares the item's mod revision, so of two competing moves one wins, and a late copy does nothing.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -23,10 +28,11 @@ from msgspec.structs import replace
 from etcray.client.compare import ModRevision
 from etcray.client.objects import codecs
 from etcray.client.objects.steps import when
-from etcray.client.requests import Delete, Nested, Put
+from etcray.client.requests import Delete, Nested, Operation, Put
 from etcray.client.results import KeyValue
 
 QUEUES: Final = b"/etcray/queues/"
+PACK_BYTES_MAX: Final = 64 * 1024
 ERROR_CHARACTERS_MAX: Final = 2_000
 CONSUMER_GONE: Final = "the consumer stopped without acknowledging"
 SECOND_NS: Final = 1_000_000_000
@@ -38,6 +44,8 @@ class Item(msgspec.Struct, frozen=True, omit_defaults=True):
 
     value: msgspec.Raw = msgspec.Raw()
     pickle: bytes = b""
+    items: tuple[Item, ...] = ()
+    """Of a pack; the fields below then apply to all of them."""
     attempts: int = 0
     """Deliveries so far."""
     is_last: bool = False
@@ -46,6 +54,10 @@ class Item(msgspec.Struct, frozen=True, omit_defaults=True):
     """While active: the time of delivery on the consumer's clock."""
     error: str = ""
     """Why the previous attempt failed."""
+
+    @property
+    def size(self) -> int:
+        return len(self.value) + len(self.pickle) * 4 // 3
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _item_from, (encode_item(self),)
@@ -62,22 +74,46 @@ def _item_from(data: bytes) -> Item:
     return _decode_item(data)
 
 
-def new_item(value: Any, codec: codecs.Codec) -> bytes:
+def new_item(value: Any, codec: codecs.Codec) -> Item:
     data = codecs.encode(value, codec)
-    return encode_item(Item(pickle=data) if codec == "pickle" else Item(msgspec.Raw(data)))
+    return Item(pickle=data) if codec == "pickle" else Item(msgspec.Raw(data))
 
 
 def item_in(pair: KeyValue) -> Item | None:
     """None if another program wrote something else there."""
     try:
         item = _decode_item(pair.value)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
-    return item if item.pickle or len(item.value) else None
+    is_whole = len(item.items) == count_in(pair.key) > 1 or (count_in(pair.key) == 1 and not item.items)
+    return item if is_whole and (item.items or item.size) else None
 
 
 def id_in(key: bytes) -> bytes:
     return key.rpartition(b"/")[2]
+
+
+def count_in(key: bytes) -> int:
+    """The number of items at this key."""
+    count = key[-4:].partition(b"+")[2]
+    return int(count) if count.isdigit() else 1
+
+
+def packed(entries: Sequence[tuple[bytes, Item]]) -> tuple[bytes, Item]:
+    """Items with consecutive ids as one."""
+    if len(entries) == 1:
+        return entries[0]
+    return entries[0][0] + b"+%d" % len(entries), Item(items=tuple(item for _, item in entries))
+
+
+def unpacked(key: bytes, item: Item) -> Iterator[tuple[bytes, Item]]:
+    """The id and the value of each item at this key."""
+    name = id_in(key)
+    if not item.items:
+        yield name, item
+    first, suffix = time_in(name, b""), name[_TIME_DIGITS:].rpartition(b"+")[0]
+    for at, one in enumerate(item.items, first):
+        yield stamp(at) + suffix, replace(item, value=one.value, pickle=one.pickle, items=())
 
 
 def stamp(nanoseconds: int) -> bytes:
@@ -96,8 +132,8 @@ def delay_ns(seconds: float) -> int:
     return int(seconds * SECOND_NS)
 
 
-def move(pair: KeyValue, key: bytes, value: bytes) -> Nested:
-    return Nested(when(ModRevision(pair.key) == pair.mod_revision).then(Delete(pair.key), Put(key, value)))
+def replacing(pair: KeyValue, *operations: Operation) -> Nested:
+    return Nested(when(ModRevision(pair.key) == pair.mod_revision).then(Delete(pair.key), *operations))
 
 
 class Layout:
@@ -105,10 +141,20 @@ class Layout:
         self.prefix = prefix
         self.ready = prefix + b"ready/"
         self.scheduled = prefix + b"scheduled/"
+        self.packs = prefix + b"packs/"
         self.active = prefix + b"active/"
         self.dead = prefix + b"dead/"
         self.consumers = prefix + b"consumers/"
         self.owners = prefix + b"owners/"
+
+    def put_ready(self, name: bytes, item: Item) -> list[Put]:
+        put = Put(self.ready + name, encode_item(item))
+        return [put, Put(self.packs + name, b"")] if item.items else [put]
+
+    def leave_ready(self, pair: KeyValue, *operations: Operation) -> Nested:
+        if count_in(pair.key) > 1:
+            return replacing(pair, Delete(self.packs + id_in(pair.key)), *operations)
+        return replacing(pair, *operations)
 
     def waiting_key(self, item_id: bytes, due_ns: int | None) -> bytes:
         return self.ready + item_id if due_ns is None else self.scheduled + stamp(due_ns) + b"/" + item_id
@@ -118,6 +164,21 @@ class Layout:
         text = error[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
         value = encode_item(replace(item, error=text, is_last=False, since=0.0))
         return self.dead + id_in(key) if item.is_last else self.waiting_key(id_in(key), due_ns), value
+
+
+@dataclass(slots=True)
+class ActivePack:
+    key: bytes
+    is_split: bool = False
+    """As far as this process knows."""
+
+
+@dataclass(frozen=True, slots=True)
+class Delivery:
+    key: bytes
+    """The item's own key below `active/`. While it is part of a pack, that key does not exist yet."""
+    item: Item
+    pack: ActivePack | None
 
 
 @dataclass(frozen=True, slots=True)

@@ -112,13 +112,15 @@ def positive(name: str, number: int) -> int:
     return number
 
 
-def batches(things: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
+def batches(
+    things: Iterable[T], size_of: Callable[[T], int], bytes_max: int = VALUE_BYTES_MAX
+) -> Iterator[list[T]]:
     """In lists that each fit one transaction."""
     batch: list[T] = []
     size = 0
     for thing in things:
         added = size_of(thing)
-        if batch and (len(batch) == BATCH_ITEMS_MAX or size + added > VALUE_BYTES_MAX):
+        if batch and (len(batch) == BATCH_ITEMS_MAX or size + added > bytes_max):
             yield batch
             batch, size = [], 0
         batch.append(thing)
