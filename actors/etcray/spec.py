@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from etcray.tuning import Tuning
+from etcray_storage.limits import REQUEST_BYTES_MAX
 from etcray_storage.types import ClusterId, MemberId
 
 RAY_NAMESPACE: Final = "etcray"
@@ -264,6 +265,34 @@ class ClientAuth(msgspec.Struct, frozen=True, kw_only=True):
 DEFAULT_AUTH: Final = ClientAuth()
 
 
+class ClientApi(msgspec.Struct, frozen=True, kw_only=True):
+    """Where gateways listen and what they allow, by the names of the options. Empty or None: the default."""
+
+    listen: str = ""
+    gateways: int | None = None
+    advertise_client_urls: str = ""
+    listen_client_http_urls: str = ""
+    listen_metrics_urls: str = ""
+    max_txn_ops: int = 128
+    max_request_bytes: int = REQUEST_BYTES_MAX
+    watch_progress_seconds: float = 600.0
+
+
+class ListenAddress(msgspec.Struct, frozen=True, kw_only=True):
+    """An address that a gateway binds."""
+
+    host: str
+    port: int
+    is_secure: bool = True
+    """It uses TLS if the cluster does."""
+    is_metrics: bool = False
+    """It serves only metrics and health checks."""
+
+    @property
+    def endpoint(self) -> str:
+        return endpoint_of(self.host, self.port)
+
+
 class Transport(StrEnum):
     """What carries the messages between a cluster's actors; see `etcray.transport`."""
 
@@ -314,6 +343,11 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     authority: Authority | None = None
     """Made by the first launch with TLS, and as secret as the token. None: TLS ends at the gateways."""
     client_auth: ClientAuth = DEFAULT_AUTH
+    client_api: ClientApi = ClientApi()
+    extra_addresses: tuple[ListenAddress, ...] = ()
+    """Of the first gateway, beside its main address; they follow from `client_api`."""
+    has_history: bool = True
+    """The stored `--history`."""
     version: int = 0
     """Raised with every change of this spec; see `age`."""
 
@@ -326,6 +360,15 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     def nodes(self) -> int:
         """How many members vote, or are on their way to it."""
         return len([member for member in self.members if not member.is_replica])
+
+    def extra_addresses_of(self, gateway: GatewaySpec) -> list[ListenAddress]:
+        """Gateways on one machine take consecutive ports, and only the first has the metrics addresses."""
+        offset = gateway.index if self.gateway_plan is None else 0
+        return [
+            msgspec.structs.replace(address, port=address.port + offset)
+            for address in self.extra_addresses
+            if not (offset and address.is_metrics)
+        ]
 
     @property
     def first_members(self) -> tuple[Founder, ...]:

@@ -55,7 +55,7 @@ class AlarmKeeper:
         self._member = member
         self._free_bytes = free_bytes
         self._live_bytes = live_bytes
-        self._quota_bytes = quota_bytes
+        self.quota_bytes = quota_bytes
         self._clock = clock
         self._leads_since = clock()
 
@@ -85,7 +85,7 @@ class AlarmKeeper:
         free = self._known_free_bytes(member)
         if free is None:
             return None
-        live, quota = 0, self._quota_bytes
+        live, quota = 0, self.quota_bytes
         if quota and member == self._member:
             live = self._live_bytes()
         if free < DISK_FREE_LOW_BYTES or live > quota:

@@ -144,9 +144,8 @@ class Replica:
             surroundings.upkeep.quota_bytes,
             clock,
         )
-        self._compactor = Compactor(surroundings.upkeep, clock())
-        quotas = surroundings.upkeep.prefix_quotas
-        self._prefix_quotas = tuple((prefix.encode(), size) for prefix, size in quotas)
+        self._upkeep = surroundings.upkeep
+        self._compactor = Compactor(self._upkeep, clock())
         self.peers = Peers(
             self.fence,
             self._replied,
@@ -217,10 +216,18 @@ class Replica:
             request = CompactionRequest(revision=at).SerializeToString()
             self._commands.give("compaction", CommandKind.COMPACT, request)
 
+    def set_upkeep(self, upkeep: Upkeep) -> None:
+        """Change quotas and compaction, from any thread. The next `look` acts on them."""
+        before, self._upkeep = self._upkeep, upkeep
+        self.alarms.quota_bytes = upkeep.quota_bytes
+        if (upkeep.keep_seconds, upkeep.keep_revisions) != (before.keep_seconds, before.keep_revisions):
+            self._compactor = Compactor(upkeep, self._clock())
+
     def _limit_prefixes(self, machine: StateMachine) -> None:
-        """As the newest launch has it."""
-        if self._prefix_quotas != tuple(one[::2] for one in machine.prefix_quotas) and self._commands.leads:
-            wanted = encode_prefix_quotas(PrefixQuotas(self._prefix_quotas))
+        """Replicate the configured prefix quotas."""
+        quotas = tuple((prefix.encode(), size) for prefix, size in self._upkeep.prefix_quotas)
+        if quotas != tuple(one[::2] for one in machine.prefix_quotas) and self._commands.leads:
+            wanted = encode_prefix_quotas(PrefixQuotas(quotas))
             self._commands.give("prefix quotas", CommandKind.PREFIX_QUOTAS, wanted)
 
     @property
