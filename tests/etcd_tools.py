@@ -101,7 +101,7 @@ def run_etcdctl(
         input=stdin.encode(),
         capture_output=True,
         check=False,
-        env={**clean, "ETCDCTL_API": "3", **(environment or {})},
+        env={**clean, **(environment or {})},
         timeout=ETCDCTL_SECONDS_MAX,
     )
 

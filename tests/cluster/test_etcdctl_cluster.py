@@ -10,7 +10,7 @@ import pytest
 from etcray import Cluster
 from etcray_storage.proto.rpc_pb2 import MemberListResponse
 from tests.cluster.conftest import Target
-from tests.etcd_tools import Etcdctl, Facts, require_release
+from tests.etcd_tools import Etcdctl, Facts, numbers, require_release
 
 TOOK = r"\d+(\.\d+)?(µs|ms|s)"
 SIZE = r"\d+(\.\d)? [kMG]?B"
@@ -18,7 +18,8 @@ SIZE = r"\d+(\.\d)? [kMG]?B"
 
 def rows(table: str) -> list[list[str]]:
     """The cells of a printed table, its header first; the frame is checked."""
-    frame, header, rule, *body = table.rstrip("\n").split("\n")
+    plain = utf8(table).translate(str.maketrans("┌┬┐├┼┤└┴┘─│", "+++++++++-|"))  # 3.7 draws lines
+    frame, header, rule, *body = plain.rstrip("\n").split("\n")
     assert frame == rule == body[-1]
     assert set(frame) == {"+", "-"}
     return [[cell.strip() for cell in line.strip("|").split("|")] for line in (header, *body[:-1])]
@@ -76,7 +77,8 @@ def test_member_list_prints_fields(ctl: Etcdctl, facts: Facts) -> None:
     status = facts.status()
     assert cluster == f'"ClusterID" : {status.header.cluster_id}'
     assert member in [f'"MemberID" : {each.ID}' for each in facts.members()]
-    expected = ['"Revision" : 0', f'"RaftTerm" : {status.raftTerm}']
+    rest = [line for line in rest if line != '"Revision" : 0']  # newer releases leave it out
+    expected = [f'"RaftTerm" : {status.raftTerm}']
     for each in facts.members():
         expected += [f'"ID" : {each.ID}', f'"Name" : "{each.name}"']
         expected += [f'"PeerURL" : "{url}"' for url in each.peerURLs]
@@ -95,14 +97,26 @@ def test_member_list_prints_protobuf(ctl: Etcdctl, facts: Facts) -> None:
 # --- endpoint status --------------------------------------------------------------------------
 
 
-def status_cells(target: Target, endpoint: str) -> list[str]:
-    """What `endpoint status` has to show; regular expressions."""
+def status_cells(target: Target, endpoint: str) -> dict[str, str]:
+    """What `endpoint status` has to show, by column; regular expressions."""
     status = target.facts.status()
-    leads = "true" if status.leader == status.header.member_id else "false"
-    return [
-        *(re.escape(endpoint), f"{status.header.member_id:x}", re.escape(status.version), SIZE),
-        *(leads, "false", str(status.raftTerm), r"\d+", r"\d+", ""),
-    ]
+    has_more = numbers(target.etcdctl.version) >= (3, 6)
+    sizes = {"IN USE": SIZE, "PERCENTAGE NOT IN USE": r"\d+%", "QUOTA": SIZE}
+    return {
+        "ENDPOINT": re.escape(endpoint),
+        "ID": f"{status.header.member_id:x}",
+        "VERSION": re.escape(status.version),
+        **({"STORAGE VERSION": re.escape(status.storageVersion)} if has_more else {}),
+        "DB SIZE": SIZE,
+        **(sizes if has_more else {}),
+        "IS LEADER": "true" if status.leader == status.header.member_id else "false",
+        "IS LEARNER": "false",
+        "RAFT TERM": str(status.raftTerm),
+        "RAFT INDEX": r"\d+",
+        "RAFT APPLIED INDEX": r"\d+",
+        "ERRORS": "",
+        **({"DOWNGRADE TARGET VERSION": "", "DOWNGRADE ENABLED": "false"} if has_more else {}),
+    }
 
 
 def matches(patterns: list[str], cells: list[str]) -> bool:
@@ -112,18 +126,16 @@ def matches(patterns: list[str], cells: list[str]) -> bool:
 def test_endpoint_status_prints_a_line(target: Target) -> None:
     ctl = target.etcdctl
     line = ctl.ok("endpoint", "status").removesuffix("\n")
-    assert matches(status_cells(target, ctl.endpoint), line.split(", ")), line
+    assert matches([*status_cells(target, ctl.endpoint).values()], line.split(", ")), line
 
 
 def test_endpoint_status_prints_a_table(target: Target) -> None:
     ctl = target.etcdctl
     header, *body = rows(ctl.ok("endpoint", "status", "-w", "table"))
-    assert header == [
-        *("ENDPOINT", "ID", "VERSION", "DB SIZE", "IS LEADER", "IS LEARNER"),
-        *("RAFT TERM", "RAFT INDEX", "RAFT APPLIED INDEX", "ERRORS"),
-    ]
+    expected = status_cells(target, ctl.endpoint)
+    assert header == list(expected)
     assert len(body) == 1
-    assert matches(status_cells(target, ctl.endpoint), body[0]), body
+    assert matches([*expected.values()], body[0]), body
 
 
 def test_endpoint_status_prints_json(target: Target) -> None:
@@ -185,7 +197,7 @@ def test_endpoint_health_prints_every_format(ctl: Etcdctl) -> None:
     (answer,) = json.loads(ctl.ok("endpoint", "health", "-w", "json"))
     assert re.fullmatch(TOOK, utf8(answer.pop("took")))
     assert answer == {"endpoint": ctl.endpoint, "health": True}
-    header, body = rows(utf8(ctl.ok("endpoint", "health", "-w", "table")))
+    header, body = rows(ctl.ok("endpoint", "health", "-w", "table"))
     assert header == ["ENDPOINT", "HEALTH", "TOOK", "ERROR"]
     assert matches([re.escape(ctl.endpoint), "true", TOOK, ""], body)
     fields = ctl.ok("endpoint", "health", "-w", "fields")

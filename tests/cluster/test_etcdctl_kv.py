@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from etcray_storage.proto.rpc_pb2 import DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader
-from tests.etcd_tools import Etcdctl, Facts
+from tests.etcd_tools import Etcdctl, Facts, numbers
 
 NOT_FOUND = (1, "Error: etcdserver: key not found")
 COMPACTED = (1, "Error: etcdserver: mvcc: required revision has been compacted")
@@ -206,7 +206,8 @@ def test_get_prints_every_format(ctl: Etcdctl, facts: Facts) -> None:
     fill(ctl, k="v", l="w")
     revision = facts.revision()
     pair = f'"CreateRevision" : {revision - 1}\n"ModRevision" : {revision - 1}\n"Version" : 1\n'
-    for hex_flag in ([], ["--hex"]):
+    # Up to 3.5 --hex has no effect on fields; later releases print ids in hex.
+    for hex_flag in ([], ["--hex"]) if numbers(ctl.version) < (3, 6) else ([],):
         fields = ctl.ok("get", "", "--prefix", "--limit=1", "-w", "fields", *hex_flag)
         assert split_fields(facts, fields, revision) == (
             f'"Key" : "k"\n{pair}"Value" : "v"\n"Lease" : 0\n"More" : true\n"Count" : 2\n'

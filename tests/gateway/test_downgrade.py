@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import grpc
 import pytest
 
-from etcray_bench.etcd import EtcdCluster
 from etcray_storage.proto.rpc_pb2 import DowngradeRequest, DowngradeResponse, StatusRequest, StatusResponse
 from tests.gateway.serving import ServingGateway
-from tests.snapshots.etcd_files import tools
+from tests.recorded import answers_of_etcd
 from tests.snapshots.states import Endpoint
 
 VALIDATE, ENABLE = DowngradeRequest.VALIDATE, DowngradeRequest.ENABLE
@@ -21,14 +18,6 @@ QUESTIONS = [
     *((VALIDATE, version) for version in ("", "3", "x.5", "3.{below}.x", "v3.{below}", " 3.{below}")),
     (ENABLE, "3.1"),
 ]
-
-
-@pytest.fixture(scope="module")
-def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
-    """The newest release that is here."""
-    binary = tools()[0].etcd if tools() else None
-    with EtcdCluster(tmp_path_factory.mktemp("etcd"), members=1, binary=binary) as cluster:
-        yield cluster
 
 
 def answers(endpoint: str) -> dict[str, str]:
@@ -49,8 +38,8 @@ def answers(endpoint: str) -> dict[str, str]:
     return found
 
 
-def test_answers_are_etcds(etcd: EtcdCluster, gateway: ServingGateway) -> None:
-    assert answers(gateway.address) == answers(etcd.endpoints[0])
+def test_answers_are_etcds(gateway: ServingGateway) -> None:
+    assert answers(gateway.address) == answers_of_etcd("downgrade", answers)
 
 
 def test_there_is_nothing_to_go_back_to(gateway: ServingGateway) -> None:
