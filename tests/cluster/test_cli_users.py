@@ -19,6 +19,7 @@ from etcray.cli.main import app, exit_code_of
 from etcray.client import Client
 from etcray_bench.etcd import EtcdCluster
 from tests.cluster.test_cli_watch import lines, start
+from tests.etcd_tools import require_etcd, require_etcdctl
 
 PASSWORD = "s3cret"
 ROOT = {"ETCRAY_USER": f"root:{PASSWORD}", "ETCDCTL_USER": f"root:{PASSWORD}"}
@@ -43,11 +44,12 @@ CONVERSATION = (
 @pytest.fixture(scope="module")
 def twins(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
     """Two that begin alike: one for each command line."""
+    program = require_etcd("3.5")  # the first with `auth status`
     cheap = {"--bcrypt-cost": "4"}
     directory = tmp_path_factory.mktemp("twins")
     with (
-        EtcdCluster(directory / "ours", members=1, options=cheap) as ours,
-        EtcdCluster(directory / "theirs", members=1, options=cheap) as theirs,
+        EtcdCluster(directory / "ours", members=1, binary=program, options=cheap) as ours,
+        EtcdCluster(directory / "theirs", members=1, binary=program, options=cheap) as theirs,
     ):
         yield ours.endpoints[0], theirs.endpoints[0]
 
@@ -76,7 +78,7 @@ def run(endpoint: str, *arguments: str, stdin: str = "", **environment: str) -> 
 def test_everything_is_printed_as_etcdctl_prints_it(twins: tuple[str, str]) -> None:
     for command in CONVERSATION.split("; "):
         words = [word.strip("'") for word in command.split()]
-        process = start(twins[1], *words, program="etcdctl", settings=ROOT)
+        process = start(twins[1], *words, program=str(require_etcdctl("3.5")), settings=ROOT)
         theirs, complaint = process.communicate("another\n", timeout=20)
         code, ours, error = run(twins[0], *words, stdin="another\n", **ROOT)
         assert (ours, code == 0) == (theirs, process.returncode == 0), (command, error, complaint)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -16,7 +17,7 @@ from etcray.cli.main import app, exit_code_of
 from etcray.cli.watch import go_quoted
 from etcray.client import Client
 from etcray.errors import OptionsError
-from etcray_bench.etcd import EtcdCluster, find_etcd
+from etcray_bench.etcd import EtcdCluster
 
 
 @pytest.fixture(scope="module")
@@ -44,8 +45,10 @@ def start(
         "PYTHONPATH": os.pathsep.join(path for path in sys.path if path),
     }
     etcray = [sys.executable, "-m", "etcray.cli"]
+    if program == "etcdctl" and shutil.which(program) is None:
+        pytest.skip("no etcdctl on PATH")
     return subprocess.Popen(
-        [*(etcray if program == "etcray" else [str(find_etcd().with_name("etcdctl"))]), *arguments],
+        [*(etcray if program == "etcray" else [program]), *arguments],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
