@@ -19,6 +19,8 @@ from etcray_bench.load import LoadResult, Progress, connection
 from etcray_bench.load.show import NOT_COMPILED, progress_text
 from tests.gateway.serving import ServingGateway
 
+pytestmark = pytest.mark.slow
+
 SHORT = ("--seconds", "1", "--warmup", "0.1", "--keys", "100", "--clients", "8")
 
 

@@ -189,6 +189,7 @@ def test_what_is_still_waiting_at_the_end_counts_with_the_time_that_it_waited() 
     assert (recorder.unstarted, sum(recorder.completions)) == (1, 1)
 
 
+@pytest.mark.slow
 def test_a_pause_of_the_server_is_in_every_latency_that_it_delayed(gateway: ServingGateway) -> None:
     """One client at 200/s; the server stops for a second. The client has one request under way then, which
     is all that a measurement from the sending notices: coordinated omission. The two hundred that should

@@ -66,6 +66,7 @@ def invent(client: Client) -> None:
     ],
 )
 @pytest.mark.parametrize("workload", ["put", "mixed"])
+@pytest.mark.slow
 def test_what_happens_behind_the_loads_back_fails_the_check(
     server: str, workload: str, tamper: Callable[[Client], object], found: str
 ) -> None:
@@ -216,6 +217,7 @@ def test_watchers_must_see_what_was_acknowledged_and_nothing_else() -> None:
 # --- faults ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_members_that_are_killed_are_tolerated_and_the_data_is_checked(tmp_path: Path) -> None:
     with EtcdCluster(tmp_path / "etcd") as cluster:
         load = Load(

@@ -13,6 +13,8 @@ from etcray_bench.load import WORKLOADS, Load, LoadResult, Progress, run_load
 from etcray_bench.load.keys import KeySpace
 from etcray_bench.load.workloads import YCSB_SHARES
 
+pytestmark = pytest.mark.slow
+
 
 def short_load(endpoint: str, workload: str, **options: object) -> Load:
     fields: dict[str, object] = {

@@ -15,6 +15,8 @@ import pytest
 from etcray_bench.etcd import EtcdCluster
 from tests.client import forking
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def running(etcd: EtcdCluster) -> Iterator[dict[str, subprocess.Popen[str]]]:

@@ -63,6 +63,7 @@ def test_a_lease_stands_for_its_id(store: Client) -> None:
         store.put("a", "1", lease="60")  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 def test_keep_alive_once_renews(store: Client) -> None:
     lease = store.lease(60)
     until(lambda: lease.time_to_live().ttl < 59)
@@ -88,6 +89,7 @@ def test_lease_id_can_be_chosen_once(store: Client) -> None:
         store.lease(9_000_000_001)
 
 
+@pytest.mark.slow
 def test_lease_in_the_background_outlives_its_ttl_until_the_client_closes(
     make_client: Maker, store: Client
 ) -> None:
@@ -130,6 +132,7 @@ def test_lost_session_is_said_everywhere(store: Client, caplog: pytest.LogCaptur
     assert any("is lost" in record.message for record in caplog.records)
 
 
+@pytest.mark.slow
 def test_servers_that_fall_silent_cost_the_session_before_its_ttl_is_over(
     make_client: Maker, private_etcd: EtcdCluster
 ) -> None:
@@ -146,6 +149,7 @@ def test_servers_that_fall_silent_cost_the_session_before_its_ttl_is_over(
         lose()
 
 
+@pytest.mark.slow
 def test_session_survives_the_death_of_the_member_it_talks_to(
     make_client: Maker, private_etcd: EtcdCluster
 ) -> None:

@@ -98,6 +98,7 @@ def dead(request: pytest.FixtureRequest) -> Iterator[list[str]]:
         yield endpoints[request.param]
 
 
+@pytest.mark.slow
 def test_dead_endpoints_are_skipped_for_reads_and_writes(
     make_client: Maker, etcd: EtcdCluster, dead: list[str]
 ) -> None:
@@ -107,11 +108,13 @@ def test_dead_endpoints_are_skipped_for_reads_and_writes(
     assert pair.mod_revision == revision
 
 
+@pytest.mark.slow
 def test_nobody_listening_leaves_a_write_undone(make_client: Maker, dead: list[str]) -> None:
     with pytest.raises(UnavailableError):
         make_client(dead, timeout=0.3).put("a", "1")
 
 
+@pytest.mark.slow
 def test_write_to_a_paused_server_is_not_answered(make_client: Maker, private_etcd: EtcdCluster) -> None:
     client = make_client(private_etcd.endpoints[:1])
     client.put("a", "1")
@@ -123,6 +126,7 @@ def test_write_to_a_paused_server_is_not_answered(make_client: Maker, private_et
         client.get("a")
 
 
+@pytest.mark.slow
 def test_client_moves_on_when_its_member_is_killed(make_client: Maker, private_etcd: EtcdCluster) -> None:
     client = make_client(private_etcd.endpoints)
     client.put("a", "1")
@@ -187,6 +191,7 @@ def test_write_whose_connection_breaks_is_sent_once(make_client: Maker, hang_up:
     assert hang_up.requests == 1
 
 
+@pytest.mark.slow
 def test_read_whose_connection_breaks_is_sent_again(make_client: Maker, hang_up: HangUp) -> None:
     with pytest.raises(UnavailableError):
         make_client(hang_up.endpoint, timeout=2.0).get("a")

@@ -180,6 +180,7 @@ def test_many_watches_each_see_their_own(store: Client) -> None:
         watch.cancel()
 
 
+@pytest.mark.slow
 def test_members_killed_and_restarted_cost_no_event_and_repeat_none(
     make_client: Maker, private_etcd: EtcdCluster
 ) -> None:

@@ -246,6 +246,7 @@ def test_watch_that_is_not_begun_says_what_is_wrong_with_it(
     assert type(raised.value) is kind
 
 
+@pytest.mark.slow
 def test_stream_that_cannot_succeed_ends_all_watches() -> None:
     hub, watch = started()
     assert hub.disconnected(Code.UNAUTHENTICATED, "etcdserver: invalid auth token", 1) == 0.0

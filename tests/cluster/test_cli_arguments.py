@@ -53,6 +53,7 @@ def test_options_that_exclude_each_other_are_usage_errors(arguments: list[str]) 
     assert exit_code_of(error) == 2
 
 
+@pytest.mark.slow
 def test_a_failed_operation_ends_with_1_and_says_what_to_do(tmp_path: Path) -> None:
     done = run_cli("status", "--name", "nowhere", run_directory=tmp_path)
     assert (done.returncode, done.stdout) == (1, "")
@@ -138,6 +139,7 @@ def test_arguments_that_are_not_utf8_pass_unchanged() -> None:
     assert (put.key, put.value) == (b"\xff\xfe", b"\xff\xfe")
 
 
+@pytest.mark.slow
 def test_a_cluster_that_does_not_run_is_told_with_what_to_do() -> None:
     done = subprocess.run(
         [

@@ -21,6 +21,8 @@ from etcray_bench.etcd import EtcdCluster
 from tests.cluster.test_cli_watch import lines, start
 from tests.etcd_tools import require_etcd, require_etcdctl
 
+pytestmark = pytest.mark.slow
+
 PASSWORD = "s3cret"
 ROOT = {"ETCRAY_USER": f"root:{PASSWORD}", "ETCDCTL_USER": f"root:{PASSWORD}"}
 

@@ -19,6 +19,8 @@ from etcray.client import Client
 from etcray.errors import OptionsError
 from etcray_bench.etcd import EtcdCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def solo_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:

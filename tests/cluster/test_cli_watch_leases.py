@@ -16,6 +16,8 @@ from etcray.client import Client, EtcrayError
 from etcray_bench.etcd import EtcdCluster
 from tests.cluster.test_cli_watch import interrupt, lines, start
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def lease_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:

@@ -21,6 +21,8 @@ from etcray.spec import ClientAuth, ClientTls
 from tests.gateway.serving import ServingGateway
 from tests.tls.authority import Authority
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 SECONDS_MAX = 240
 GO_MODULE: Final = "go.etcd.io/etcd/client/v3"

@@ -8,6 +8,8 @@ import pytest
 
 from tests.console.browser import Browser, PageError
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_wait_goes_on_in_the_next_document(browser: Browser, tmp_path: Path) -> None:
     file = tmp_path / "page.html"

@@ -5,12 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
+import pytest
+
 from etcray_bench.experiments import running
 from etcray_bench.report.comparison import cells, compare, in_order
 from etcray_bench.results.reading import read_source
 from etcray_bench.results.records import Sample, Variables
 from tests.console.browser import Page
 from tests.laboratory.synthetic import sample, write_run
+
+pytestmark = pytest.mark.slow
 
 POINTS: list[Variables] = [{"gateways": count, "workload": "put", "clients": 64} for count in (1, 2, 4)]
 

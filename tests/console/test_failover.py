@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from etcray import Client
 from tests.console.browser import Browser
 from tests.console.served import served_console
 from tests.operations.planning_supervisor import PlanningSupervisor
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_reader_goes_on_when_the_leader_dies(browser: Browser, tmp_path: Path) -> None:

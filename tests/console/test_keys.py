@@ -12,6 +12,8 @@ from tests.console.browser import Page
 from tests.gateway.serving import until
 from tests.metrics.served_cluster import ServedCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def client(cluster: ServedCluster) -> Iterator[Client]:

@@ -7,6 +7,8 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
 import etcray.gateway.console
 from etcray import Client
 from etcray.spec import ClientTls
@@ -14,6 +16,8 @@ from tests.console.browser import Browser
 from tests.gateway.serving import ServingGateway
 from tests.metrics.served_cluster import ServedCluster
 from tests.tls.authority import Authority
+
+pytestmark = pytest.mark.slow
 
 FILES = Path(etcray.gateway.console.__file__).parent / "static"
 BYTES_MAX = 300_000

@@ -11,6 +11,8 @@ from etcray import Client
 from tests.console.browser import Browser
 from tests.console.served import served_console
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:

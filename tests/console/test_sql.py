@@ -12,6 +12,8 @@ from tests.console.served import served_console
 from tests.history.endless import ENDLESS
 from tests.metrics.served_cluster import ServedCluster
 
+pytestmark = pytest.mark.slow
+
 PREFIX = "/etcray/console/queries/"
 
 

@@ -10,6 +10,8 @@ from etcray import Client
 from tests.console.browser import Page
 from tests.metrics.served_cluster import ServedCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def revisions(cluster: ServedCluster) -> Iterator[list[int]]:

@@ -7,9 +7,12 @@ import json
 from random import Random
 from typing import Any
 
+import pytest
 import yaml
 
 from tests.console.browser import Page
+
+pytestmark = pytest.mark.slow
 
 PIECES = (
     *(

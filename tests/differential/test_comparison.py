@@ -50,6 +50,7 @@ def forgetful() -> Iterator[Side]:
         yield side
 
 
+@pytest.mark.slow
 def test_a_lost_value_is_found_and_can_be_repeated(good: Side, forgetful: Side) -> None:
     difference = Comparison().generated(good, forgetful, seed=1, requests=3_000)
     assert difference is not None

@@ -110,6 +110,7 @@ def expected(request: RangeRequest, store: Streaming) -> Answer:
     return answer
 
 
+@pytest.mark.slow
 def test_merged_messages_are_the_answer_of_range(store: Streaming) -> None:
     succeeded = 0
     for request in ranges(12, store):

@@ -10,6 +10,7 @@ from tests.differential.recorded import ANSWERS, Recorded
 from tests.differential.users import UserGenerator
 
 
+@pytest.mark.slow
 def test_users_are_answered_as_by_etcd() -> None:
     oracle = Recorded(ANSWERS)
     comparison = Comparison(generator=UserGenerator)

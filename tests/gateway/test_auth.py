@@ -128,6 +128,7 @@ def test_a_watch_ends_when_its_permission_does(closed: tuple[ServingGateway, str
 
 
 @pytest.mark.parametrize("kind", ["simple", "jwt"])
+@pytest.mark.slow
 def test_a_watch_outlives_its_token(kind: str, tmp_path: Path) -> None:
     """ann's is of no use after she has a new password; ben loses his role, so all watches are looked at."""
     key = tmp_path / "key"

@@ -96,6 +96,7 @@ def test_nobody_reads_less_than_was_told_before_at_the_same_gateway() -> None:
     run(story())
 
 
+@pytest.mark.slow
 def test_a_request_outlives_a_standstill_of_the_machine() -> None:
     """It was on its way, and its time is over when the gateway goes on; but there was none."""
 

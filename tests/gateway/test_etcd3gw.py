@@ -124,6 +124,7 @@ def test_nobody_listening_is_told_as_usual() -> None:
     lost.session.close()
 
 
+@pytest.mark.slow
 def test_its_own_integration_tests_pass(shared_gateway: ServingGateway, tmp_path: Path) -> None:
     """They are in the package. All that they use of `oslotest`, which is not installed, is a base class."""
     package = tmp_path / "oslotest"

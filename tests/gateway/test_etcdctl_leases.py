@@ -63,6 +63,7 @@ def test_leases_live_and_end(program: Path, gateway: ServingGateway) -> None:
     assert "already expired" in ctl(program, gateway, "lease", "timetolive", lease)
 
 
+@pytest.mark.slow
 def test_keep_alive_goes_on(program: Path, gateway: ServingGateway) -> None:
     lease = ctl(program, gateway, "lease", "grant", "2").split()[1]
     with running(program, gateway, "lease", "keep-alive", lease) as process:

@@ -55,6 +55,7 @@ def delete(program: Path, gateway: ServingGateway, *arguments: str) -> None:
     assert run_etcdctl(program, gateway.address, "del", *arguments).returncode == 0
 
 
+@pytest.mark.slow
 def test_changes_are_shown_as_they_happen(program: Path, gateway: ServingGateway, tmp_path: Path) -> None:
     output = tmp_path / "output"
     put(gateway, "k0", b"before")
@@ -68,6 +69,7 @@ def test_changes_are_shown_as_they_happen(program: Path, gateway: ServingGateway
         )
 
 
+@pytest.mark.slow
 def test_history_is_shown_from_a_revision_on(program: Path, gateway: ServingGateway, tmp_path: Path) -> None:
     output = tmp_path / "output"
     for n in range(4):
@@ -92,6 +94,7 @@ def test_command_runs_for_every_event(program: Path, gateway: ServingGateway, tm
         until(lambda: output.read_text().endswith('"PUT"\n'))
 
 
+@pytest.mark.slow
 def test_interactive_watch_takes_several_keys(program: Path, gateway: ServingGateway, tmp_path: Path) -> None:
     output = tmp_path / "output"
     hub = gateway.server.watches.hub

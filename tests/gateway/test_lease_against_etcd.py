@@ -120,6 +120,7 @@ def compare(name: str, exchanges: list[Exchange]) -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.slow
 def test_one_history_of_leases_gives_the_same_answers(seed: int) -> None:
     rng = random.Random(seed)
     compare(f"leases_{seed}", [request(rng) for _ in range(REQUESTS)])

@@ -239,6 +239,7 @@ def _forget_sessions(sim: SimulatedCluster) -> None:
 
 @settings(max_examples=150, deadline=None)
 @given(st.randoms(use_true_random=False))
+@pytest.mark.slow
 def test_every_command_is_applied_once_under_any_schedule(rng: random.Random) -> None:
     """Leaders change, members die and come back, replies are lost, old copies are applied late."""
     sim = SimulatedCluster(rng)

@@ -24,6 +24,7 @@ def may_have_networks() -> bool:
         return False
 
 
+@pytest.mark.slow
 def test_connections_and_watches_of_a_vanished_machine_come_back() -> None:
     if not may_have_networks():
         pytest.skip("no network namespaces here")
@@ -47,6 +48,7 @@ def test_accepted_connections_are_probed(gateway: ServingGateway) -> None:
         assert {option: accepted.getsockopt(*option) for option in wanted} == wanted
 
 
+@pytest.mark.slow
 def test_client_that_does_not_read_for_long_gets_its_whole_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(vanished, "SILENT_SECONDS", 0.2)
     monkeypatch.setattr(vanished, "LOOK_SECONDS", 0.02)

@@ -57,6 +57,7 @@ def test_it_holds_every_change_over_leader_changes_and_restarts(tmp_path: Path, 
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_compactions_while_it_is_away_or_slow_lose_nothing(tmp_path: Path, seed: int) -> None:
     """Whatever members do meanwhile: they are defragmented, restarted, and lead in turn."""
     choices = random.Random(seed)

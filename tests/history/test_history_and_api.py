@@ -9,6 +9,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import pytest
+
 from etcray.history.service import HistoryService
 from etcray.member.api import Outcome, ReadReply, ReadRequest, encode
 from etcray_storage.commands import Batch, CommandKind, ReadKind
@@ -144,6 +146,7 @@ def followed(service: HistoryService, revision: int) -> None:
     wait_for(lambda: service.status().revision >= revision or None, f"revision {revision} in the history")
 
 
+@pytest.mark.slow
 def test_the_history_agrees_with_the_api_and_the_clock_at_any_revision(tmp_path: Path, is_long: bool) -> None:
     revisions = REVISIONS if is_long else REVISIONS_OF_A_SAMPLE
     chosen = random.Random(3)

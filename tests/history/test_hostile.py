@@ -16,6 +16,8 @@ from etcray_storage.history.store import HistoryStore
 from tests.history.hostile import Hostile, corpus
 from tests.history.model import Model, open_store, rows_of
 
+pytestmark = pytest.mark.slow
+
 CORPUS = corpus()
 GROUPS = list(dict.fromkeys(hostile.group for hostile in CORPUS))
 COSTLY = ("length", "slow", "huge")

@@ -278,6 +278,7 @@ def test_a_gateway_that_is_gone_is_passed_over(gateway: ServingGateway) -> None:
         client.sql("SELECT 1")
 
 
+@pytest.mark.slow
 def test_a_cancelled_task_cancels_the_query(gateway: ServingGateway, history: HistoryService) -> None:
     async def run() -> None:
         async with AsyncClient(gateway.address) as client:

@@ -14,6 +14,8 @@ from etcray_storage.history import parts, store
 from etcray_storage.history.rows import HistoryBatch
 from tests.history.model import Row, ask, open_store, rows_table
 
+pytestmark = pytest.mark.slow
+
 REVISIONS = 20_000
 VALUE_BYTES = 4_000
 

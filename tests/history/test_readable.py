@@ -115,6 +115,7 @@ def test_there_are_200_questions() -> None:
 
 @pytest.mark.sample(25)
 @pytest.mark.parametrize("sql", STATEMENTS)
+@pytest.mark.slow
 def test_nothing_tells_of_a_key_that_a_user_may_not_read(stores: Both, sql: str) -> None:
     first, second = (
         ask(store, sql, readable=READABLE, leases=leases_of(secrets))
@@ -123,6 +124,7 @@ def test_nothing_tells_of_a_key_that_a_user_may_not_read(stores: Both, sql: str)
     assert told(first) == told(second)
 
 
+@pytest.mark.slow
 def test_the_questions_tell_much_to_who_may_read_all(stores: Both) -> None:
     asked = STATEMENTS[::9]
     answers = [

@@ -69,6 +69,7 @@ def test_the_oldest_go_when_all_are_larger_than_they_may_be(tmp_path: Path) -> N
     assert bytes_max / 4 < size < 2 * bytes_max
 
 
+@pytest.mark.slow
 def test_a_gateway_tells_the_history_and_root_asks_in_sql(tmp_path: Path) -> None:
     troubles: list[str] = []
     notes = RequestNotes("gateway0", lambda _event, **fields: troubles.append(str(fields)))
@@ -102,6 +103,7 @@ def test_a_gateway_tells_the_history_and_root_asks_in_sql(tmp_path: Path) -> Non
     assert not troubles
 
 
+@pytest.mark.slow
 def test_files_of_requests_can_be_asked_and_outlive_the_audit(tmp_path: Path) -> None:
     with LocalCluster(tmp_path / "members", nodes=1) as cluster:
         with serving_history(cluster, tmp_path / "history", audit_bytes=1 << 20) as service:

@@ -246,6 +246,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[HistorySt
 
 
 @pytest.mark.parametrize("sql", READS)
+@pytest.mark.slow
 def test_a_worker_answers_queries(served: tuple[HistoryStore, QueryPool], sql: str) -> None:
     store, pool = served
     snapshot = store.snapshot()

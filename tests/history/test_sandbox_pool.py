@@ -22,6 +22,8 @@ from etcray_storage.limits import HISTORY_QUERIES_WAITING_MAX
 from tests.history.endless import ENDLESS
 from tests.history.model import Model, open_store, rows_of
 
+pytestmark = pytest.mark.slow
+
 DEAF = "SELECT repeat('x', 1000000000) || repeat('y', 1000000000)"
 """One call that runs for seconds, or longer, and looks at nothing meanwhile."""
 

@@ -38,6 +38,7 @@ def service(
         yield opened
 
 
+@pytest.mark.slow
 def test_a_fresh_query_sees_every_write_that_was_answered_before_it(
     service: HistoryService, workload: Workload
 ) -> None:
@@ -144,6 +145,7 @@ def test_a_directory_that_cannot_be_had_is_an_operating_error(tmp_path: Path, cl
         pass
 
 
+@pytest.mark.slow
 def test_without_a_leader_only_stale_queries_are_answered(tmp_path: Path) -> None:
     with (
         LocalCluster(tmp_path / "members", nodes=3) as cluster,
@@ -177,6 +179,7 @@ def test_without_a_leader_only_stale_queries_are_answered(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("damage", ["tail", "manifest", "everything"])
+@pytest.mark.slow
 def test_a_damaged_store_is_filled_again_from_the_members(tmp_path: Path, damage: str) -> None:
     directory = tmp_path / "history"
     query = (
@@ -241,6 +244,7 @@ def test_the_status_tells_how_far_it_is(
     assert status.query_count > 0
 
 
+@pytest.mark.slow
 def test_writers_and_readers_at_once_never_see_less_than_they_wrote(tmp_path: Path) -> None:
     with (
         LocalCluster(tmp_path / "members", nodes=3) as cluster,

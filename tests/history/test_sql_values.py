@@ -161,6 +161,7 @@ def test_there_is_a_value_of_every_type() -> None:
 
 
 @pytest.mark.parametrize("sql", VALUES)
+@pytest.mark.slow
 def test_each_value_comes_right_in_each_form_and_spoils_no_other(
     store: HistoryStore, sql: str, tmp_path: Path
 ) -> None:

@@ -20,6 +20,8 @@ from etcray_storage.history.rows import Compaction
 from tests.history.model import Model, all_rows, expected_rows, open_store, states_of
 from tests.storage.images import Images
 
+pytestmark = pytest.mark.slow
+
 CHILD = """
 import random, sys
 from pathlib import Path

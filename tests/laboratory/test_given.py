@@ -11,6 +11,8 @@ from etcray_bench.etcd import EtcdCluster
 from etcray_bench.experiments.commands import experiment_app
 from etcray_bench.results.reading import read_runs
 
+pytestmark = pytest.mark.slow
+
 
 def versus(results, *words):
     quick = ["--quick", "--seconds=0.3", "--warmup-seconds=0", "--repetitions=1", f"--results={results}"]

@@ -20,6 +20,8 @@ from etcray_bench.results.reading import read_source
 from etcray_bench.results.records import PLACES, Event, Variables
 from tests.laboratory.synthetic import killed, point, sample, write_run
 
+pytestmark = pytest.mark.slow
+
 SVG = "{http://www.w3.org/2000/svg}"
 
 

@@ -75,6 +75,7 @@ def test_what_is_no_event_is_passed_over() -> None:
         max_size=4,
     )
 )
+@pytest.mark.slow
 def test_any_text_comes_back(fields: dict[str, str | int | float]) -> None:
     line = f"2026-12-20T10:15:01.123Z member1 {event_log.described('event', fields)}"
     event = parse(line)

@@ -77,6 +77,7 @@ def test_members_that_come_and_go(tmp_path: Path) -> None:
     assert [event for event in by_m1 if event in order] == order
 
 
+@pytest.mark.slow
 def test_an_alarm_begins_and_ends_and_is_no_news_after_a_restart(tmp_path: Path) -> None:
     with LocalCluster(tmp_path) as cluster:
         short = cluster.spec.members[1]

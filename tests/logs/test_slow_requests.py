@@ -7,6 +7,7 @@ import random
 from typing import Any
 
 import msgspec
+import pytest
 
 from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.gateway.dispatch.slow_requests import SLOW_REQUEST_SECONDS, Oldest, look
@@ -77,6 +78,7 @@ class SilentMember(LocalMember):
         return request
 
 
+@pytest.mark.slow
 def test_the_dispatcher_notes_slow_requests_and_those_without_an_answer() -> None:
     noted: Noted = []
 

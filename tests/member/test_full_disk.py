@@ -21,6 +21,8 @@ from tests.member.local_cluster import make_spec, put_batch, range_request, valu
 from tests.member.member_process import MemberProcess
 from tests.storage.small_disk import fill, small_disk
 
+pytestmark = pytest.mark.slow
+
 SESSION = 51
 
 

@@ -121,6 +121,7 @@ class SteppedCluster(LocalCluster):
             opened(self.leader()).replica.leases.do_round()
 
 
+@pytest.mark.slow
 def test_a_lease_that_is_not_renewed_ends_on_all_members_with_its_keys(tmp_path: Path) -> None:
     with LocalCluster(tmp_path) as cluster:
         client = Client(cluster)
@@ -216,6 +217,7 @@ def test_a_renewed_lease_lives_its_whole_ttl_although_a_checkpoint_said_less(tmp
         client.wait_until_ended(1)
 
 
+@pytest.mark.slow
 def test_an_isolated_leader_does_not_end_a_lease_that_is_renewed_at_the_new_one(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, timing=Timing(heartbeat_ms=50, election_ms=1500)) as cluster:
         cluster.campaign(cluster.spec.members[0].id)
@@ -267,6 +269,7 @@ def test_leases_are_there_after_all_members_were_stopped(tmp_path: Path) -> None
         assert (found.grantedTTL, list(found.keys)) == (600, [b"b"])
 
 
+@pytest.mark.slow
 def test_over_twenty_leader_changes_no_lease_ends_early_and_none_lives_forever(tmp_path: Path) -> None:
     with SteppedCluster(tmp_path) as cluster:
         client = Client(cluster)
@@ -287,6 +290,7 @@ def test_over_twenty_leader_changes_no_lease_ends_early_and_none_lives_forever(t
         assert cluster.wait_until_equal() == {}
 
 
+@pytest.mark.slow
 def test_over_twenty_leader_changes_a_lease_lives_no_longer_than_is_stated(tmp_path: Path) -> None:
     """The bound of `lessor`, on real members: leaders change every half of a TTL."""
     ttl_seconds = 2
@@ -329,6 +333,7 @@ def collector_of_a_member() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("collector_of_a_member")
+@pytest.mark.slow
 def test_ten_thousand_leases_that_end_together_cost_no_election(tmp_path: Path) -> None:
     # With the timers of real clusters: the other tests' are shorter than a busy process may pause, and
     # here three members share one.

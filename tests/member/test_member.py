@@ -96,6 +96,7 @@ def test_everything_is_there_after_all_members_were_stopped(tmp_path: Path) -> N
         assert cluster.leader().status().revision == revision
 
 
+@pytest.mark.slow
 def test_writers_over_leader_changes_lose_nothing_and_apply_nothing_twice(tmp_path: Path) -> None:
     with LocalCluster(tmp_path) as cluster:
         cluster.open_session(SESSION)
@@ -156,6 +157,7 @@ def test_a_lost_reply_is_made_up_for(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("stop_first", [False, True], ids=["cut off", "stopped"])
+@pytest.mark.slow
 def test_a_member_that_lags_behind_the_log_is_brought_back_by_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stop_first: bool
 ) -> None:

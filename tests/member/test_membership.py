@@ -90,6 +90,7 @@ def voters(*ids: MemberId) -> Membership:
     return Membership(voters=tuple(sorted(ids)))
 
 
+@pytest.mark.slow
 def test_a_cluster_grows_from_one_to_three_to_five_and_shrinks_again_under_writes(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, nodes=1, timing=CALM) as cluster:
         first = cluster.spec.members[0].id
@@ -177,6 +178,7 @@ def test_a_learner_gets_everything_and_does_not_count(tmp_path: Path) -> None:
         assert cluster.wait_until_equal() == {b"key": b"other"}
 
 
+@pytest.mark.slow
 def test_changes_that_would_endanger_the_quorum_are_refused(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, timing=CALM) as cluster:
         leader = cluster.leader().spec.id
@@ -270,6 +272,7 @@ def test_transfers_under_writes_lose_nothing(tmp_path: Path) -> None:
             assert cluster.leader().spec.id == target
 
 
+@pytest.mark.slow
 def test_a_transfer_to_nobody_or_to_a_silent_member_leaves_the_leader(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, timing=CALM) as cluster:
         leader = cluster.leader()

@@ -87,6 +87,7 @@ def test_a_member_whose_files_somebody_reads_opens_when_he_is_gone(tmp_path: Pat
         assert cluster.get(b"key") == b"value"
 
 
+@pytest.mark.slow
 def test_a_running_member_finds_damage_by_itself_and_ends(tmp_path: Path) -> None:
     spec = make_spec(tmp_path, 1, Timing(heartbeat_ms=30, election_ms=100))
     directory = tmp_path / "m1"

@@ -68,6 +68,7 @@ def test_a_member_without_a_leader_serves_no_older_state_than_before(tmp_path: P
 
 @pytest.mark.parametrize("further", [0, 50])
 @pytest.mark.parametrize("knows_the_term", [True, False])
+@pytest.mark.slow
 def test_tables_with_an_entry_that_the_log_does_not_have_begin_it_anew(
     tmp_path: Path, further: int, knows_the_term: bool
 ) -> None:

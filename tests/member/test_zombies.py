@@ -114,6 +114,7 @@ def test_a_stopped_process_keeps_its_directory_until_it_is_killed(tmp_path: Path
         wait_for(lambda: third.status().revision == 2 or None, "what was answered before")
 
 
+@pytest.mark.slow
 def test_a_leader_that_sleeps_through_its_replacement_wakes_up_to_no_effect(tmp_path: Path) -> None:
     with processes(tmp_path, 3) as cluster:
         cluster.put(b"key", b"old")

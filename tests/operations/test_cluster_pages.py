@@ -45,6 +45,7 @@ def test_one_look_has_members_gateways_and_who_leads(
     assert [one["is_this"] for one in seen["gateways"]] == [True]
 
 
+@pytest.mark.slow
 def test_who_follows_sees_what_happens_in_a_second_and_in_the_logs(
     cluster: ServedCluster, supervisor: PlanningSupervisor, tmp_path: Path
 ) -> None:
@@ -112,6 +113,7 @@ def test_a_change_is_said_before_and_while_it_is_made(
     assert lines[-1] == {"done": True}
 
 
+@pytest.mark.slow
 def test_changes_whose_clients_have_left_count(
     cluster: ServedCluster, supervisor: PlanningSupervisor
 ) -> None:

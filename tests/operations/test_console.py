@@ -27,6 +27,7 @@ def page(
     assert not page.errors
 
 
+@pytest.mark.slow
 def test_what_happens_is_seen(page: Page, cluster: ServedCluster, tmp_path: Path) -> None:
     leader = cluster.leader().spec.name
     page.wait(f"[...document.querySelectorAll('tr')].some(tr => /^{leader}\\s+leader/.test(tr.innerText))")
@@ -40,6 +41,7 @@ def test_what_happens_is_seen(page: Page, cluster: ServedCluster, tmp_path: Path
     page.wait_for_text("put, end to end")
 
 
+@pytest.mark.slow
 def test_a_member_is_replaced_once_the_reader_knows_what_it_means(
     page: Page, cluster: ServedCluster, supervisor: PlanningSupervisor
 ) -> None:
@@ -52,6 +54,7 @@ def test_a_member_is_replaced_once_the_reader_knows_what_it_means(
     assert supervisor.goals == [Replace(old.id, "member4")]
 
 
+@pytest.mark.slow
 def test_what_cannot_be_is_said_before(page: Page, supervisor: PlanningSupervisor) -> None:
     page.click("button", "Add a member")
     page.type("a b", "dialog input")

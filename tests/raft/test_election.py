@@ -430,6 +430,7 @@ def leaderless_seconds(size: int, seed: int) -> float:
 
 
 @pytest.mark.parametrize("size", [3, 4, 5, 7])
+@pytest.mark.slow
 def test_a_dead_leaders_last_words_make_nobody_wait_for_a_timeout(size: int) -> None:
     """Who still believes in the leader says nothing to a candidate, and its log may grow meanwhile. More than
     two survivors may split their votes."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from itertools import combinations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -151,6 +152,7 @@ def test_messages_survive_the_wire(batch: list[Message]) -> None:
 
 @settings(max_examples=300)
 @given(st.lists(messages, min_size=1, max_size=8), st.booleans(), st.integers(0, 3))
+@pytest.mark.slow
 def test_nothing_that_a_peer_sends_stops_a_member(batch: list[Message], leads: bool, rounds: int) -> None:
     """F7: absurd terms, indexes far ahead, gaps, contradictions: no assertion, and all invariants."""
     cluster = Cluster()

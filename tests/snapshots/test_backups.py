@@ -23,6 +23,8 @@ from etcray_storage.errors import StorageFullError
 from etcray_storage.limits import DISK_FREE_LOW_BYTES
 from tests.member.local_cluster import LocalCluster, put_batch, wait_for
 
+pytestmark = pytest.mark.slow
+
 SESSION = 9
 
 

@@ -143,6 +143,7 @@ def test_one_whole_meta_page_is_enough(tmp_path: Path, whole: bytes, damaged: in
     assert len(read(path)[b"key"]) == 400
 
 
+@pytest.mark.slow
 def test_random_damage_is_noticed_or_changes_values_only(tmp_path: Path, whole: bytes, is_long: bool) -> None:
     """A database without a checksum says nothing of its values. But no damage ends in another error, in an
     endless loop, or in keys that are out of order."""

@@ -53,6 +53,7 @@ def raise_alarm(store: Endpoint) -> None:
 
 
 @each_tool()
+@pytest.mark.slow
 def test_snapshots_and_databases_of_every_release(tmp_path: Path, tool: Tool) -> None:
     """The same keys at every revision, the same leases, the same alarms; and what is written from there is
     restored by the same release again."""
@@ -193,6 +194,7 @@ def test_what_is_wrong_is_said_in_a_sentence(tmp_path: Path) -> None:
 
 
 @each_tool()
+@pytest.mark.slow
 def test_users_roles_and_passwords_go_there_and_back(tmp_path: Path, tool: Tool) -> None:
     with (
         EtcdCluster(tmp_path / "etcd", members=1, binary=tool.etcd) as etcd,

@@ -83,6 +83,7 @@ def test_below_the_compact_revision_there_is_no_hash_but_at_it(tables: Tables) -
         {"sub": 7},
     ],
 )
+@pytest.mark.slow
 def test_every_column_counts(tmp_path: Path, change: dict[str, object]) -> None:
     row = put(2, b"key")
     hashes = set()
@@ -118,6 +119,7 @@ def test_deletion_at_the_revision_counts_and_before_it_does_not(tmp_path: Path) 
     assert found["with"][1] == found["without"][1]
 
 
+@pytest.mark.slow
 def test_revision_keeps_its_hash_when_it_is_compacted(tables: Tables) -> None:
     """Also after a rewrite."""
     rows = [put(2, b"a"), put(3, b"b"), delete(4, b"a"), put(5, b"b", version=2), put(6, b"c")]
@@ -135,6 +137,7 @@ def test_revision_keeps_its_hash_when_it_is_compacted(tables: Tables) -> None:
 
 @settings(max_examples=5, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(seed=st.integers(0, 10_000), data=st.data())
+@pytest.mark.slow
 def test_members_that_write_and_drop_at_different_times_have_equal_hashes(
     tmp_path_factory: pytest.TempPathFactory, seed: int, data: st.DataObject
 ) -> None:

@@ -21,6 +21,8 @@ from etcray_storage.mvcc.rows import Point, RevisionRow
 from etcray_storage.mvcc.tables import Tables
 from tests.storage.tables_model import flush, install_snapshot, pair_of, put, read_current, read_history
 
+pytestmark = pytest.mark.slow
+
 MEMORY_MIB = 16
 
 

@@ -30,6 +30,8 @@ from etcray_storage.syncing import sync_directory, sync_file
 from tests.storage.images import Images
 from tests.storage.tables_model import Model, install_snapshot, names, puts, read_history
 
+pytestmark = pytest.mark.slow
+
 CHILD = """
 import sys
 from pathlib import Path

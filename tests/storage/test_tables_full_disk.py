@@ -67,6 +67,7 @@ def test_a_snapshot_without_room_leaves_nothing_behind(tables: Tables, disk: Pat
 
 
 @pytest.mark.parametrize("work", ["checkpoint", "rewrite"])
+@pytest.mark.slow
 def test_a_disk_that_fills_up_in_the_middle_ends_nothing(
     tables: Tables, disk: Path, monkeypatch: pytest.MonkeyPatch, work: str
 ) -> None:
@@ -81,6 +82,7 @@ def test_a_disk_that_fills_up_in_the_middle_ends_nothing(
     check_that_all_goes_on(tables, disk)
 
 
+@pytest.mark.slow
 def test_reads_go_on_while_a_checkpoint_finds_no_room(
     tables: Tables, disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

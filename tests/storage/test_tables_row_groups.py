@@ -26,6 +26,7 @@ def write(tables: Tables, rows: int) -> None:
 
 @pytest.mark.parametrize("is_killed", [False, True], ids=["closed", "killed"])
 @pytest.mark.parametrize("rows", [FLUSH_ROWS + 1, ROW_GROUP_ROWS + FLUSH_ROWS + 1])
+@pytest.mark.slow
 def test_flushes_go_on_behind_larger_row_groups(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rows: int, is_killed: bool
 ) -> None:

@@ -54,6 +54,7 @@ def test_a_client_keeps_its_certificates_when_it_is_sent_elsewhere(
 
 
 @pytest.mark.parametrize("release", WITH_ETCDCTL, ids=lambda release: release.version)
+@pytest.mark.slow
 def test_etcdctl_with_a_certificate(
     release: Distribution, closed: ServingGateway, ca: str, client: Identity
 ) -> None:
@@ -97,6 +98,7 @@ def test_what_is_spoken_is_agreed_upon_first(secure: ServingGateway, ca: str, pr
         assert connection.selected_alpn_protocol() == protocol
 
 
+@pytest.mark.slow
 def test_a_crowd_of_handshakes_holds_up_nobody(
     secure: ServingGateway, ca: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -178,6 +178,7 @@ def run(address: str, steps: list[tuple[str, Any]], compact_at: int | None) -> d
 
 
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.slow
 def test_watchers_are_told_what_etcd_tells_them(seed: int) -> None:
     steps = script(random.Random(seed))
     compact_at = 25 if seed % 2 else None

@@ -62,6 +62,7 @@ class Past:
 
 @settings(max_examples=6, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(seed=st.integers(0, 2**32))
+@pytest.mark.slow
 def test_past_is_complete_in_order_and_with_previous_pairs(
     tmp_path_factory: pytest.TempPathFactory, seed: int
 ) -> None:

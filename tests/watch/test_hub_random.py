@@ -228,6 +228,7 @@ class World:
 @pytest.mark.parametrize("small", [False, True], ids=["normal limits", "tiny limits"])
 @settings(max_examples=100, deadline=None)
 @given(seed=st.integers(0, 2**32))
+@pytest.mark.slow
 def test_every_watcher_gets_everything_once_in_order(seed: int, small: bool) -> None:
     with pytest.MonkeyPatch.context() as patch:
         if small:
