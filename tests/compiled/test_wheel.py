@@ -148,7 +148,7 @@ def test_compiled_modules_pass_the_tests_of_the_sources(installed: Path, is_long
         "-p",
         "no:cacheprovider",
         "-m",
-        "not cluster" if is_long else "ring1",
+        "not cluster",
         *tests,
     ]
     done = subprocess.run(

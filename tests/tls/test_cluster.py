@@ -12,7 +12,7 @@ from etcray.authority import found
 from etcray.client import UnavailableError
 from etcray.launching import run_file
 from etcray.launching.client_tls import ClientTlsOptions
-from etcray.launching.ray_connection import OPEN_DIRECTORY
+from etcray.launching.ray_directory import OPEN_DIRECTORY
 from tests.etcd_tools import distributions, run_etcdctl
 
 
