@@ -157,4 +157,4 @@ def test_a_cluster_that_does_not_run_is_told_with_what_to_do() -> None:
         text=True,
     )
     assert done.returncode == 1
-    assert "Start one with `etcray up`" in done.stderr
+    assert "`etcray up` starts one" in done.stderr

@@ -77,7 +77,7 @@ def test_members_are_listed_as_started_with_where_they_serve(whole: Cluster, ctl
     assert members[f"{status.leader:x}"][3] == f"http://{whole.endpoints[0]}"
     lines = [line.split(", ") for line in ctl.ok("endpoint", "status", "--cluster").splitlines()]
     assert {line[1]: line[0] for line in lines} == {member: found[3] for member, found in members.items()}
-    assert [line[4] for line in lines].count("true") == 1
+    assert [cell for line in lines for cell in line].count("true") == 1, "one leader, and no learner"
     assert ctl.ok("endpoint", "health", "--cluster").count("is healthy") == 3
 
 
