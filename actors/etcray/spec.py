@@ -206,6 +206,8 @@ class Upkeep(msgspec.Struct, frozen=True, kw_only=True):
     """or all but so many revisions."""
     prefix_quotas: tuple[tuple[str, int], ...] = ()
     """Prefixes, and the bytes that the keys below each may take with their values; in order."""
+    cluster_version: int = 1
+    """The leader raises the cluster version to this, once all members support it."""
 
 
 NO_UPKEEP: Final = Upkeep()

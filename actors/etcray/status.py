@@ -177,6 +177,10 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """For a member that is to be added: one that no member has or had."""
     transport: str = "direct"
     """What carries messages between the actors: `ray` or `direct`."""
+    cluster_version: int = 1
+    """Which commands and file formats are in use; see `etcray_storage.versions`."""
+    supported_version: int = 1
+    """The highest that all members support."""
     tuning: Tuning = Tuning()
     client_tls: ClientTls | None = None
     """None: clients speak without."""

@@ -14,7 +14,7 @@ Layers, from the disk up
 - `bbolt`: etcd's snapshot format.
 - `commands`, `types`, `errors`, `file_errors`, `limits`, `wire`, `proto`: shared definitions. `progress`
   reports the progress of long jobs, `giving_way` yields the GIL during them, and `histogram` records
-  durations.
+  durations. `versions` says which commands and formats each cluster version has.
 
 `recover` turns one member's directory into a one-member cluster after the loss of a quorum. `compiled` tells
 whether this installation has the compiled modules. `child_environment` is what child processes inherit.

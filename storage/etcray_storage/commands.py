@@ -72,6 +72,8 @@ class CommandKind(IntEnum):
     """A `ByUser` around a change of members: consensus has to know these without a look inside."""
     PREFIX_QUOTAS = 29
     """A `PrefixQuotas`, from the leader itself."""
+    CLUSTER_VERSION = 30
+    """A number, from the leader itself: see `versions`, where every later command needs a row."""
 
 
 RECONFIGURATIONS: Final = frozenset(
@@ -421,6 +423,8 @@ encode_auth = msgspec.msgpack.Encoder().encode
 decode_by_user = msgspec.msgpack.Decoder(ByUser).decode
 decode_auth_enable = msgspec.msgpack.Decoder(AuthEnable).decode
 encode_prefix_quotas = msgspec.msgpack.Encoder().encode
+encode_cluster_version = msgspec.msgpack.Encoder().encode
+decode_cluster_version = msgspec.msgpack.Decoder(int).decode
 decode_prefix_quotas = msgspec.msgpack.Decoder(PrefixQuotas).decode
 decode_credentials = msgspec.msgpack.Decoder(Credentials).decode
 decode_question = msgspec.msgpack.Decoder(Question).decode

@@ -9,9 +9,10 @@ from typing import Final
 from etcray.errors import OptionsError
 from etcray.quantities import OFF, Limit, parse_bytes, parse_count, settled
 from etcray.spec import Upkeep
+from etcray_storage import versions
 from etcray_storage.limits import MIB
 
-OF_NEW_CLUSTER: Final = Upkeep(quota_bytes=2048 * MIB)
+OF_NEW_CLUSTER: Final = Upkeep(quota_bytes=2048 * MIB, cluster_version=versions.NEWEST)
 """As in etcd."""
 QUOTA_BYTES_MIN: Final = 16 * MIB
 """An empty store takes some itself."""

@@ -39,11 +39,11 @@ effects, `peers`, `peer_links`, `envelope` and `exchange` carry messages, `fence
 applies, `calls` are what gateways ask and `waiters` how a call waits, `reconfiguration` has the rules for
 changes of members, `renewals` asks who may renew, `reports` and `alarms` what members say of themselves and
 what comes of it (a full disk, a state that differs), `disk_use` what fills a disk, `compactor` when old
-revisions go; the leader sees to both by `own_commands`. `snapshots` brings a lagging member back, `lessor`
-and `leases` end leases, `event_ring`, `history` and `watching` have events for watchers, `row_feed` all
-revisions for the history actor, `backups` makes files of etcd's, `counts` copies what was counted,
-`token_table` knows which auth tokens are in use, `api` says what may be asked, `actor` is the Ray shell,
-`serving` the table of its methods.
+revisions go; `cluster_version` when new commands may be used; the leader sees to these by `own_commands`.
+`snapshots` brings a lagging member back, `lessor` and `leases` end leases, `event_ring`, `history` and
+`watching` have events for watchers, `row_feed` all revisions for the history actor, `backups` makes files of
+etcd's, `counts` copies what was counted, `token_table` knows which auth tokens are in use, `api` says what
+may be asked, `actor` is the Ray shell, `serving` the table of its methods.
 
 What it leaves out
 ------------------

@@ -10,6 +10,7 @@ import msgspec
 
 from etcray.protocol.counts import MemberCounts
 from etcray.transport.addresses import StreamAddress
+from etcray_storage import versions
 from etcray_storage.commands import BatchAnswer, By
 from etcray_storage.machine.members import ListedMember as ClusterMember
 from etcray_storage.progress import Progress
@@ -353,6 +354,9 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Where it listens, if members and gateways talk by streams."""
     counts: MemberCounts | None = None
     """None before it is open."""
+    cluster_version: int = versions.FIRST
+    """As applied by this member; see `versions`."""
+    supported_version: int = versions.FIRST
     disk_use: dict[str, int] = {}
     """Bytes on its disk by what takes them; empty while the disk has much free space. See `disk_use`."""
 

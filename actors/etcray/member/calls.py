@@ -21,6 +21,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from etcray.member import cluster_version
 from etcray.member.api import (
     SLOW_CALL_SECONDS,
     KeepAliveReply,
@@ -51,6 +52,7 @@ from etcray_storage.commands import (
     Payload,
     ReadKind,
     decode_batch,
+    encode_batch,
     encode_payload,
     inner_kinds,
     is_reconfiguration,
@@ -122,6 +124,9 @@ class Calls:
         """
         batch = decode_batch(encoded_batch)
         batch_id = (batch.session, batch.sequence)
+        refused = cluster_version.too_new(batch, self._applier.machine.cluster_version)
+        if refused:
+            return (yield from self._propose_without(batch, refused, settles))
         if len(batch.kinds) == 1 and is_reconfiguration(batch):
             refusal = yield from self._examine(batch)
             if refusal is not None:
@@ -129,6 +134,15 @@ class Calls:
             return (yield from self._propose(batch_id, encoded_batch, EntryKind.MEMBERSHIP, False))
         del batch  # while its requests are in the processor's cache
         return (yield from self._propose(batch_id, encoded_batch, EntryKind.COMMANDS, settles))
+
+    def _propose_without(self, batch: Batch, refused: list[int], settles: bool) -> Steps[ProposeReply]:
+        """Commands that not every member knows never enter the log."""
+        encoded = encode_batch(cluster_version.without(batch, refused))
+        batch_id = (batch.session, batch.sequence)
+        reply = yield from self._propose(batch_id, encoded, EntryKind.COMMANDS, settles)
+        if reply.answer is None:
+            return reply
+        return self._propose_reply(reply.outcome, answer=cluster_version.refusing(reply.answer, refused))
 
     def _propose(
         self, batch_id: BatchId, encoded_batch: bytes, kind: EntryKind, settles: bool

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from etcray.raft.messages import Message
+from etcray_storage import versions
 from etcray_storage.types import ClusterId, Incarnation, Index, MemberId, SnapshotMeta
 
 NO_HASH: Final = 0
@@ -35,6 +36,8 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What may still be written to its disk."""
     removed: bool = False
     """In a return value: the caller was removed from the cluster, for ever."""
+    version: int = versions.FIRST
+    """The newest cluster version that the sender supports."""
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from etcray.member.envelope import Envelope, SnapshotChunk, encode
 from etcray.raft.messages import Message
+from etcray_storage import versions
 from etcray_storage.types import ClusterId, Incarnation, Index, MemberId
 
 
@@ -72,5 +73,6 @@ class Fence:
                 messages,
                 *self._wellbeing(),
                 removed,
+                versions.NEWEST,
             )
         )

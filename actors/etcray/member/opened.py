@@ -31,6 +31,7 @@ from etcray.member.watching import WatchServer
 from etcray.raft.config import RaftConfig
 from etcray.spec import ClusterSpec, MemberSpec
 from etcray.tick_clock import TickClock, wall_ms
+from etcray_storage import versions
 from etcray_storage.data_directory import DataDirectory
 from etcray_storage.disk_space import Ballast
 from etcray_storage.errors import OperatingError, StorageCorruptError, StorageFullError
@@ -428,6 +429,8 @@ class OpenMember:
             ready=ready,
             opening=None if ready else self._opening.progress,
             counts=count(self),
+            cluster_version=machine.cluster_version,
+            supported_version=versions.NEWEST,
         )
 
     def hand_over(self) -> None:

@@ -23,6 +23,7 @@ from itertools import count
 from etcray.member.alarms import AlarmKeeper
 from etcray.member.applier import Applier
 from etcray.member.calls import Calls
+from etcray.member.cluster_version import PeerVersions
 from etcray.member.compactor import Compactor
 from etcray.member.driver import Driver, RecordWriter
 from etcray.member.envelope import Envelope
@@ -38,7 +39,7 @@ from etcray.raft.messages import Message
 from etcray.raft.raft import Raft
 from etcray.raft.ready import SnapshotWanted, SoftState
 from etcray.spec import NO_UPKEEP, Upkeep
-from etcray_storage.commands import CommandKind, PrefixQuotas, encode_prefix_quotas
+from etcray_storage.commands import CommandKind, PrefixQuotas, encode_cluster_version, encode_prefix_quotas
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.rows import ValueReader
 from etcray_storage.proto.rpc_pb2 import CompactionRequest
@@ -109,6 +110,7 @@ class Replica:
         self.hashes = StateHashes()
         self.hashes.applied(machine.applied_index, machine.state_hash)
         self.reports = PeerReports(self.hashes)
+        self._versions = PeerVersions()
         self._told_removed = False
         self._clock = clock = surroundings.clock
         on_failure = surroundings.on_failure
@@ -211,6 +213,7 @@ class Replica:
         self.alarms.do_round()
         machine = self.applier.machine
         self._limit_prefixes(machine)
+        self._raise_version(machine)
         at = self._compactor.due(self._clock(), machine.revision, machine.compact_revision)
         if at is not None and self._commands.leads:
             request = CompactionRequest(revision=at).SerializeToString()
@@ -222,6 +225,13 @@ class Replica:
         self.alarms.quota_bytes = upkeep.quota_bytes
         if (upkeep.keep_seconds, upkeep.keep_revisions) != (before.keep_seconds, before.keep_revisions):
             self._compactor = Compactor(upkeep, self._clock())
+
+    def _raise_version(self, machine: StateMachine) -> None:
+        if self._upkeep.cluster_version > machine.cluster_version and self._commands.leads:
+            peers = [member.id for member in machine.members if member.id != self.member]
+            version = min(self._upkeep.cluster_version, self._versions.supported(peers, self._clock()))
+            if version > machine.cluster_version:
+                self._commands.give("version", CommandKind.CLUSTER_VERSION, encode_cluster_version(version))
 
     def _limit_prefixes(self, machine: StateMachine) -> None:
         """Replicate the configured prefix quotas."""
@@ -263,9 +273,12 @@ class Replica:
         for member in self.applier.machine.removed_ids:
             self.peers.remove(member)
             self.reports.forget(member)
+            self._versions.forget(member)
 
     def _heard(self, envelope: Envelope) -> None:
-        self.reports.heard_room(envelope.sender, envelope.free_bytes, self._clock())
+        now = self._clock()
+        self.reports.heard_room(envelope.sender, envelope.free_bytes, now)
+        self._versions.heard(envelope.sender, envelope.version, now)
         if self.reports.heard(envelope.sender, envelope.applied, envelope.state_hash):
             self.alarms.do_round()
 

@@ -13,6 +13,7 @@ from etcray.spec import ClusterSpec
 from etcray.status import ClusterStatus, GatewayReport, HistoryReport, MemberReport, SupervisorReport
 from etcray.supervisor.keeper import Keeper
 from etcray.supervisor.watched import Watched, WatchedGateway, WatchedHistory, members_of
+from etcray_storage import versions
 from etcray_storage.types import NOBODY, MemberId
 
 
@@ -43,6 +44,8 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
         membership=membership,
         next_name=next_name,
         transport=spec.transport.value,
+        cluster_version=max((status.cluster_version for status in statuses), default=versions.FIRST),
+        supported_version=min((status.supported_version for status in statuses), default=versions.FIRST),
         tuning=spec.tuning,
         client_tls=spec.client_tls,
         authority=_authority_of(spec),

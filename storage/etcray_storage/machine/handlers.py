@@ -29,6 +29,7 @@ from etcray_storage.commands import (
     ReadKind,
     decode_auth_enable,
     decode_by_user,
+    decode_cluster_version,
     decode_lease_checkpoint,
     decode_lease_expiry,
     decode_level,
@@ -55,6 +56,7 @@ from etcray_storage.machine.operations import check_put_applies, execute_delete_
 from etcray_storage.machine.plain import PlainOperation, PlainTxn
 from etcray_storage.machine.quotas import Quotas
 from etcray_storage.machine.txn import execute_txn
+from etcray_storage.machine.version import Version
 from etcray_storage.mvcc.children import find_children
 from etcray_storage.mvcc.range import execute_range
 from etcray_storage.mvcc.store import Store
@@ -113,6 +115,7 @@ class Handlers:
         clock: Clock,
         auth: Auth,
         quotas: Quotas,
+        version: Version,
     ) -> None:
         self._store = store
         self._leases = leases
@@ -120,6 +123,7 @@ class Handlers:
         self._clock = clock
         self._auth = auth
         self._quotas = quotas
+        self._version = version
         self._access = Access(auth, store)
         self.index = Index(0)
         """Of the entry under way."""
@@ -150,6 +154,7 @@ class Handlers:
             CommandKind.MEMBER_PUBLISH: (decode_member_publish, may.own, members.publish),
             CommandKind.SPACE: (decode_space_report, may.own, alarms.report_space),
             CommandKind.PREFIX_QUOTAS: (decode_prefix_quotas, may.own, self._quotas.set),
+            CommandKind.CLUSTER_VERSION: (decode_cluster_version, may.own, self._version.raise_to),
             CommandKind.AUTH_ENABLE: (decode_auth_enable, may.admin, auth.enable),
             CommandKind.AUTH_DISABLE: (AuthDisableRequest.FromString, may.admin, auth.disable),
             CommandKind.USER_ADD: (AuthUserAddRequest.FromString, may.admin, auth.add_user),

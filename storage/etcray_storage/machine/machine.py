@@ -27,7 +27,18 @@ from etcray_storage.commands import (
     decode_batch,
     decode_payload,
 )
-from etcray_storage.machine import alarms, auth, clock, leases, members, plain, quotas, sessions, state_hash
+from etcray_storage.machine import (
+    alarms,
+    auth,
+    clock,
+    leases,
+    members,
+    plain,
+    quotas,
+    sessions,
+    state_hash,
+    version,
+)
 from etcray_storage.machine.alarms import Alarms
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.clock import Clock
@@ -37,6 +48,7 @@ from etcray_storage.machine.members import ListedMember, Members
 from etcray_storage.machine.quotas import PrefixUse, Quotas
 from etcray_storage.machine.sessions import Sessions, refusal
 from etcray_storage.machine.state_hash import StateHash
+from etcray_storage.machine.version import Version
 from etcray_storage.mvcc.change import NO_CHANGES, Changes
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem, ValueReader
@@ -72,8 +84,16 @@ class StateMachine:
         self._state_hash = StateHash()
         self._auth = Auth()
         self._quotas = Quotas(self._store)
+        self._version = Version()
         self._handlers = Handlers(
-            self._store, self.leases, self._alarms, self._members, self._clock, self._auth, self._quotas
+            self._store,
+            self.leases,
+            self._alarms,
+            self._members,
+            self._clock,
+            self._auth,
+            self._quotas,
+            self._version,
         )
 
     @property
@@ -141,6 +161,11 @@ class StateMachine:
         return self._quotas.all
 
     @property
+    def cluster_version(self) -> int:
+        """See `versions`. May be looked at without the lock."""
+        return self._version.value
+
+    @property
     def state_hash(self) -> int:
         """64 bits over everything that was applied; see `state_hash`. 0 says nothing."""
         return self._state_hash.value
@@ -169,7 +194,7 @@ class StateMachine:
         self.applied_term = entry.term
         self._handlers.index = entry.index
         self._handlers.may_reconfigure = entry.kind == EntryKind.MEMBERSHIP
-        parts = (self.leases, self._alarms, self._members, self._auth, self._quotas)
+        parts = (self.leases, self._alarms, self._members, self._auth, self._quotas, self._version)
         for part in parts:
             part.effects = []
         self._store.trim()
@@ -311,6 +336,7 @@ class StateMachine:
             + self._members.take_items()
             + self._auth.take_items()
             + self._quotas.take_items()
+            + self._version.take_items()
             + self._state_hash.take_items(),
             self.membership,
         )
@@ -327,10 +353,11 @@ class StateMachine:
         """Fill a fresh machine with what the tables hold: all revisions, and the newest item of each (part,
         key)."""
         assert self.applied_index == 0, f"restore into a machine that applied {self.applied_index}"
-        self._store.restore(revision, compact_revision, rows)
         of_part: dict[str, list[StateItem]] = {}
         for item in items:
             of_part.setdefault(item.part, []).append(item)
+        self._version.restore(of_part.pop(version.PART, []))  # first: a later one may store unknown parts
+        self._store.restore(revision, compact_revision, rows)
         for item in of_part.pop(alarms.PART, []):
             self._alarms.restore(item)
         for item in of_part.pop(clock.PART, []):

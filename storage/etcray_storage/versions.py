@@ -1,0 +1,32 @@
+# etcray: pure
+"""Cluster versions: which commands and file formats all members of a cluster know.
+
+The cluster version is replicated state, and only rises. A command or a format that came with version N is not
+used before the cluster is at N. So members of two releases apply the same log alike during a rolling upgrade,
+and the older release can still open every directory.
+
+    1   commit 7824fbb and earlier
+    2   the command CLUSTER_VERSION; log segments with columns
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cache
+from typing import Final
+
+from etcray_storage.commands import CommandKind
+
+FIRST: Final = 1
+LOG_COLUMNS: Final = 2
+NEWEST: Final = 2
+"""The highest that this release supports."""
+
+COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {CommandKind.CLUSTER_VERSION: 2}
+"""A new command needs a row here, with a new version; all others are in FIRST. `tests/upgrade` checks it."""
+
+
+@cache
+def commands_of(version: int) -> bytes:
+    """The kinds of commands that a cluster at this version may put into its log."""
+    return bytes(kind for kind in CommandKind if COMMANDS_SINCE.get(kind, FIRST) <= version)

@@ -1,0 +1,98 @@
+"""Nothing enters the log that some member does not know."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from etcray.member import cluster_version
+from etcray.member.envelope import decode_envelope, encode
+from etcray.member.fence import Fence
+from etcray.spec import Upkeep
+from etcray_storage import versions
+from etcray_storage.commands import OWN, Batch, CommandKind, command_by, decode_batch, decode_payload
+from etcray_storage.errors import NOT_CAPABLE, DataDirectoryError
+from tests.member.local_cluster import LocalCluster, put_batch, wait_for
+
+NEWEST = Upkeep(cluster_version=versions.NEWEST)
+TWO = msgspec.msgpack.encode(2)
+
+
+def versions_of(cluster):
+    return {member.status().cluster_version for member in cluster.board.members.values()}
+
+
+def wait_for_version(cluster, version):
+    wait_for(lambda: versions_of(cluster) == {version} or None, f"cluster version {version}")
+
+
+def test_the_first_version_has_exactly_the_commands_of_the_release():
+    lines = Path(__file__).with_name("spoken_by_7824fbb.txt").read_text().splitlines()
+    released = {int(line.split()[3]) for line in lines if line.startswith("CommandKind ")}
+    assert set(versions.commands_of(versions.FIRST)) == released
+    assert set(versions.commands_of(versions.NEWEST)) == set(CommandKind)
+
+
+def test_the_version_rises_only_when_every_member_supports_it_and_then_stays(tmp_path, monkeypatch):
+    old_names, envelope = {"m3"}, Fence.envelope
+
+    def as_its_release_would(fence, *arguments, **options):
+        made = envelope(fence, *arguments, **options)
+        is_old = any(one.id == fence.member and one.name in old_names for one in spec.members)
+        return encode(msgspec.structs.replace(decode_envelope(made), version=1)) if is_old else made
+
+    with LocalCluster(tmp_path) as cluster:
+        spec = cluster.spec
+    monkeypatch.setattr(Fence, "envelope", as_its_release_would)
+    with LocalCluster(tmp_path, spec=spec, upkeep=NEWEST) as cluster:
+        cluster.open_session(1)
+        while cluster.leader().spec.name in old_names:
+            cluster.change_leader()
+        cluster.put(1, 1, b"key", b"value")
+        cluster.wait_until_equal()
+        cluster.leader()._require_open().replica.look()
+        cluster.put(1, 2, b"key", b"behind whatever that look has proposed")
+        assert versions_of(cluster) == {1}
+        old_names.clear()
+        wait_for_version(cluster, versions.NEWEST)
+    with LocalCluster(tmp_path, spec=spec) as cluster:
+        assert versions_of(cluster) == {versions.NEWEST}
+
+
+def test_a_silent_member_may_have_been_rolled_back():
+    peers = cluster_version.PeerVersions()
+    peers.heard(1, 2, now=0.0)
+    peers.heard(2, 9, now=0.0)
+    assert peers.supported([1, 2], now=1.0) == 2
+    assert peers.supported([1, 2, 3], now=1.0) == 1
+    assert peers.supported([1, 2], now=60.0) == 1
+
+
+@pytest.mark.parametrize("kind", [CommandKind.CLUSTER_VERSION, 200], ids=["newer", "unknown"])
+@pytest.mark.parametrize("by_user", [False, True])
+def test_the_leader_refuses_a_command_above_the_version_and_applies_the_rest(tmp_path, kind, by_user):
+    kind, request = command_by((OWN, 0, 0, 0), kind, TWO) if by_user else (kind, TWO)
+    put = put_batch(1, 1, {b"key": b"value"})
+    batch = Batch(1, 1, 0, bytes([kind]) + put.kinds, [request, *put.requests])
+    with LocalCluster(tmp_path, nodes=1) as cluster:
+        cluster.open_session(1)
+        for _ in range(2):
+            answer = cluster.propose(batch).answer
+            assert (answer.errors, answer.revisions) == ([NOT_CAPABLE.number, 0], [1, 2])
+        log = cluster.leader()._require_open().log
+        (entry,) = log.entries(log.last_index, log.last_index, 1 << 20)
+        assert decode_batch(decode_payload(entry.data).batches[0]).kinds == b"\0" + put.kinds
+        assert versions_of(cluster) == {1}
+
+
+def test_a_release_that_is_too_old_for_the_cluster_says_so_and_leaves_the_data(tmp_path, monkeypatch):
+    with LocalCluster(tmp_path, nodes=1, upkeep=NEWEST) as cluster:
+        wait_for_version(cluster, versions.NEWEST)
+    with monkeypatch.context() as older:
+        older.setattr(versions, "NEWEST", 1)
+        with pytest.raises(DataDirectoryError, match="supports up to 1: install a newer one"):
+            LocalCluster(tmp_path, spec=cluster.spec)
+    with LocalCluster(tmp_path, spec=cluster.spec) as cluster:
+        assert versions_of(cluster) == {versions.NEWEST}

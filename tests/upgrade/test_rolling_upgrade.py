@@ -1,0 +1,121 @@
+"""A cluster of a released commit is upgraded by `etcray restart` while clients write."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import subprocess
+import sys
+import tarfile
+import threading
+from pathlib import Path
+
+import pytest
+
+from etcray import Client
+from etcray_storage import versions
+from tests.cluster.writers import wait_for
+
+pytestmark = pytest.mark.cluster
+
+ROOT = Path(__file__).parents[2]
+RELEASE = "7824fbb"
+PACKAGES = ("actors/etcray", "storage/etcray_storage")
+
+
+class Installation:
+    """A directory on the path of every process, whose packages are replaced as `pip install` does it."""
+
+    def __init__(self, directory):
+        self._site = directory / "site"
+        self._site.mkdir()
+        self._environment = {**os.environ, "PYTHONPATH": str(self._site)}
+
+    def install(self, source):
+        for package in PACKAGES:
+            link = self._site / Path(package).name
+            link.unlink(missing_ok=True)
+            link.symlink_to(source / package)
+
+    def etcray(self, *arguments):
+        command = [sys.executable, "-m", "etcray.cli", *arguments, "--name", "rolling"]
+        done = subprocess.run(command, env=self._environment, capture_output=True, text=True, timeout=280)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def status(self):
+        return json.loads(self.etcray("status", "--json"))
+
+
+def check_out(directory):
+    archive = subprocess.run(["git", "archive", RELEASE, *PACKAGES], cwd=ROOT, capture_output=True)
+    if archive.returncode:
+        pytest.skip(f"this checkout lacks commit {RELEASE}")
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as tar:
+        tar.extractall(directory, filter="data")
+    return directory
+
+
+class Load(threading.Thread):
+    """Puts, transactions, leases, deletions and compactions."""
+
+    def __init__(self, endpoints):
+        super().__init__()
+        self._endpoints = endpoints
+        self.ending = threading.Event()
+        self.rounds = 0
+        self.error = None
+
+    def run(self):
+        try:
+            with Client(self._endpoints, timeout=60) as kv:
+                while not self.ending.wait(0.01):
+                    self._round(kv)
+                    self.rounds += 1
+        except Exception as error:
+            self.error = error
+
+    def _round(self, kv):
+        revision = kv.put("counter", str(self.rounds + 1)).revision
+        lease = kv.lease(600)
+        kv.put("leased", "value", lease=lease)
+        lease.revoke()
+        assert kv.get("leased") is None
+        if self.rounds % 50 == 49:
+            kv.compact(revision - 100)
+
+
+@pytest.mark.timeout(600)
+def test_a_released_cluster_is_upgraded_under_load(tmp_path):
+    machine = Installation(tmp_path)
+    machine.install(check_out(tmp_path / "released"))
+    machine.etcray(
+        "up", "--detach", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0", "--gateways=2"
+    )
+    try:
+        before = machine.status()
+        assert "transport" not in before, "that is not the released version"
+        load = Load(before["endpoints"])
+        load.start()
+        try:
+            wait_for(lambda: load.rounds > 10 or load.error, "writes before the upgrade")
+            machine.install(ROOT)
+            machine.etcray("restart")
+            done = load.rounds
+            wait_for(lambda: load.rounds > done + 10 or load.error, "writes after the upgrade")
+        finally:
+            load.ending.set()
+            load.join()
+        assert load.error is None
+        after = machine.status()
+        assert (after["transport"], after["alarms"]) == ("direct", [])
+        assert (after["cluster_version"], after["supported_version"]) == (1, versions.NEWEST)
+        with Client(after["endpoints"], timeout=60) as kv:
+            counter = kv.get("counter")
+            assert (counter.text, counter.version) == (str(load.rounds), load.rounds)
+            assert kv.sql("SELECT count(*) FROM history WHERE key_text = 'counter'").fetchall() == [
+                (load.rounds,)
+            ]
+    finally:
+        machine.etcray("down")
