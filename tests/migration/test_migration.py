@@ -6,6 +6,8 @@ import itertools
 import json
 import random
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -208,6 +210,18 @@ def test_a_gap_above_the_limit_is_refused_unless_lower_revisions_are_allowed(
     migrate(source, target, revision_gap_max=19)
     assert revisions(target)[0] >= 21
     assert all(target.get(pair.key).mod_revision >= pair.mod_revision for pair in source.get_prefix(""))
+
+
+@pytest.mark.slow
+def test_the_revision_options_reach_the_migration(source: Client, target: Client) -> None:
+    fill(source)
+    command = [sys.executable, "-m", "etcray.cli", "migrate", "--once", "--json", "--max-revision-gap=4"]
+    command += ["--from", source.endpoints[0], "--endpoints", target.endpoints[0]]
+    refused = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert refused.returncode == 1
+    assert "--max-revision-gap allows 4" in refused.stderr
+    last = json.loads(subprocess.check_output([*command, "--allow-lower-revision"]).splitlines()[-1])
+    assert (last["revision"], last["target_revision"], last["clients_can_move"]) == (6, 2, True)
 
 
 @pytest.mark.parametrize("compacts", [False, True])
