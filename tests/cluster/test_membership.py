@@ -180,11 +180,16 @@ def test_a_learner_is_added_promoted_and_leads_and_what_makes_no_sense_is_refuse
         return sorted(member["name"] for member in json.loads(told[1])["members"])
 
     before = sorted(member.name for member in whole.status().members)
-    shown = etcray("list", "--json")
-    assert named(shown) == before
-    told = {one["id"]: ",".join(one["client_urls"]) for one in json.loads(shown[1])["members"]}
-    assert told == {member: fields[3] for member, fields in listed(ctl).items()}
-    assert len(set(told.values())) == len(before)
+    assert named(etcray("list", "--json")) == before
+
+    def lists_agree() -> bool:
+        """The gateway's own URL goes with the leader, which may change between the two."""
+        shown = json.loads(etcray("list", "--json")[1])["members"]
+        told = {one["id"]: ",".join(one["client_urls"]) for one in shown}
+        assert len(set(told.values())) == len(before)
+        return told == {member: fields[3] for member, fields in listed(ctl).items()}
+
+    wait_for(lists_agree, "the same client URLs from etcray and etcdctl")
     code, out, errors = etcray("add", "by-hand", "--learner")
     assert code == 0, errors
     assert "by-hand" in out

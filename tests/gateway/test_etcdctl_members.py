@@ -24,7 +24,7 @@ def test_member_commands(etcdctl: Etcdctl, gateway: ServingGateway) -> None:
     learner = ("--learner", "--peer-urls=http://127.0.0.1:7")
     added = etcdctl.ok("member", "add", "four", *learner)
     assert "Member" in added.splitlines()[0]
-    assert "added to cluster" in added
+    assert "added to cluster" in added.replace(" as learner", "")  # newer releases say so
     assert 'ETCD_NAME="four"' in added
     lines = [line.split(", ") for line in etcdctl.ok("member", "list").splitlines()]
     assert sorted((line[1], line[-1]) for line in lines) == [("started", "false"), ("unstarted", "true")]

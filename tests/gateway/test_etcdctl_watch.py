@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -36,7 +35,6 @@ def watching(
             stdin=subprocess.PIPE,
             stdout=file,
             stderr=file,
-            env={**os.environ, "ETCDCTL_API": "3"},
         )
         try:
             if "-i" not in arguments:
@@ -116,7 +114,6 @@ def test_mirror_follows_its_source(program: Path, gateway: ServingGateway) -> No
             [str(program), f"--endpoints={gateway.address}", "make-mirror", destination.address],
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
-            env={**os.environ, "ETCDCTL_API": "3"},
         )
         try:
 

@@ -39,6 +39,8 @@ def pandas_frame(table: pa.Table, pandas: Any) -> Any:
     for name, column, field in zip(names, table.columns, table.schema, strict=True):
         if pa.types.is_interval(field.type):
             column = _durations(column, field) or column
+        if pa.types.is_dictionary(field.type):  # an ENUM: older pyarrow converts no unsigned indices
+            column = column.cast(pa.dictionary(pa.int32(), field.type.value_type, field.type.ordered))
         if not _is_held(column, field, _pandas_holds):
             objects[name] = python_values(column, field)
             column = pa.nulls(len(column))
