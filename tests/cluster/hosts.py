@@ -92,6 +92,19 @@ class Hosts:
         """What it sends, and what is sent to it, vanishes."""
         self._ip(self._switch, f"link set port{number} nomaster")
 
+    def allow_only(self, number: int, ports: str) -> None:
+        """A firewall that drops what comes to other TCP ports than Ray's and these."""
+        if shutil.which("nft") is None:
+            pytest.skip("nft is not on PATH")
+        rules = (
+            "add table inet firewall",
+            "add chain inet firewall input { type filter hook input priority 0; policy drop; }",
+            "add rule inet firewall input iif lo accept",
+            "add rule inet firewall input ct state established accept",
+            f"add rule inet firewall input tcp dport {{ {RAY_PORT}, 10000-19999, {ports} }} accept",
+        )
+        self.run(number, "nft", "; ".join(rules))
+
     def kill(self, number: int) -> None:
         """As if it had lost power."""
         os.kill(self._power[number], 9)
@@ -154,6 +167,8 @@ class Hosts:
             "--num-cpus=2",
             "--object-store-memory=80000000",
             "--disable-usage-stats",
+            "--node-manager-port=10000",
+            "--object-manager-port=10001",
             "--no-monitor",
             "--include-log-monitor=false",
         )

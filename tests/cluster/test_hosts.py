@@ -4,6 +4,7 @@ has an error when another host is cut off."""
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import time
 from collections.abc import Iterator
@@ -47,10 +48,12 @@ def say_enough(program: subprocess.Popen[str]) -> dict[str, Any]:
     return told
 
 
-def test_every_host_has_an_endpoint_and_one_that_is_cut_off_costs_nobody_an_error(hosts: Hosts) -> None:
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("transport", ["ray", "direct"])
+def test_every_host_has_an_endpoint_and_one_that_is_cut_off_costs_nobody_an_error(hosts, transport):
     ray = hosts.start_ray(1, 2, 3)
     where = ("--address", ray, "--name", "jobs", "--data-dir", str(hosts.directory / "data"))
-    hosts.run(1, "etcray", "up", *where, "--replace-after", "5", "--detach")
+    hosts.run(1, "etcray", "up", *where, "--replace-after", "5", "--transport", transport, "--detach")
     observer = observer_on(hosts)
     assert observer.status()["endpoints"] == [f"10.99.0.{number}:2379" for number in (1, 2, 3)]
 
@@ -135,7 +138,44 @@ def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts) -> None:
     answers = json.loads(hosts.run(2, *PROGRAMS, "everywhere").splitlines()[-1])
     assert answers == {f"10.99.0.{number}": [f"https://10.99.0.{number}:2379", "a task"] for number in (1, 2)}
     own = hosts.directory / "host1" / "data" / "jobs"
+    assert observer.status()["transport"] == "direct", "this Ray would send keys and values in the clear"
     assert "this Ray asks for no token" in (own / "up.log").read_text()
+
+
+def test_behind_a_firewall_ray_serves_and_direct_names_the_port_that_it_needs(hosts: Hosts) -> None:
+    for number in (1, 2):
+        hosts.allow_only(number, "2379, 2390-2391")
+    ray = hosts.start_ray(1, 2)
+    data = str(hosts.directory / "data")
+    up = ("etcray", "up", "--address", ray, "--name", "jobs", "--data-dir", data, "--no-history", "--detach")
+
+    def serves_everywhere() -> None:
+        for number in (1, 2):
+            hosts.run(number, "etcray", "put", "key", str(number))
+            assert hosts.run(3 - number, "etcray", "get", "key", "--print-value-only").strip() == str(number)
+
+    def down() -> None:
+        hosts.run(1, "etcray", "down", "--name", "jobs")
+
+    hosts.run(1, *up)
+    serves_everywhere()
+    down()
+
+    hosts.run(1, *up, "--transport", "direct", "--transport-ports", "2380-2381")  # one host has a quorum
+    observer = observer_on(hosts)
+
+    def is_named() -> bool:
+        told = [member["explanation"] for member in observer.status()["members"]]
+        return any(
+            re.search(r"cannot reach member\d at 10\.99\.0\.2:2380 \(timed out\)", one) for one in told
+        )
+
+    wait_for(is_named, "the address in the status")
+    observer.end()
+    down()
+
+    hosts.run(1, *up, "--transport-ports", "2390-2391")
+    serves_everywhere()
 
 
 def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(hosts: Hosts) -> None:

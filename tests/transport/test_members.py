@@ -67,6 +67,7 @@ def test_a_member_that_was_removed_while_it_was_away_is_told_when_it_comes_back(
         wait_for(lambda: cluster.board.members[gone].status().removed or None, "word of its removal")
 
 
+@pytest.mark.slow
 def test_a_member_that_lags_far_behind_gets_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -38,6 +38,7 @@ def only_member(cluster: SpreadCluster) -> MemberId:
     return member
 
 
+@pytest.mark.slow
 def test_members_agree_and_bring_each_other_snapshots(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
