@@ -14,6 +14,8 @@ from etcray.launching.recovery import Recovery
 from tests.history.local_history import rows_from, serving_history
 from tests.member.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 KEYS = "SELECT key_text FROM history ORDER BY mod_revision"
 
 
