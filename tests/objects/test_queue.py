@@ -32,7 +32,8 @@ def test_items_come_in_order_and_commit_with_the_writes_of_the_consumer(kv):
     while messages := queue.get_many(timeout=0):
         seen += [(message.id, message.value, message.attempt) for message in messages]
         writes = [results.prepare_set(message.id, message.value) for message in messages]
-        writes += [following.prepare_put(message.value) for message in messages]
+        writes += [following.prepare_put(message.value) for message in messages[:50]]
+        writes += following.prepare_put_many(message.value for message in messages[50:])
         assert queue.ack_many(messages, *writes)
     assert seen == [(one, number, 1) for number, one in enumerate(ids)]
     assert list(results.values()) == list(range(250))

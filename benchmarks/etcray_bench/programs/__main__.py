@@ -30,10 +30,16 @@ def _cluster() -> Iterator[tuple[Cluster, Path]]:
 
 
 @app.command(name="kills")
-def run_kills(items: int = 100_000, count: int = typer.Option(20, "--kills")) -> None:
+def run_kills(
+    items: int = 100_000,
+    count: int = typer.Option(20, "--kills"),
+    only: str = typer.Option("", help="map or queue."),
+) -> None:
     """Run items through map, then through a queue, while driver, workers, gateway and leader are killed."""
+    if only not in ("", *kills.KINDS):
+        raise typer.BadParameter("--only is map or queue")
     with _cluster() as (cluster, directory):
-        for kind in kills.KINDS:
+        for kind in (only,) if only else kills.KINDS:
             print(kills.run(cluster, directory, kind, items, count), flush=True)
 
 

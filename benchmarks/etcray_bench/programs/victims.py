@@ -53,7 +53,10 @@ def drive_queue(name: str, items: str, gate: str) -> None:
         consumers = [task.remote(kv, gate) for _ in range(CONSUMERS)]
         for start in range(position.load(default=0), total, BATCH):
             end = min(start + BATCH, total)
-            position.save(end, *map(queue.prepare_put, range(start, end)))
+            if start % (10 * BATCH):
+                position.save(end, *queue.prepare_put_many(range(start, end)))
+            else:  # items that are put one by one are stored differently
+                position.save(end, *map(queue.prepare_put, range(start, end)))
         ray.get(consumers)
         ray.get(task.remote(kv, gate))  # the others may have found the queue empty before it was filled
 

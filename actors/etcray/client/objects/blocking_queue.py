@@ -75,8 +75,12 @@ class Queue(Handle, Generic[V]):
 
     def prepare_put(self, value: V, delay: float = 0) -> Put:
         """The put as an operation for `Message.ack`, `State.save` or a transaction. Use it once."""
-        [(name, item)], due = self._new_items([value], delay)
-        return Put(self._layout.waiting_key(name, due), queue_items.encode_item(item))
+        return self.prepare_put_many([value], delay)[0]
+
+    def prepare_put_many(self, values: Iterable[V], delay: float = 0) -> list[Put]:
+        """As `prepare_put`, and as cheap as `put_many`. Use all the operations in one transaction."""
+        entries = queue_calls.puts_of(self._layout, *self._new_items(values, delay))
+        return [put for entry in entries for put in entry]
 
     # --- consumers --------------------------------------------------------------------------------
 

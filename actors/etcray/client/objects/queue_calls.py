@@ -41,15 +41,19 @@ from etcray_storage.errors import Code
 JOIN_POLL_SECONDS: Final = 0.2
 
 
+def puts_of(layout: Layout, items: Sequence[tuple[bytes, Item]], due_ns: int | None) -> list[list[Put]]:
+    """For items with consecutive ids; each inner list belongs in one transaction. Delayed items are not
+    packed."""
+    if due_ns is not None:
+        return [[Put(layout.waiting_key(name, due_ns), encode_item(item))] for name, item in items]
+    packs = steps.batches(items, lambda entry: entry[1].size, PACK_BYTES_MAX)
+    return [layout.put_ready(*packed(pack)) for pack in packs]
+
+
 def put(
     context: Context, layout: Layout, items: Sequence[tuple[bytes, Item]], due_ns: int | None
 ) -> Steps[None]:
-    """Items with consecutive ids. Delayed ones are not packed."""
-    if due_ns is None:
-        packs = steps.batches(items, lambda entry: entry[1].size, PACK_BYTES_MAX)
-        entries = [layout.put_ready(*packed(pack)) for pack in packs]
-    else:
-        entries = [[Put(layout.waiting_key(name, due_ns), encode_item(item))] for name, item in items]
+    entries = puts_of(layout, items, due_ns)
     for batch in steps.batches(entries, lambda puts: sum(put.message.ByteSize() for put in puts)):
         puts = [put for entry in batch for put in entry]
         yield from steps.once(context, layout.prefix, [], steps.grouped(puts, 0))
