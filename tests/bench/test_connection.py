@@ -20,7 +20,7 @@ class Socket:
     def __init__(self) -> None:
         self.written = bytearray()
         self.connection = Connection("store:2379")
-        self.connection.connection_made(mock.Mock(write=self.written.extend))
+        self.connection.connection_made(mock.Mock(write=self.written.extend, **{"abort.return_value": None}))
         self.connection.data_received(frames.settings({}))
 
 
