@@ -175,10 +175,13 @@ class Engine:
         """Another connection to the same instance."""
         return Engine(self._connection.cursor(), self._memory_mib)
 
-    def attach(self, path: Path, name: str, row_group_rows: int = ROW_GROUP_ROWS) -> None:
+    def attach(
+        self, path: Path, name: str, row_group_rows: int = ROW_GROUP_ROWS, options: Sequence[str] = ()
+    ) -> None:
         """Open or create another database file in this instance, as `name`. Raises as `open` does."""
+        listed = ", ".join((f"ROW_GROUP_SIZE {row_group_rows:d}", *options))
         try:
-            self._connection.execute(f"ATTACH {_quoted(path)} AS {name} (ROW_GROUP_SIZE {row_group_rows:d})")
+            self._connection.execute(f"ATTACH {_quoted(path)} AS {name} ({listed})")
         except duckdb.Error as e:
             raise refusal(path, e) from e
 

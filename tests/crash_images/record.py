@@ -18,10 +18,11 @@ from tests.crash_images.workload import run
 
 def main() -> None:
     for owner, name, value in (
-        (log, "LOG_ROOM_ROWS", 4),
+        (log, "LOG_PREALLOCATE_ROWS", 4),
+        (log, "LOG_JOURNAL_SECONDS", 0.1),
         (opened, "LOG_CATCH_UP_ENTRIES", 25),
         (flusher, "FLUSH_INTERVAL_SECONDS", 0.05),
-        (flusher, "LOG_TIP_SYNC_SECONDS", 0.02),
+        (flusher, "LOG_MAINTAIN_SECONDS", 0.02),
         (log.Log, "open", partial(log.Log.open, segment_bytes=24 * KIB, segment_rows=40)),
     ):
         assert hasattr(owner, name), f"there is no {name} in {owner.__name__}"

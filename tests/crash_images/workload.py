@@ -18,6 +18,7 @@ import msgspec
 from etcray.member.envelope import decode_envelope
 from etcray.member.member import Member
 from etcray.raft.messages import AppendResponse, VoteRequest, VoteResponse
+from etcray.spec import Upkeep
 from etcray.transport.calls import envelope_in_reply, envelope_in_request
 from etcray.transport.link import Kind
 from etcray_storage.commands import Batch, CommandKind, ReadKind
@@ -33,6 +34,7 @@ from etcray_storage.proto.rpc_pb2 import (
     TxnRequest,
 )
 from etcray_storage.types import Entry
+from etcray_storage.versions import NEWEST
 from tests.member import local_cluster
 from tests.member.local_cluster import Line, LocalCluster
 
@@ -219,7 +221,7 @@ def run(directory: Path, seed: int, steps: int) -> None:
     """Everything, from empty directories to a clean end."""
     witness = Witness(directory)
     install(witness)
-    with LocalCluster(directory) as cluster:
+    with LocalCluster(directory, upkeep=Upkeep(cluster_version=NEWEST)) as cluster:
         workload = Workload(cluster, witness, seed)
         watched = workload._watched()
         witness.watched, witness.watched_id = watched, watched.spec.id

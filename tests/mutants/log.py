@@ -6,6 +6,7 @@ from tests.mutants.mutant import Edit, Mutant
 
 _TEST_LOG = "tests/storage/test_log.py"
 _TEST_CRASH = "tests/storage/test_log_crash.py"
+_TEST_SEGMENTS = "tests/storage/test_log_segments.py"
 _TEST_WRITER = "tests/storage/test_log_writer.py"
 _TEST_DIRECTORY = "tests/storage/test_data_directory.py"
 _TEST_RECOVERY = "tests/member/test_recovery.py"
@@ -13,9 +14,9 @@ _TEST_VERIFICATION = "tests/storage/test_verification.py"
 
 MUTANTS = (
     Mutant(
-        "a log that is shorter than its tip is believed",
+        "a log that is shorter than its high-water mark is believed",
         "S2",
-        (Edit("_check_end", "    if recovered.sequence < tip.sequence:\n", "    if False:\n"),),
+        (Edit("_check_end", "    if recovered.sequence < mark.sequence:\n", "    if False:\n"),),
         (
             _TEST_CRASH + "::test_shortened_file_is_refused_or_harmless",
             _TEST_CRASH + "::test_missing_file_is_refused",
@@ -28,16 +29,16 @@ MUTANTS = (
         (_TEST_CRASH + "::test_row_of_another_log_in_its_place_is_refused",),
     ),
     Mutant(
-        "a row that is not the one that the tip names is believed",
+        "a row that is not the one that the high-water mark names is believed",
         "S21",
         (
             Edit(
                 "_Replay._check_chain",
-                "        if row.sequence == self._tip.sequence and row.checksum != self._tip.checksum:\n",
+                "        if row.sequence == self._mark.sequence and row.checksum != self._mark.checksum:\n",
                 "        if False:\n",
             ),
         ),
-        (_TEST_CRASH + "::test_whole_log_beside_the_tip_of_another_is_refused",),
+        (_TEST_CRASH + "::test_whole_log_beside_the_mark_of_another_is_refused",),
     ),
     Mutant(
         "a log without its segments is a new one",
@@ -45,43 +46,43 @@ MUTANTS = (
         (
             Edit(
                 "_check_files",
-                "        if tip.sequence:\n            _refuse(",
+                "        if mark.sequence:\n            _refuse(",
                 "        if False:\n            _refuse(",
             ),
-            Edit("_check_end", "    if recovered.sequence < tip.sequence:\n", "    if False:\n"),
+            Edit("_check_end", "    if recovered.sequence < mark.sequence:\n", "    if False:\n"),
         ),
         (_TEST_CRASH + "::test_all_segments_missing_is_refused",),
     ),
     Mutant(
-        "the tip is ahead of the log",
+        "the high-water mark is ahead of the log",
         "S2",
         (
             Edit(
-                "Log._note_tip",
-                "self._tip_file.advance(*self._end, *last)",
-                "self._tip_file.advance(self._end[0] + 1, self._end[1], *last)",
+                "Log._sync_mark",
+                "self._mark_file.advance(*self._end, *last)",
+                "self._mark_file.advance(self._end[0] + 1, self._end[1], *last)",
             ),
         ),
         (_TEST_LOG + "::test_hard_state_without_entries_survives_reopening", _TEST_LOG),
     ),
     Mutant(
-        "a slot of the tip is overwritten by the next write",
+        "a slot of the high-water mark is overwritten by the next write",
         "S17",
-        (Edit("TipFile._write", "number % 2 * _SLOT_DISTANCE)", "0)"),),
-        (_TEST_LOG + "::test_torn_write_of_the_tip_leaves_the_one_before",),
+        (Edit("HighWaterMarkFile._write", "number % 2 * _SLOT_DISTANCE)", "0)"),),
+        (_TEST_LOG + "::test_torn_write_of_the_mark_leaves_the_one_before",),
     ),
     Mutant(
-        "segments are removed before the tip says that they are void",
+        "segments are removed before the high-water mark says that they are void",
         "S22",
         (
             Edit(
-                "TipFile.rebase",
-                "            self._write(Tip(*end, base_index, base_term, first_segment))\n"
+                "HighWaterMarkFile.rebase",
+                "            self._write(HighWaterMark(*end, base_index, base_term, first_segment))\n"
                 "        self.sync()\n",
-                "            self._write(Tip(*end, base_index, base_term, first_segment))\n",
+                "            self._write(HighWaterMark(*end, base_index, base_term, first_segment))\n",
             ),
         ),
-        (_TEST_LOG + "::test_tip_is_durable_before_segments_are_removed",),
+        (_TEST_LOG + "::test_mark_is_durable_before_segments_are_removed",),
     ),
     Mutant(
         "the directory is not synced when a journal is begun",
@@ -89,12 +90,41 @@ MUTANTS = (
         (
             Edit(
                 "Log._begin_journal",
-                "            # From here on the loss of the file would be noticed, so its name must last.\n"
-                "            sync_directory(self.directory)\n",
-                "",
+                "                sync_directory(self.directory)  # before",
+                "                pass  # before",
             ),
         ),
         (_TEST_LOG + "::test_name_of_a_journal_is_durable_before_the_rows_behind_its_first",),
+    ),
+    Mutant(
+        "the high-water mark may refer to a journal whose name is not durable",
+        "S4",
+        (Edit("Log._begin_journal", "  end = self._write(", "  self._end = end = self._write("),),
+        (_TEST_CRASH + "::test_mark_never_refers_to_a_journal_whose_name_is_not_durable",),
+    ),
+    Mutant(
+        "a segment gets its name before it is synced",
+        "S4",
+        (Edit("SegmentWriter.write", "            sync_file(spare)\n", ""),),
+        (_TEST_SEGMENTS + "::test_format_and_segment_are_durable_before_the_journal_is_removed",),
+    ),
+    Mutant(
+        "a segment of the new format is written without a note for older versions",
+        "S19",
+        (Edit("Log._make_segment", "            self._mark_file.require_format(segment_format)\n", ""),),
+        (_TEST_SEGMENTS + "::test_format_switch_decides_what_is_written_and_which_versions_refuse_it",),
+    ),
+    Mutant(
+        "a journal that lost rows becomes a shorter segment",
+        "S20",
+        (Edit("segment_writer._pieces", "        if len(rows) <= last - first:\n", "        if False:\n"),),
+        (_TEST_SEGMENTS + "::test_damaged_journal_is_not_converted[length]",),
+    ),
+    Mutant(
+        "SQL shows entries that were replaced",
+        "R9",
+        (Edit("log.table._rows", " if row[0] in current.get(position, ())]", "]"),),
+        (_TEST_SEGMENTS + "::test_rows_for_sql_leave_out_replaced_and_compacted_entries",),
     ),
     Mutant(
         "what a torn write left stays in the journal",
@@ -113,12 +143,14 @@ MUTANTS = (
         "S3",
         (
             Edit(
-                "Room.recycle",
+                "PreallocatedFile.recycle",
                 "                self._zero(journal, 0, HEAD_BYTES)\n",
                 "",
             ),
         ),
-        ("tests/storage/test_log_room.py::test_an_old_journal_becomes_room_once_and_begins_with_zeros",),
+        (
+            "tests/storage/test_log_preallocation.py::test_an_old_journal_is_reused_once_and_begins_with_zeros",
+        ),
     ),
     Mutant(
         "a full disk leaves half a row",
@@ -130,7 +162,7 @@ MUTANTS = (
                 "",
             ),
         ),
-        (_TEST_LOG + "::test_write_that_finds_no_room_leaves_the_file_as_it_was",),
+        (_TEST_LOG + "::test_write_that_finds_no_space_leaves_the_file_as_it_was",),
     ),
     Mutant(
         "a record is said to be durable before it is written",

@@ -232,7 +232,7 @@ PROFILES: tuple[tuple[float, Profile], ...] = (
 
 
 ROUNDS: dict[str, float] = {
-    "LOG_TIP_SYNC_SECONDS": 0.25,
+    "LOG_MAINTAIN_SECONDS": 0.25,
     "FLUSH_INTERVAL_SECONDS": 1.0,
     "RECENT_BYTES": 2_000,
 }

@@ -67,7 +67,7 @@ def _find(simulation: Simulation, chance: random.Random) -> None:
     _run_until(simulation, named, 5.0)
     timing = simulation.hosts.spec.timing
     # A heartbeat of the odd one's own, a round for the alarm's entry, one until everybody has heard of it.
-    assert world.now - began <= 3 * timing.heartbeat_ms / 1000 + ROUNDS["LOG_TIP_SYNC_SECONDS"]
+    assert world.now - began <= 3 * timing.heartbeat_ms / 1000 + ROUNDS["LOG_MAINTAIN_SECONDS"]
     revision = simulation.checker.revision
     world.run(until=world.now + 1.0)
     assert simulation.checker.revision == revision, "something was written although the cluster is corrupt"

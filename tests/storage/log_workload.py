@@ -7,10 +7,12 @@ from pathlib import Path
 
 from etcray_storage.engine import Engine
 from etcray_storage.log import Log, Record
+from etcray_storage.log.columns import EntryRow
 from etcray_storage.log.journal import Journal
+from etcray_storage.log.preallocation import PreallocatedFile
 from etcray_storage.log.record import encode_row
-from etcray_storage.log.room import Room
 from etcray_storage.log.segment import ROWS_PER_TABLE, segment_path
+from etcray_storage.log.table import read_piece
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
 
 ALL = 1 << 40
@@ -39,6 +41,15 @@ def all_entries(log: Log) -> list[Entry]:
     return log.entries(log.first_index, log.last_index, ALL)
 
 
+def all_rows(log: Log, *, with_payload: bool = True) -> list[EntryRow]:
+    """As `raft_log()` gets them."""
+    rows: list[EntryRow] = []
+    while (piece := read_piece(log, rows[-1][0] + 1 if rows else 0, ALL, with_payload=with_payload)).rows:
+        assert piece.previous_term == (rows[-1][1] if rows else log.base_term)
+        rows += piece.rows
+    return rows
+
+
 def small(directory: Path) -> Log:
     """A log whose segments are closed after four rows, and which keeps nothing in memory."""
     return Log.open(directory, segment_rows=4, cache_bytes=0)
@@ -65,7 +76,7 @@ def as_written_earlier(directory: Path, tables: int) -> None:
     number = int(path.stem[4:])
     journal = Journal.open(directory, number, is_synced=False)
     rows = list(journal.scan())
-    journal.drop(Room(directory, 0))
+    journal.drop(PreallocatedFile(directory, 0))
     engine = Engine.open(None, checkpoint_on_close=False)
     for each in (number, number + 1):
         engine.attach(segment_path(directory, each), "earlier")

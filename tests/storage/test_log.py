@@ -20,11 +20,10 @@ from etcray_storage import limits
 from etcray_storage.errors import DataDirectoryError, StorageFatalError, StorageFullError
 from etcray_storage.log import CompactedError, Log, Record
 from etcray_storage.log import log as log_module
+from etcray_storage.log.high_water_mark import HighWaterMarkFile
 from etcray_storage.log.journal import Journal
+from etcray_storage.log.preallocation import PreallocatedFile
 from etcray_storage.log.record import Checksum, Sequence
-from etcray_storage.log.room import Room
-from etcray_storage.log.segment import LOG_CALM_BYTES
-from etcray_storage.log.tip import TipFile
 from etcray_storage.syncing import sync_directory
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
 
@@ -240,19 +239,7 @@ def test_maintenance_makes_a_segment_of_each_closed_journal(tmp_path: Path) -> N
     assert [e.index for e in all_entries(again)] == list(range(1, 11))
     again.close()
     with duckdb.connect(str(directory / files[0]), read_only=True) as anybody:
-        assert anybody.execute("SELECT count(*) FROM records").fetchall() == [(4,)]
-
-
-def test_journals_of_a_busy_log_stay_until_it_is_calm(tmp_path: Path) -> None:
-    directory = tmp_path / "log"
-    log = small(directory)
-    for _ in range(3):
-        fill(log, 4, data=b"x" * LOG_CALM_BYTES)
-        log.maintain()
-    assert [Path(name).suffix for name in log_files(directory)] == [".journal"] * 4
-    log.maintain()
-    assert [Path(name).suffix for name in log_files(directory)] == [".duckdb"] * 3 + [".journal"]
-    log.close()
+        assert anybody.execute("SELECT count(*) FROM entries").fetchall() == [(3,)]
 
 
 def test_reads_from_other_threads_agree_while_the_log_grows_and_is_compacted(tmp_path: Path) -> None:
@@ -301,14 +288,14 @@ def test_reads_from_other_threads_agree_while_the_log_grows_and_is_compacted(tmp
     log.close()
 
 
-def test_tip_of_a_newer_format_is_told_apart_from_damage(tmp_path: Path) -> None:
+def test_mark_of_a_newer_format_is_told_apart_from_damage(tmp_path: Path) -> None:
     log = small(tmp_path / "log")
     fill(log, 2)
     log.close()
-    fields = (2, 99, 3, 0, 2, 1, 0, 0, 1)
+    fields = (3, 99, 3, 0, 2, 1, 0, 0, 1)
     slot = struct.pack(">9QQ", *fields, zlib.crc32(struct.pack(">9Q", *fields)))
     (tmp_path / "log" / "tip").write_bytes(slot.ljust(8192, b"\0"))
-    with pytest.raises(DataDirectoryError, match="has format 2, this version reads 1"):
+    with pytest.raises(DataDirectoryError, match="has format 3, this version reads up to 2"):
         small(tmp_path / "log")
 
 
@@ -383,15 +370,15 @@ def test_a_record_is_synced_before_its_append_returns(
     log.close()
 
 
-def test_write_that_finds_no_room_leaves_the_file_as_it_was(
+def test_write_that_finds_no_space_leaves_the_file_as_it_was(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The operating system may write a part, and say only then that there is no room for the rest."""
+    """The operating system may write a part, and say only then that there is no space for the rest."""
     write = os.pwritev
-    room = [50, 0]
+    preallocated = [50, 0]
 
     def write_a_part(descriptor: int, parts: list[bytes], offset: int) -> int:
-        if not (left := room.pop(0)):
+        if not (left := preallocated.pop(0)):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return write(descriptor, [b"".join(parts)[:left]], offset)
 
@@ -409,33 +396,33 @@ def test_write_that_finds_no_room_leaves_the_file_as_it_was(
     log.close()
 
 
-def test_torn_write_of_the_tip_leaves_the_one_before(tmp_path: Path) -> None:
+def test_torn_write_of_the_mark_leaves_the_one_before(tmp_path: Path) -> None:
     path = tmp_path / "tip"
-    tip = TipFile.create(path)
+    mark = HighWaterMarkFile.create(path)
     for sequence in (1, 2):
-        tip.advance(Sequence(sequence), Checksum(5), Index(sequence), Term(1))
-    tip.close()
+        mark.advance(Sequence(sequence), Checksum(5), Index(sequence), Term(1))
+    mark.close()
     newest = path.read_bytes()
-    tip = TipFile.open(path)
-    tip.advance(Sequence(3), Checksum(5), Index(3), Term(1))
-    tip.close()
+    mark = HighWaterMarkFile.open(path)
+    mark.advance(Sequence(3), Checksum(5), Index(3), Term(1))
+    mark.close()
     whole = path.read_bytes()
     changed = [at for at in range(len(whole)) if whole[at] != newest[at]]
     for cut in range(changed[0], changed[-1] + 1):
         path.write_bytes(whole[:cut] + newest[cut:])
-        tip = TipFile.open(path)
-        assert tip.tip.sequence in (2, 3)
-        tip.close()
+        mark = HighWaterMarkFile.open(path)
+        assert mark.mark.sequence in (2, 3)
+        mark.close()
 
 
-def test_tip_is_durable_before_segments_are_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Or a power loss brings back a tip that misses them."""
+def test_mark_is_durable_before_segments_are_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Or a power loss brings back a high-water mark that misses them."""
     calls: list[str] = []
     drop, sync = Journal.drop, os.fdatasync
 
-    def noted_drop(self: Journal, room: Room) -> None:
+    def noted_drop(self: Journal, preallocated: PreallocatedFile) -> None:
         calls.append("removed")
-        drop(self, room)
+        drop(self, preallocated)
 
     def noted_sync(descriptor: int) -> None:
         calls.append("synced")

@@ -16,8 +16,8 @@ import pytest
 from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.log import log as log_module
-from etcray_storage.log import segment as segment_module
-from etcray_storage.log.tip import TipFile
+from etcray_storage.log import segment_writer
+from etcray_storage.log.high_water_mark import HighWaterMarkFile
 from etcray_storage.types import HardState, Index, MemberId, Term
 
 from .log_workload import all_entries, entry, fill, log_files, record, small
@@ -71,7 +71,7 @@ def test_copy_at_any_moment_has_all_that_was_acknowledged(tmp_path: Path) -> Non
     log.close()
 
 
-@pytest.mark.parametrize("operation", ["append", "rotate", "compact", "reset", "maintain", "create"])
+@pytest.mark.parametrize("operation", ["append", "rotate", "compact", "reset", "maintain", "age", "create"])
 def test_crash_between_any_two_steps_leaves_before_or_after(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, operation: str
 ) -> None:
@@ -97,7 +97,7 @@ def test_crash_between_any_two_steps_leaves_before_or_after(
     directory.mkdir()
     if operation != "create":
         log = small(directory)
-        fill(log, 3 if operation == "rotate" else 9)
+        fill(log, {"rotate": 3, "age": 2}.get(operation, 9))
         before = (log.base_index, log.last_index)
     else:
         before = (Index(0), Index(0))
@@ -105,15 +105,17 @@ def test_crash_between_any_two_steps_leaves_before_or_after(
         for owner, name in (
             (Engine, "execute"),
             (Engine, "attach"),
-            (TipFile, "_write"),
+            (Engine, "insert"),
+            (Engine, "detach"),
+            (HighWaterMarkFile, "_write"),
             (Path, "unlink"),
             (Path, "rename"),
             (os, "pwrite"),
             (os, "pwritev"),
             (os, "fdatasync"),
             (log_module, "sync_directory"),
-            (segment_module, "sync_directory"),
-            (segment_module, "sync_file"),
+            (segment_writer, "sync_directory"),
+            (segment_writer, "sync_file"),
         ):
             patch.setattr(owner, name, watched(getattr(owner, name)))
         match operation:
@@ -125,6 +127,10 @@ def test_crash_between_any_two_steps_leaves_before_or_after(
                 log.reset(Index(50), Term(1), log.hard_state)
             case "maintain":
                 log.maintain()
+            case "age":
+                log.journal_seconds = 0
+                log.maintain()
+                assert log._journal.rows == 1
             case "create":
                 log = small(directory)
         take_copy()
@@ -148,6 +154,7 @@ def test_kill_while_appending_keeps_all_acknowledged_records(tmp_path: Path) -> 
     code = (
         "import sys, pathlib, threading; from tests.storage.log_workload import fill, small\n"
         "log = small(pathlib.Path(sys.argv[1])); stop = threading.Event()\n"
+        "log.journal_seconds = 0\n"
         "def work():\n"
         "    while not stop.wait(0.002):\n"
         "        log.maintain(); log.compact(max(log.base_index, log.last_index - 9))\n"
@@ -204,8 +211,8 @@ def test_segments_of_another_time_are_refused(tmp_path: Path) -> None:
     assert _outcome(tmp_path / "log", 9) == "refused"
 
 
-def test_whole_log_beside_the_tip_of_another_is_refused(tmp_path: Path) -> None:
-    """All segments come from somewhere else, unhurt and just as long: only the tip knows better."""
+def test_whole_log_beside_the_mark_of_another_is_refused(tmp_path: Path) -> None:
+    """All segments come from somewhere else, unhurt and just as long: only the mark knows better."""
     for name, data in (("log", b"data"), ("other", b"else")):
         log = small(tmp_path / name)
         fill(log, 9, data)
@@ -225,12 +232,53 @@ def test_row_of_another_log_in_its_place_is_refused(tmp_path: Path) -> None:
         log.maintain()
         log.close()
     other = Engine.open(tmp_path / "other" / "log-000000000001.duckdb")
-    ((record_of_other,),) = other.query("SELECT record FROM records WHERE rowid = 2")
+    ((checksum,),) = other.query("SELECT checksum FROM writes WHERE sequence = 3")
     other.close()
     engine = Engine.open(tmp_path / "log" / "log-000000000001.duckdb")
-    engine.execute("UPDATE records SET record = ? WHERE rowid = 2", (record_of_other,))
+    engine.execute("UPDATE writes SET checksum = ? WHERE sequence = 3", (checksum,))
+    engine.execute("UPDATE entries SET payload = 'else' WHERE sequence = 3")
     engine.close()
     assert _outcome(tmp_path / "log", 9) == "refused"
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "UPDATE entries SET payload = 'date' WHERE index = 2",
+        "UPDATE entries SET term = 2 WHERE index = 3",
+        "UPDATE entries SET kind = 'membership' WHERE index = 2",
+        "UPDATE entries SET kind = 'other' WHERE index = 2",
+        "DELETE FROM entries WHERE index = 3",
+        "INSERT INTO entries FROM entries WHERE index = 1",
+        "UPDATE writes SET vote = 8 WHERE sequence = 2",
+        "DELETE FROM writes WHERE sequence = 4",
+        "DROP TABLE entries",
+        "DROP TABLE writes",
+    ],
+)
+def test_segment_that_was_edited_with_sql_is_refused(tmp_path: Path, change: str) -> None:
+    engine = Engine.open(_filled(tmp_path / "log") / "log-000000000001.duckdb")
+    engine.execute(change)
+    engine.close()
+    assert _outcome(tmp_path / "log", 11) == "refused"
+
+
+def test_mark_never_refers_to_a_journal_whose_name_is_not_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The background thread syncs the mark while an append starts a journal; a power loss takes that file."""
+    log = small(tmp_path / "log")
+    fill(log, 3)
+
+    def lose_power(directory: Path) -> None:
+        log._sync_mark()
+        (_copy(directory, tmp_path / "copy") / "log-000000000002.journal").unlink()
+
+    monkeypatch.setattr(log_module, "sync_directory", lose_power)
+    fill(log, 1)
+    monkeypatch.undo()
+    log.close()
+    assert _outcome(tmp_path / "copy", 3) == "whole"
 
 
 def test_refused_log_is_left_as_it_was_and_refused_again(tmp_path: Path) -> None:
@@ -288,10 +336,10 @@ def test_shortened_file_is_refused_or_harmless(tmp_path: Path, is_long: bool) ->
 def test_torn_last_write_that_was_not_acknowledged_is_dropped(
     tmp_path: Path, tail: str, is_long: bool
 ) -> None:
-    """The tip was not written: the process died in the write. What follows is appended whole."""
+    """The high-water mark was not written: the process died in the write. What follows is appended whole."""
     log = small(tmp_path / "log")
     fill(log, 2)
-    tip = (tmp_path / "log" / "tip").read_bytes()
+    mark = (tmp_path / "log" / "tip").read_bytes()
     journal = next((tmp_path / "log").glob("*.journal"))
     acknowledged = journal.stat().st_size
     fill(log, 1)
@@ -299,7 +347,7 @@ def test_torn_last_write_that_was_not_acknowledged_is_dropped(
     log.close()
     for size in range(acknowledged, torn, 5 if is_long else 17):
         copy = _copy(tmp_path / "log", tmp_path / "copy")
-        (copy / "tip").write_bytes(tip)
+        (copy / "tip").write_bytes(mark)
         os.truncate(copy / journal.name, size)
         if tail == "zeros":
             os.truncate(copy / journal.name, torn)
@@ -314,13 +362,13 @@ def test_torn_last_write_that_was_not_acknowledged_is_dropped(
         assert _outcome(copy, 5) == "whole"
 
 
-def test_power_loss_with_an_old_tip_is_not_mistaken_for_damage(tmp_path: Path) -> None:
+def test_power_loss_with_an_old_mark_is_not_mistaken_for_damage(tmp_path: Path) -> None:
     log = small(tmp_path / "log")
     fill(log, 1)
-    old_tip = (tmp_path / "log" / "tip").read_bytes()
+    old_mark = (tmp_path / "log" / "tip").read_bytes()
     fill(log, 2)
     log.close()
-    (tmp_path / "log" / "tip").write_bytes(old_tip)
+    (tmp_path / "log" / "tip").write_bytes(old_mark)
     assert _outcome(tmp_path / "log", 3) == "whole"
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shutil
 import tempfile
 from pathlib import Path
@@ -11,8 +12,11 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from etcray_storage.log import CompactedError, Log, Record
+from etcray_storage.log import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS, CompactedError, Log, Record
+from etcray_storage.log.columns import entry_row
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
+
+from .log_workload import all_rows
 
 _SEGMENT_BYTES = 400
 _SEGMENT_ROWS = 6
@@ -56,7 +60,7 @@ class LogMachine(RuleBasedStateMachine):
         first = max(self.base[0] + 1, self.last() + 1 - back)
         term = max(self.hard_state.term, self.term_before(first)) + term_up
         entries = tuple(
-            Entry(Index(first + n), Term(term), EntryKind.COMMANDS, bytes([n]) * size)
+            Entry(Index(first + n), Term(term), EntryKind(size % 2), bytes([n]) * size)
             for n, size in enumerate(sizes)
         )
         hard_state = HardState(Term(term), MemberId(vote), self.hard_state.commit)
@@ -80,9 +84,21 @@ class LogMachine(RuleBasedStateMachine):
         self.log.reset(index, Term(term), self.hard_state)
         self.base, self.entries = (index, Term(term)), []
 
-    @rule()
-    def maintain(self) -> None:
+    @rule(is_old=st.booleans(), segment_format=st.sampled_from([SEGMENT_FORMAT_COLUMNS, SEGMENT_FORMAT_BLOB]))
+    def maintain(self, is_old: bool, segment_format: int) -> None:
+        self.log.journal_seconds = 0 if is_old else math.inf
+        self.log.segment_format = segment_format
         self.log.maintain()
+        assert len(list(self.log.directory.glob("*.journal"))) == 1
+
+    @rule(with_payload=st.booleans())
+    def read_for_sql(self, with_payload: bool) -> None:
+        expected = [entry_row(entry, with_payload=with_payload) for entry in self.entries]
+        assert all_rows(self.log, with_payload=with_payload) == expected
+
+    @rule()
+    def verify(self) -> None:
+        assert self.log.verifier().step()
 
     @rule()
     def reopen(self) -> None:

@@ -312,7 +312,8 @@ def test_row_that_was_replaced_by_another_sound_row_is_found(tmp_path: Path) -> 
     """A write that went to the wrong place: only the chain knows."""
     log = changed_behind_its_back(
         tmp_path / "log",
-        "UPDATE log_1.records SET record = (FROM log_1.records WHERE rowid = 7) WHERE rowid = 9",
+        "UPDATE log_1.entries SET payload = (SELECT payload FROM log_1.entries WHERE index = 7) "
+        "WHERE index = 9",
     )
     with pytest.raises(StorageCorruptError, match="expected checksum"):
         log.verifier().step()
@@ -320,7 +321,7 @@ def test_row_that_was_replaced_by_another_sound_row_is_found(tmp_path: Path) -> 
 
 
 def test_row_that_is_gone_is_found(tmp_path: Path) -> None:
-    log = changed_behind_its_back(tmp_path / "log", "DELETE FROM log_1.records WHERE rowid = 20")
+    log = changed_behind_its_back(tmp_path / "log", "DELETE FROM log_1.writes WHERE rowid = 20")
     with pytest.raises(StorageCorruptError, match="expected 21 rows, found 20"):
         log.verifier().step()
     log.close()

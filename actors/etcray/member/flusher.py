@@ -5,7 +5,7 @@ lag behind by a flush, and a crash costs no more than applying those entries aga
 once cost less than the same rows one second after the other (`FLUSH_ROWS`).
 
 Two threads, because they wait for different things. The flusher is short and regular: ten times a second
-it looks after the log's tip, the disk's room and the alarms, and writes the tables if it is time. The
+it maintains the log, checks free disk space and the alarms, and writes the tables if it is time. The
 maintainer runs what can take seconds: rewriting the tables after a compaction, checkpoints, exporting
 snapshots; and, when there is nothing of this to do, reads a piece of what is stored, to find damage
 before it is needed.
@@ -20,8 +20,8 @@ from typing import Final
 
 from etcray_storage.limits import FLUSH_INTERVAL_SECONDS
 
-LOG_TIP_SYNC_SECONDS: Final = 0.1
-"""How often `Log.maintain` should be called: the tip is at most so far behind after a power loss."""
+LOG_MAINTAIN_SECONDS: Final = 0.1
+"""How often `Log.maintain` should be called: the high-water mark lags by at most this long."""
 
 MAINTENANCE_JOBS_MAX: Final = 16
 """Long jobs of one member that wait for the one before."""
@@ -60,10 +60,10 @@ class Flusher:
     def _run(self) -> None:
         try:
             rounds = 0
-            while not self._closed.wait(LOG_TIP_SYNC_SECONDS):
+            while not self._closed.wait(LOG_MAINTAIN_SECONDS):
                 self._look()
                 rounds += 1
-                if rounds * LOG_TIP_SYNC_SECONDS >= FLUSH_INTERVAL_SECONDS or self._is_due():
+                if rounds * LOG_MAINTAIN_SECONDS >= FLUSH_INTERVAL_SECONDS or self._is_due():
                     rounds = 0
                     self._flush()
         except BaseException as e:

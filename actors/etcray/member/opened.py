@@ -44,7 +44,7 @@ from etcray_storage.limits import (
     MAINTENANCE_RETRY_SECONDS,
     MIB,
 )
-from etcray_storage.log import LogWriter
+from etcray_storage.log import SEGMENT_FORMAT_COLUMNS, LogWriter
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.space import NOTHING_UNREAD, QUOTA_TIGHT_SHARE
 from etcray_storage.mvcc.tables import Tables
@@ -52,6 +52,7 @@ from etcray_storage.mvcc.verification import Verifier
 from etcray_storage.progress import Job
 from etcray_storage.proto.rpc_pb2 import CORRUPT
 from etcray_storage.types import Index, MemberId
+from etcray_storage.versions import LOG_COLUMNS
 
 APPEND_PATIENCE_SECONDS: Final = 0.025
 """For how long an entry may wait for the followers that were sent it first, before all others are sent it,
@@ -289,6 +290,8 @@ class OpenMember:
         """What is short and has to be done often. First of all: a directory that another one has replaced
         belongs to somebody else, and nothing may be created in it."""
         self.directory.check_owned()
+        if self.applier.machine.cluster_version >= LOG_COLUMNS:
+            self.log.segment_format = SEGMENT_FORMAT_COLUMNS
         try:
             self.log.maintain()
         except StorageFullError:

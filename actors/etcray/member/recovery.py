@@ -28,7 +28,7 @@ from etcray_storage.data_directory import DataDirectory
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.file_errors import refusal
 from etcray_storage.loading import load_machine
-from etcray_storage.log import Log
+from etcray_storage.log import SEGMENT_FORMAT_BLOB, Log
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.tables import Tables
@@ -69,7 +69,8 @@ def _recover(directory: DataDirectory, cluster: ClusterSpec, job: Job) -> Recove
             tables.bootstrap(Membership(voters=tuple(founders)))
         job.begin("reads its log")
         is_synced = cluster.tuning.durability is Durability.SYNCED
-        log = Log.open(directory.path / "log", is_synced=is_synced)
+        # The older format, until `OpenMember` sees that the cluster version allows the newer one.
+        log = Log.open(directory.path / "log", is_synced=is_synced, segment_format=SEGMENT_FORMAT_BLOB)
         _align(log, tables, directory)
         machine = machine_of(tables, cluster, job)
         directory.mark_complete()

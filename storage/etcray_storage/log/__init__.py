@@ -14,22 +14,25 @@ Guarantees
 
 Design
 ------
-A record becomes one row, appended to a plain file with one write and one fsync (`journal`), into
-preallocated blocks (`room`). At a size or row limit the log starts a new journal. Once the write rate drops,
-the old journal's rows move into a DuckDB file (`segment`), in one step and off the append path. The log can
-therefore be read with SQL, but no acknowledgement waits for DuckDB. Rows are immutable; a conflicting suffix
-is replaced by a row that begins within it. Compaction removes whole files. README.md in this directory
-describes the row format and how the log is reset after a snapshot.
+The log is stored in DuckDB files (`segment`), one table row per entry (`columns`). In front of them is a
+write-ahead buffer, so that no acknowledgement waits for DuckDB: a record is appended to a plain file
+(`journal`) with one synced write, into preallocated blocks (`preallocation`). At a size, row or age limit the
+log starts a new journal, and the next `maintain` converts the old one to a segment (`segment_writer`),
+whatever the load. Recovery and lagging followers read the segments; `table` reads the whole log for
+`raft_log()`.
+
+Rows are immutable; a conflicting suffix is replaced by a row that begins within it. Compaction removes whole
+files. README.md in this directory describes the formats and how the log is reset after a snapshot.
 
 A truncated file would look like a shorter log. To detect that, rows are chained by checksums, files are
 numbered consecutively, the directory is fsynced after every creation and removal, and a small file records
-the log's high-water mark (`tip`, checked by `recovery`). The mark trails the log slightly and never leads it.
+the log's end (`high_water_mark`, checked by `recovery`). The mark trails the log slightly and never leads it.
 
 An index of the entries and a cache of the newest ones are kept in memory (`positions`). `verification` scrubs
 the files in small steps to find bit rot.
 
 Threads: one appends and resets, one calls `maintain` and `compact`, any may read. Appends never wait for the
-disk accesses of the others.
+disk accesses of the others, except while `maintain` starts a new journal because of its age.
 
 Out of scope
 ------------
@@ -41,6 +44,7 @@ Out of scope
 
 from etcray_storage.log.log import CompactedError, Log
 from etcray_storage.log.record import Record
+from etcray_storage.log.segment import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS
 from etcray_storage.log.writer import LogWriter
 
-__all__ = ["CompactedError", "Log", "LogWriter", "Record"]
+__all__ = ["SEGMENT_FORMAT_BLOB", "SEGMENT_FORMAT_COLUMNS", "CompactedError", "Log", "LogWriter", "Record"]

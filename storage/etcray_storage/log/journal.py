@@ -1,13 +1,11 @@
 # etcray: compiled
-"""The open end of the log: a plain file that rows are appended to.
+"""The write-ahead buffer of the log: a plain file that rows are appended to.
 
-A row is stored as its length (4 bytes, network order) and the blob that `record` makes of it. One write and
-one sync make it durable, for a fraction of the CPU that DuckDB's commit of one row takes. When the log
-goes on in a new file, this one's rows move into a DuckDB file, all at once (`segment`).
+A row is stored as its length (4 bytes, network order) and its encoding (`record`). One synced write makes it
+durable, for a fraction of the CPU of a DuckDB commit. A closed journal is converted to a `segment`.
 
-A file may be longer than its rows: see `room`. A write that a crash cut short leaves less than a row at the
-end. It is told by the chain of checksums, which begins at the row that opens the file; whether anything
-that was acknowledged is missing, the tip knows.
+A file may be longer than its rows: see `preallocation`. A crash during a write leaves a partial row at the
+end, which the checksum chain detects. The high-water mark tells whether an acknowledged row is missing.
 """
 
 from __future__ import annotations
@@ -16,6 +14,7 @@ import os
 import re
 import struct
 from array import array
+from bisect import bisect_right
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -24,6 +23,7 @@ from typing import Final
 import msgspec
 
 from etcray_storage.engine import translated
+from etcray_storage.log.preallocation import PreallocatedFile
 from etcray_storage.log.record import (
     ROW_BYTES_MIN,
     Checksum,
@@ -33,7 +33,6 @@ from etcray_storage.log.record import (
     encode_numbers,
     row_checksum,
 )
-from etcray_storage.log.room import Room
 from etcray_storage.syncing import write_at
 
 _FILE_NAME: Final = re.compile(r"log-(\d{12})\.journal")
@@ -52,18 +51,20 @@ class Journal:
         self._descriptor = descriptor
         self._starts = array("q", [0])
         """Where each row begins, and where the next one will."""
-        self._room_end = 0
+        self._preallocated_end = 0
         """Up to here the file has blocks that were written before."""
 
     @classmethod
-    def create(cls, directory: Path, number: int, room: Room, *, is_synced: bool) -> Journal:
+    def create(
+        cls, directory: Path, number: int, preallocated: PreallocatedFile, *, is_synced: bool
+    ) -> Journal:
         """The caller syncs the directory once there is a row: until then the file may be lost."""
         path = journal_path(directory, number)
-        room_end = room.take(path)
-        flags = 0 if room_end else os.O_CREAT | os.O_EXCL
+        preallocated_end = preallocated.take(path)
+        flags = 0 if preallocated_end else os.O_CREAT | os.O_EXCL
         with translated(f"create {path}"):
             journal = cls(directory, number, os.open(path, _open_flags(is_synced) | flags, 0o600))
-        journal._room_end = room_end
+        journal._preallocated_end = preallocated_end
         return journal
 
     @classmethod
@@ -79,7 +80,7 @@ class Journal:
     @property
     def is_outgrown(self) -> bool:
         """Its file grows with each row."""
-        return self._starts[-1] >= self._room_end
+        return self._starts[-1] >= self._preallocated_end
 
     def append(self, row: Row) -> None:
         """Add a row; durable when it returns. Raises StorageFullError: the file is as it was before."""
@@ -97,7 +98,7 @@ class Journal:
     def _write(self, parts: list[bytes], start: int) -> None:
         written = write_at(self._descriptor, parts, start)
         size = sum(map(len, parts))
-        while written < size:  # there was room for a part of it: the next attempt says why
+        while written < size:  # there was space for a part of it: the next attempt says why
             rest = b"".join(parts)[written:]
             written += write_at(self._descriptor, [rest], start + written)
 
@@ -129,7 +130,7 @@ class Journal:
         """Cut off what is behind the last whole row."""
         os.ftruncate(self._descriptor, self._starts[-1])
         os.fsync(self._descriptor)
-        self._room_end = 0
+        self._preallocated_end = 0
 
     def rows_between(self, first: int, last: int) -> Iterator[tuple[int, Row]]:
         """The rows from position `first` to `last`, those of them that are there, in order, with their
@@ -143,6 +144,10 @@ class Journal:
                 return
             yield position, decode_row(content[end - length : end])
 
+    def last_within(self, first: int, bytes_max: int) -> int:
+        """The last position for which the rows from `first` on fit `bytes_max`; at least `first`."""
+        return max(first, bisect_right(self._starts, self._starts[first] + bytes_max) - 2)
+
     def drop_cache(self) -> None:
         """Have it read from the disk again."""
         os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
@@ -150,10 +155,10 @@ class Journal:
     def close(self) -> None:
         os.close(self._descriptor)
 
-    def drop(self, room: Room) -> None:
-        """Close it, and make room of it or remove it. The caller syncs the directory."""
+    def drop(self, preallocated: PreallocatedFile) -> None:
+        """Close it, and reuse or remove its file. The caller syncs the directory."""
         self.close()
-        room.recycle(self.path)
+        preallocated.recycle(self.path)
 
 
 def _open_flags(is_synced: bool) -> int:

@@ -1,60 +1,56 @@
 # etcray: compiled
 """The log of one member: appends, reads, compaction, reset.
 
-Locks, in the order in which they may be taken. `_append_lock`: whoever writes rows. `_files_lock`: closed
-journals become segments, and files are removed. `_read_lock`: reads from disk, against them the moment when a
-file is closed, and with them the connection to DuckDB. `_lock`: the fields in memory, never held over I/O.
+Lock order: `_append_lock` (writing rows), `_files_lock` (converting and removing files), `_read_lock`
+(reading from disk, closing a file, and the DuckDB connection), `_lock` (fields in memory; never held over
+I/O).
 """
 
 from __future__ import annotations
 
 import shutil
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from etcray_storage import limits
-from etcray_storage.errors import (
-    StorageBusyError,
-    StorageCorruptError,
-    StorageFatalError,
-    StorageFullError,
-)
+from etcray_storage.errors import StorageBusyError, StorageCorruptError, StorageFatalError, StorageFullError
+from etcray_storage.log.high_water_mark import HighWaterMarkFile
 from etcray_storage.log.journal import Journal
-from etcray_storage.log.positions import Place
+from etcray_storage.log.positions import Place, entries_at
+from etcray_storage.log.preallocation import PreallocatedFile
 from etcray_storage.log.record import (
     FORMAT,
+    Checksum,
     Record,
     SegmentHeader,
     Sequence,
-    decode_entries,
+    check_record,
     encode_entries,
     encode_header,
     make_row,
 )
-from etcray_storage.log.recovery import RecoveredLog, file_numbers, recover, remove_void_files, sync_files
-from etcray_storage.log.room import Room, remove_room
+from etcray_storage.log.recovery import RecoveredLog, file_numbers, open_directory, recover, remove_void_files
 from etcray_storage.log.segment import (
-    LOG_CALM_BYTES,
+    LOG_CONVERT_BYTES_MAX,
     LOG_FREE_BYTES_MIN,
+    LOG_JOURNAL_SECONDS,
     LOG_SEGMENT_BYTES,
     LOG_SEGMENT_ROWS,
+    SEGMENT_FORMAT_COLUMNS,
     Segment,
     SegmentDatabase,
-    remove_spare,
-    write_segment,
 )
-from etcray_storage.log.tip import TipFile
+from etcray_storage.log.segment_writer import SegmentWriter
 from etcray_storage.log.verification import Verifier
 from etcray_storage.syncing import sync_directory
 from etcray_storage.types import Entry, HardState, Index, Term
 
-LOG_ROOM_ROWS: Final = 64
-"""Once a journal has so many rows, room is made for the next one: see `etcray_storage.log.room`."""
-
-_TIP_NAME = "tip"
+LOG_PREALLOCATE_ROWS: Final = 64
+"""Once a journal has this many rows, the next one is preallocated."""
 
 
 class CompactedError(Exception):
@@ -74,19 +70,24 @@ class Log:
         self,
         directory: Path,
         database: SegmentDatabase,
-        tip_file: TipFile,
+        mark_file: HighWaterMarkFile,
         recovered: RecoveredLog,
         segment_bytes: int,
         segment_rows: int,
         is_synced: bool,
     ) -> None:
         self.directory = directory
+        self.segment_format = SEGMENT_FORMAT_COLUMNS
+        """Of segments that are written from now on. Any thread may set it; all formats are always read."""
+        self.journal_seconds = LOG_JOURNAL_SECONDS
         self._segment_bytes = segment_bytes
         self._segment_rows = segment_rows
         self._is_synced = is_synced
-        self._tip_file = tip_file
+        self._mark_file = mark_file
         self._database = database
         """Used only under `_read_lock`."""
+        self._segment_writer = SegmentWriter(directory)
+        """Used only under `_files_lock`."""
         self._append_lock = threading.Lock()
         self._files_lock = threading.Lock()
         self._read_lock = threading.Lock()
@@ -102,11 +103,13 @@ class Log:
         """Of the newest durable row. Replaced as a whole, so it may be read without a lock."""
         self._files = {file.number: file for file in recovered.files}
         """All journals and segments, by ascending number. The last one is the journal that is written to."""
-        self._bytes_since_look = 0
-        """Appended since the last `maintain`."""
+        self._maintained = recovered.sequence
+        """The newest row at the last `maintain`."""
+        self._first_record = (0, 0.0)
+        """A journal's number, and when `maintain` first saw a record in it."""
         self.is_new = not self._files
         """It was created by this `open`: nothing was ever promised from this directory."""
-        self._room = Room(directory, segment_bytes if is_synced else 0)
+        self._preallocated = PreallocatedFile(directory, segment_bytes if is_synced else 0)
         if recovered.empty is not None:
             self._drop(recovered.empty)
         newest = recovered.files[-1] if recovered.files else None
@@ -126,36 +129,31 @@ class Log:
         segment_rows: int = LOG_SEGMENT_ROWS,
         cache_bytes: int = limits.LOG_CACHE_BYTES,
         is_synced: bool = True,
+        segment_format: int = SEGMENT_FORMAT_COLUMNS,
     ) -> Log:
         """Create the log of an empty or missing directory, or recover the one that is there.
 
         The caller holds the data directory's lock. Raises StorageCorruptError (a file is damaged or
         missing; nothing was changed), DataDirectoryError (a newer format).
 
-        If not `is_synced`, an append hands its row to the operating system and does not wait for the disk:
-        it survives the end of the process, not a power loss. The tip is synced all the same, so that what
-        a power loss took is found, as far as the tip had come."""
-        if not directory.exists():
-            directory.mkdir(mode=0o700)
-            sync_directory(directory.parent)
-        sync_files(directory)
-        remove_spare(directory)
-        remove_room(directory)
-        tip_file = _open_tip(directory)
+        If not `is_synced`, an append does not wait for the disk: it survives a crash of the process, but not
+        a power loss. The high-water mark is still synced, so a loss below it is detected."""
+        mark_file = open_directory(directory)
         database = SegmentDatabase()
         try:
-            tip = tip_file.tip
-            remove_void_files(directory, tip.first_segment)
-            recovered = recover(database, directory, tip, cache_bytes, is_synced=is_synced)
-            if recovered.sequence > tip.sequence:
+            mark = mark_file.mark
+            remove_void_files(directory, mark.first_segment)
+            recovered = recover(database, directory, mark, cache_bytes, is_synced=is_synced)
+            if recovered.sequence > mark.sequence:
                 positions = recovered.positions
                 end = (positions.last_index, positions.last_term)
-                tip_file.advance(recovered.sequence, recovered.checksum, *end)
-            log = cls(directory, database, tip_file, recovered, segment_bytes, segment_rows, is_synced)
+                mark_file.advance(recovered.sequence, recovered.checksum, *end)
+            log = cls(directory, database, mark_file, recovered, segment_bytes, segment_rows, is_synced)
+            log.segment_format = segment_format
             log._rebase()  # finishes a reset or a compaction that a crash cut short
         except BaseException:
             database.close()
-            tip_file.close()
+            mark_file.close()
             raise
         return log
 
@@ -180,6 +178,11 @@ class Log:
     @property
     def last_index(self) -> Index:
         return self._positions.last_index
+
+    def extent(self) -> tuple[int, Index, Index]:
+        """The count of replacements for `locate`, and the first and last index, all of one moment."""
+        with self._lock:
+            return self._replacements, self.first_index, self.last_index
 
     def term(self, index: Index) -> Term:
         """Term of an entry, or of the base. Raises CompactedError below the base."""
@@ -223,19 +226,28 @@ class Log:
         return entries
 
     def _read(self, first: Index, last: Index, bytes_max: int, replacements: int) -> list[Entry]:
-        """Some of the entries from `first` on, from disk; none if some were replaced. The places are
-        looked up and read under one lock, so that no compaction detaches the segment in between."""
+        """Some of the entries from `first` on, from disk; none if some were replaced."""
+        with self.locate(first, last, bytes_max, replacements) as (file, places):
+            if not places:
+                return []
+            payloads = {at: row.payload for at, row in file.rows_between(places[0].row, places[-1].row)}
+        return entries_at(places, payloads)
+
+    @contextmanager
+    def locate(
+        self, first: Index, last: Index, bytes_max: int, replacements: int
+    ) -> Iterator[tuple[Journal | Segment, list[Place]]]:
+        """The file that holds entry `first`, and places in it up to `last`; none unless `replacements` is
+        current. The file stays open within the block. Raises CompactedError."""
         with self._read_lock:
+            places: list[Place] = []
             with self._lock:
-                if self._replacements != replacements:
-                    return []
-                self._check(first, self.first_index)
-                places = self._positions.places(first, last, bytes_max)
-                file = self._files[places[0].segment]
+                if self._replacements == replacements:
+                    self._check(first, self.first_index)
+                    places = self._positions.places(first, last, bytes_max)
+                file = self._files[places[0].segment] if places else self._journal
             with self._poisoning():
-                rows = file.rows_between(places[0].row, places[-1].row)
-                payloads = {at: row.payload for at, row in rows}
-        return _entries_of(places, payloads)
+                yield file, places
 
     # --- writing --------------------------------------------------------------------------------
 
@@ -247,22 +259,20 @@ class Log:
         with self._append_lock:
             self._check_usable()
             entries = record.entries
-            self._check_record(record)
+            check_record(record, self._hard_state, self.base_index, self.last_index)
             journal = self._journal
             is_full = journal.rows >= self._segment_rows or journal.bytes >= self._segment_bytes
-            if is_full or (journal.is_outgrown and self._room.is_ready):
-                end = (self._positions.last_index, self._positions.last_term)
-                journal = self._begin_journal(self._hard_state, *end, resets=False)
+            if is_full or (journal.is_outgrown and self._preallocated.is_ready):
+                journal = self._rotate()
             first = entries[0].index if entries else Index(self.last_index + 1)
             last = entries[-1].index if entries else self.last_index
             payload = encode_entries(entries) if entries else b""
-            self._write(journal, record.hard_state, first, last, payload)
+            self._end = self._write(journal, record.hard_state, first, last, payload)
             with self._lock:
                 self._hard_state = record.hard_state
                 if entries:
                     self._replacements += first <= self.last_index
                     self._positions.append(entries, journal.number, journal.rows - 1, len(payload))
-            self._bytes_since_look += len(payload)
 
     def reset(self, index: Index, term: Term, hard_state: HardState) -> None:
         """Become an empty log whose base is the last entry of an installed snapshot. All or nothing:
@@ -286,29 +296,51 @@ class Log:
         self._rebase()
 
     def maintain(self) -> None:
-        """Everything that appends should not wait for: sync the tip, make room for the next journal, and,
-        unless much was written since the last call, make segments of closed journals. To be called often
-        (every 100 ms) from one background thread. Raises StorageFullError: the journal stays, and a later
-        call tries again."""
+        """Background work: sync the high-water mark, preallocate the next journal, close a journal that is
+        too old, and convert closed journals to segments. Call it every 100 ms from one thread. Raises
+        StorageFullError: the journal stays, and a later call tries again."""
         self._check_usable()
-        self._note_tip()
-        if self._journal.rows >= LOG_ROOM_ROWS and self._has_space(self._segment_bytes):
+        self._sync_mark()
+        if self._journal.rows >= LOG_PREALLOCATE_ROWS and self._has_space(self._segment_bytes):
             with self._poisoning():
-                self._room.grow()
-        written, self._bytes_since_look = self._bytes_since_look, 0
-        if written > LOG_CALM_BYTES:
+                self._preallocated.grow()
+        self._rotate_if_old()
+        converted = 0
+        for number in self._closed_journals():
+            with self._files_lock, suppress(StorageBusyError):  # another process has the segment open
+                journal = self._files.get(number)
+                if isinstance(journal, Journal) and self._has_space(2 * journal.bytes):
+                    self._make_segment(journal)
+                    converted += journal.bytes
+            if converted >= LOG_CONVERT_BYTES_MAX:
+                break
+        if self._end[0] - self._maintained <= 1:  # idle, apart from the header of a new journal
+            with self._files_lock:
+                self._segment_writer.release()
+        self._maintained = self._end[0]
+
+    def _closed_journals(self) -> list[int]:
+        with self._lock:
+            return [file.number for file in self._files.values() if isinstance(file, Journal)][:-1]
+
+    def _rotate_if_old(self) -> None:
+        journal, now = self._journal, time.monotonic()
+        if journal.rows <= 1:
             return
-        with self._files_lock:
-            with self._lock:
-                journals = [file for file in self._files.values() if isinstance(file, Journal)][:-1]
-            for journal in journals:
-                if self._has_space(2 * journal.bytes):
-                    with suppress(StorageBusyError):  # somebody reads it: the journal stays until then
-                        self._make_segment(journal)
+        if self._first_record[0] != journal.number:
+            self._first_record = (journal.number, now)
+        seconds = self.journal_seconds * (1 << min(len(self._files) - 1, 32))
+        if now - self._first_record[1] >= seconds and self._has_space(2 * journal.bytes):
+            with self._append_lock:
+                self._check_usable()
+                if self._journal is journal:
+                    self._rotate()
 
     def _make_segment(self, journal: Journal) -> None:
+        segment_format = self.segment_format
         with self._poisoning():
-            write_segment(self.directory, journal)
+            self._mark_file.require_format(segment_format)
+            self._segment_writer.write(journal, segment_format)
         with self._read_lock, self._poisoning():
             segment = Segment.attach_copy(self._database.engine(), self.directory, journal)
             with self._lock:
@@ -338,47 +370,52 @@ class Log:
                         file.drop_cache()
 
     def close(self) -> None:
-        """Sync the tip and close the files. Idempotent."""
+        """Sync the high-water mark and close the files. Idempotent."""
         with self._append_lock, self._files_lock, self._read_lock, self._lock:
             if self._closed:
                 return
             self._closed = True
             try:
                 if self._failure is None:
-                    self._tip_file.advance(*self._end, self._positions.last_index, self._positions.last_term)
+                    self._mark_file.advance(*self._end, self._positions.last_index, self._positions.last_term)
+                self._segment_writer.release()
                 self._database.close()
                 for file in self._files.values():
                     if isinstance(file, Journal):
                         file.close()
             finally:
-                self._tip_file.close()
+                self._mark_file.close()
 
     # --- files ----------------------------------------------------------------------------------
+
+    def _rotate(self) -> Journal:
+        end = (self._positions.last_index, self._positions.last_term)
+        return self._begin_journal(self._hard_state, *end, resets=False)
 
     def _begin_journal(
         self, hard_state: HardState, base_index: Index, base_term: Term, *, resets: bool
     ) -> Journal:
         """Go on in a new file. Its first row repeats the hard state, so that the files before it can be
         removed. If there is no space, the log stays with the one that it had."""
-        number = max(file_numbers(self.directory), default=self._tip_file.tip.first_segment - 1) + 1
+        number = max(file_numbers(self.directory), default=self._mark_file.mark.first_segment - 1) + 1
         header = SegmentHeader(FORMAT, number, base_index, base_term, self._end[1], resets)
         with self._poisoning():
-            journal = Journal.create(self.directory, number, self._room, is_synced=self._is_synced)
+            journal = Journal.create(self.directory, number, self._preallocated, is_synced=self._is_synced)
             try:
                 first = Index(base_index + 1)
-                self._write(journal, hard_state, first, base_index, encode_header(header))
+                end = self._write(journal, hard_state, first, base_index, encode_header(header))
+                sync_directory(self.directory)  # before the high-water mark may refer to the file
             except StorageFullError:
                 self._drop(journal)
                 raise
-            # From here on the loss of the file would be noticed, so its name must last.
-            sync_directory(self.directory)
+        self._end = end
         with self._lock:
             self._files[number] = self._journal = journal
             self._hard_state = hard_state
             if resets:
                 self._replacements += 1
                 self._positions.reset(base_index, base_term)
-        self._note_tip()
+        self._sync_mark()
         return journal
 
     def _rebase(self) -> None:
@@ -388,10 +425,10 @@ class Log:
                 needed = self._positions.first_segment() or self._journal.number
                 void = [file for number, file in self._files.items() if number < needed]
                 base = (self._positions.base_index, self._positions.base_term)
-            tip = self._tip_file.tip
-            if (*base, needed) != (tip.base_index, tip.base_term, tip.first_segment):
+            mark = self._mark_file.mark
+            if (*base, needed) != (mark.base_index, mark.base_term, mark.first_segment):
                 with self._poisoning():
-                    self._tip_file.rebase(*base, needed)
+                    self._mark_file.rebase(*base, needed)
             if not void:
                 return
             with self._read_lock, self._poisoning():
@@ -403,12 +440,12 @@ class Log:
 
     def _drop(self, file: Journal | Segment) -> None:
         if isinstance(file, Journal):
-            file.drop(self._room)
+            file.drop(self._preallocated)
         else:
             file.drop()
 
     def _has_space(self, needed_bytes: int) -> bool:
-        """A segment is not begun when it might find no room: a disk that is full soon is better left to the
+        """A segment is not begun when it might find no space: a disk that is full soon is better left to the
         appends."""
         return shutil.disk_usage(self.directory).free > needed_bytes + LOG_FREE_BYTES_MIN
 
@@ -416,7 +453,7 @@ class Log:
 
     def _write(
         self, journal: Journal, hard_state: HardState, first: Index, last: Index, payload: bytes
-    ) -> None:
+    ) -> tuple[Sequence, Checksum]:
         sequence, checksum = self._end
         row = make_row(Sequence(sequence + 1), hard_state, first, last, payload, checksum)
         try:
@@ -424,15 +461,15 @@ class Log:
         except Exception:
             with self._poisoning():
                 raise
-        self._end = (row.sequence, row.checksum)
+        return row.sequence, row.checksum
 
-    def _note_tip(self) -> None:
-        """Have the tip say, durably, how far the log goes."""
+    def _sync_mark(self) -> None:
+        """Have the high-water mark say, durably, how far the log goes."""
         with self._lock:
             last = (self._positions.last_index, self._positions.last_term)
         with self._poisoning():
-            self._tip_file.advance(*self._end, *last)
-            self._tip_file.sync()
+            self._mark_file.advance(*self._end, *last)
+            self._mark_file.sync()
 
     @contextmanager
     def _poisoning(self) -> Iterator[None]:
@@ -461,36 +498,3 @@ class Log:
         if index < lowest:
             raise CompactedError(index, self.base_index)
         assert index <= self.last_index, f"entry {index} is beyond the last, {self.last_index}"
-
-    def _check_record(self, record: Record) -> None:
-        old, new, entries = self._hard_state, record.hard_state, record.entries
-        assert new.term >= old.term, f"term goes back from {old.term} to {new.term}"
-        assert new.commit >= old.commit, f"commit goes back from {old.commit} to {new.commit}"
-        if not entries:
-            return
-        first = entries[0].index
-        assert self.base_index < first <= self.last_index + 1, (
-            f"record begins at {first}, the log is {self.first_index}..{self.last_index}"
-        )
-        assert entries[-1].index - first == len(entries) - 1, f"entries from {first} on are not contiguous"
-
-
-def _open_tip(directory: Path) -> TipFile:
-    path = directory / _TIP_NAME
-    if path.exists():
-        return TipFile.open(path)
-    if file_numbers(directory):
-        raise StorageCorruptError(
-            f"{path}: expected the record of the log's end beside its segments, found no file; "
-            "replace this member (remove it from the cluster, then add it with an empty directory)"
-        )
-    return TipFile.create(path)
-
-
-def _entries_of(places: list[Place], payloads: dict[int, bytes]) -> list[Entry]:
-    entries: list[Entry] = []
-    for place in places:
-        stored = decode_entries(payloads[place.row])
-        skip = place.first - stored[0].index
-        entries.extend(stored[skip : skip + place.last - place.first + 1])
-    return entries

@@ -13,6 +13,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from typing import NamedTuple
 
+from etcray_storage.log.record import decode_entries
 from etcray_storage.types import Entry, Index, Term
 
 
@@ -26,6 +27,18 @@ class Place(NamedTuple):
     last: Index
     bytes: int
     """Of the whole row's payload."""
+    previous_term: Term
+    """Of the entry before `first`."""
+
+
+def entries_at(places: list[Place], payloads: dict[int, bytes]) -> list[Entry]:
+    """The entries that count, given the payloads of their rows by position."""
+    entries: list[Entry] = []
+    for place in places:
+        stored = decode_entries(payloads[place.row])
+        skip = place.first - stored[0].index
+        entries.extend(stored[skip : skip + place.last - place.first + 1])
+    return entries
 
 
 class Positions:
@@ -152,7 +165,8 @@ class Positions:
             if places and (row_segment != segment or size > bytes_max):
                 break
             following = self._row_firsts[at + 1] if at + 1 < len(self._row_firsts) else self.last_index + 1
-            places.append(Place(segment, row, first, Index(min(following - 1, last)), row_bytes))
+            end = Index(min(following - 1, last))
+            places.append(Place(segment, row, first, end, row_bytes, self.term(Index(first - 1))))
             first = Index(following)
             at += 1
         return places

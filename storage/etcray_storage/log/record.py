@@ -4,8 +4,7 @@ A row is (sequence, term, vote, commit, first_index, last_index, checksum, paylo
 all rows of a log, over all its segments, without a gap. The checksum covers the row and the checksum
 of the row before, so that a row that is missing, changed, or of another log breaks the chain.
 
-It is stored as one blob, in a journal as in a segment: the numbers, 8 bytes each in network order, then the
-payload.
+A journal stores it as one blob: the numbers, 8 bytes each in network order, then the payload.
 
 Every segment opens with a header row: no entries, a `SegmentHeader` in place of them.
 """
@@ -28,7 +27,7 @@ Checksum = NewType("Checksum", int)
 write the files."""
 
 FORMAT: Final = 1
-"""Version of rows, segment headers and the tip."""
+"""Version of rows and segment headers. The layout of segments has its own: see `segment`."""
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -127,6 +126,20 @@ encode_entries = msgspec.msgpack.Encoder().encode
 decode_entries = msgspec.msgpack.Decoder(tuple[Entry, ...]).decode
 encode_header = msgspec.msgpack.Encoder().encode
 decode_header = msgspec.msgpack.Decoder(SegmentHeader).decode
+
+
+def check_record(record: Record, old: HardState, base_index: Index, last_index: Index) -> None:
+    """Assert that the record may be appended to a log in this state."""
+    new, entries = record.hard_state, record.entries
+    assert new.term >= old.term, f"term goes back from {old.term} to {new.term}"
+    assert new.commit >= old.commit, f"commit goes back from {old.commit} to {new.commit}"
+    if not entries:
+        return
+    first = entries[0].index
+    assert base_index < first <= last_index + 1, (
+        f"record begins at {first}, the log is {base_index + 1}..{last_index}"
+    )
+    assert entries[-1].index - first == len(entries) - 1, f"entries from {first} on are not contiguous"
 
 
 def merge(records: list[Record]) -> Record:

@@ -1,10 +1,9 @@
-"""Opening a log: read every row of every file, and believe none of them unchecked.
+"""Opening a log: every row of every file is read and verified.
 
-DuckDB checks the blocks of a segment, and a journal ends at the first row that is not whole. What neither
-can see is checked here: a tail that is gone (the tip says how far the log went), a file that is missing (they
-are numbered without a gap; the tip says which is the first), and a row of another log or time (the
-chain of checksums). Nothing is repaired, and nothing is changed in a log that fails a check, so that
-it fails the same check again.
+DuckDB checks the blocks of a segment, and a journal ends at its first incomplete row. The rest is checked
+here: a lost tail (against the high-water mark), a missing file (they are numbered consecutively, and the mark
+names the first), and a row of another log or time (the checksum chain). Nothing is repaired. A log that fails
+a check is left unchanged, so it fails the same check again.
 """
 
 from __future__ import annotations
@@ -17,8 +16,10 @@ import msgspec
 
 from etcray_storage.errors import DataDirectoryError, OperatingError, StorageCorruptError
 from etcray_storage.file_errors import refusal
+from etcray_storage.log.high_water_mark import HighWaterMark, HighWaterMarkFile
 from etcray_storage.log.journal import Journal, journal_numbers, journal_path
 from etcray_storage.log.positions import Positions
+from etcray_storage.log.preallocation import remove_preallocated
 from etcray_storage.log.record import (
     FORMAT,
     Checksum,
@@ -33,13 +34,14 @@ from etcray_storage.log.segment import (
     Segment,
     SegmentDatabase,
     remove_database,
+    remove_spare,
     segment_numbers,
     segment_path,
 )
-from etcray_storage.log.tip import Tip
 from etcray_storage.syncing import sync_directory
 from etcray_storage.types import HardState, Index, Term
 
+_MARK_NAME = "tip"
 _REMEDY = (
     "This member must not vote with this log: remove the member from the cluster, and add it again with an "
     "empty data directory."
@@ -78,16 +80,36 @@ def sync_files(directory: Path) -> None:
     sync_directory(directory)
 
 
+def open_directory(directory: Path) -> HighWaterMarkFile:
+    """Create the directory, or sync it and remove its temporary files, and open its high-water mark.
+    Raises StorageCorruptError if there are log files without a mark."""
+    if not directory.exists():
+        directory.mkdir(mode=0o700)
+        sync_directory(directory.parent)
+    sync_files(directory)
+    remove_spare(directory)
+    remove_preallocated(directory)
+    path = directory / _MARK_NAME
+    if path.exists():
+        return HighWaterMarkFile.open(path)
+    if file_numbers(directory):
+        raise StorageCorruptError(
+            f"{path}: expected the record of the log's end beside its segments, found no file; "
+            "replace this member (remove it from the cluster, then add it with an empty directory)"
+        )
+    return HighWaterMarkFile.create(path)
+
+
 def recover(
-    database: SegmentDatabase, directory: Path, tip: Tip, cache_bytes: int, *, is_synced: bool
+    database: SegmentDatabase, directory: Path, mark: HighWaterMark, cache_bytes: int, *, is_synced: bool
 ) -> RecoveredLog:
-    """Open and read all files that the tip does not call void.
+    """Open and read all files that the high-water mark does not call void.
 
     Raises StorageCorruptError if anything that was acknowledged may be missing or changed."""
     recovered = RecoveredLog(cache_bytes)
     try:
-        _read_files(recovered, database, directory, tip, is_synced)
-        _check_end(recovered, directory, tip)
+        _read_files(recovered, database, directory, mark, is_synced)
+        _check_end(recovered, directory, mark)
     except BaseException:
         for file in recovered.opened:
             file.close()
@@ -96,11 +118,11 @@ def recover(
 
 
 def _read_files(
-    recovered: RecoveredLog, database: SegmentDatabase, directory: Path, tip: Tip, is_synced: bool
+    recovered: RecoveredLog, database: SegmentDatabase, directory: Path, mark: HighWaterMark, is_synced: bool
 ) -> None:
-    numbers = [number for number in sorted(file_numbers(directory)) if number >= tip.first_segment]
+    numbers = [number for number in sorted(file_numbers(directory)) if number >= mark.first_segment]
     journals = journal_numbers(directory)
-    _check_files(directory, tip, numbers)
+    _check_files(directory, mark, numbers)
     for number in numbers:
         is_journal = number in journals
         path = journal_path(directory, number) if is_journal else segment_path(directory, number)
@@ -110,8 +132,8 @@ def _read_files(
                 file = Journal.open(directory, number, is_synced=is_synced)
                 recovered.opened.append(file)
             else:
-                file = Segment.attach(database.engine(), directory, number)
-            _Replay(recovered, file, tip, is_first=number == tip.first_segment).run()
+                file = Segment(database.engine(), directory, number)
+            _Replay(recovered, file, mark, is_first=number == mark.first_segment).run()
         except (AssertionError, MemoryError, _RefusedError):
             raise
         except StorageCorruptError as e:
@@ -137,8 +159,8 @@ def file_numbers(directory: Path) -> set[int]:
 
 
 def remove_void_files(directory: Path, first_segment: int) -> None:
-    """Finish what a crash cut short: the removal of files that the tip calls void, and of journals whose
-    rows are in a segment."""
+    """Finish what a crash interrupted: remove files that the high-water mark declares obsolete, and journals
+    that have a segment."""
     segments = segment_numbers(directory)
     for number in sorted(file_numbers(directory)):
         if number < first_segment:
@@ -148,41 +170,43 @@ def remove_void_files(directory: Path, first_segment: int) -> None:
     sync_directory(directory)
 
 
-def _check_files(directory: Path, tip: Tip, numbers: list[int]) -> None:
+def _check_files(directory: Path, mark: HighWaterMark, numbers: list[int]) -> None:
     if not numbers:
-        if tip.sequence:
-            _refuse(journal_path(directory, tip.first_segment), f"{tip.sequence} rows in all", "no file")
+        if mark.sequence:
+            _refuse(journal_path(directory, mark.first_segment), f"{mark.sequence} rows in all", "no file")
         return
-    for expected, number in enumerate(numbers, start=tip.first_segment):
+    for expected, number in enumerate(numbers, start=mark.first_segment):
         if number != expected:
             _refuse(segment_path(directory, expected), f"a file, because number {number} exists", "no file")
 
 
-def _check_end(recovered: RecoveredLog, directory: Path, tip: Tip) -> None:
+def _check_end(recovered: RecoveredLog, directory: Path, mark: HighWaterMark) -> None:
     positions = recovered.positions
-    if recovered.sequence < tip.sequence:
+    if recovered.sequence < mark.sequence:
         found = recovered.files[-1] if recovered.files else recovered.empty
         _refuse(
             found.path if found else directory,
-            f"rows up to {tip.sequence} (entry {tip.last_index} of term {tip.last_term})",
+            f"rows up to {mark.sequence} (entry {mark.last_index} of term {mark.last_term})",
             f"rows up to {recovered.sequence} (entry {positions.last_index} of term {positions.last_term})",
         )
     if not recovered.files:
         return
-    if tip.base_index >= positions.base_index:
+    if mark.base_index >= positions.base_index:
         # Finer than what the oldest segment says, or the same.
-        if tip.base_index > positions.last_index:
+        if mark.base_index > positions.last_index:
             _refuse(
-                directory, f"entries from the base {tip.base_index} on", f"the last is {positions.last_index}"
+                directory,
+                f"entries from the base {mark.base_index} on",
+                f"the last is {positions.last_index}",
             )
-        if tip.base_index > positions.base_index and positions.term(tip.base_index) != tip.base_term:
-            found_term = positions.term(tip.base_index)
-            _refuse(directory, f"term {tip.base_term} at entry {tip.base_index}", f"term {found_term}")
-        positions.compact(tip.base_index, tip.base_term)
-    elif recovered.reset_sequence < max(tip.sequence, 1):
+        if mark.base_index > positions.base_index and positions.term(mark.base_index) != mark.base_term:
+            found_term = positions.term(mark.base_index)
+            _refuse(directory, f"term {mark.base_term} at entry {mark.base_index}", f"term {found_term}")
+        positions.compact(mark.base_index, mark.base_term)
+    elif recovered.reset_sequence < max(mark.sequence, 1):
         _refuse(
-            segment_path(directory, tip.first_segment),
-            f"entries from {tip.base_index + 1} on",
+            segment_path(directory, mark.first_segment),
+            f"entries from {mark.base_index + 1} on",
             f"entries from {positions.base_index + 1} on",
         )
 
@@ -190,10 +214,12 @@ def _check_end(recovered: RecoveredLog, directory: Path, tip: Tip) -> None:
 class _Replay:
     """Reads one file into what was recovered before it."""
 
-    def __init__(self, recovered: RecoveredLog, file: Journal | Segment, tip: Tip, is_first: bool) -> None:
+    def __init__(
+        self, recovered: RecoveredLog, file: Journal | Segment, mark: HighWaterMark, is_first: bool
+    ) -> None:
         self._recovered = recovered
         self._file = file
-        self._tip = tip
+        self._mark = mark
         self._is_first = is_first
 
     def run(self) -> None:
@@ -206,7 +232,7 @@ class _Replay:
             self._recovered.sequence = row.sequence
             self._recovered.checksum = row.checksum
             self._recovered.hard_state = row.hard_state
-        if self._is_first and self._tip.sequence and not self._file.rows:
+        if self._is_first and self._mark.sequence and not self._file.rows:
             _refuse(self._file.path, "at least the row that opens a file", "no rows")
 
     def _begin(self, row: Row) -> None:
@@ -225,8 +251,8 @@ class _Replay:
         if self._is_first:
             recovered.sequence = Sequence(row.sequence - 1)
             recovered.checksum = header.previous_checksum
-            if self._tip.sequence and row.sequence > self._tip.sequence:
-                _refuse(self._file.path, f"a first row of at most {self._tip.sequence}", f"{row.sequence}")
+            if self._mark.sequence and row.sequence > self._mark.sequence:
+                _refuse(self._file.path, f"a first row of at most {self._mark.sequence}", f"{row.sequence}")
         self._check_chain(row)
         if header.resets or self._is_first:
             positions.reset(header.base_index, header.base_term)
@@ -255,10 +281,10 @@ class _Replay:
                 f"checksum {checksum:08x} of row {row.sequence} and those before it",
                 f"{row.checksum:08x}",
             )
-        if row.sequence == self._tip.sequence and row.checksum != self._tip.checksum:
+        if row.sequence == self._mark.sequence and row.checksum != self._mark.checksum:
             _refuse(
                 self._file.path,
-                f"row {row.sequence} with checksum {self._tip.checksum:08x}, as the high-water mark records",
+                f"row {row.sequence} with checksum {self._mark.checksum:08x}, as the high-water mark records",
                 f"{row.checksum:08x}",
             )
 
@@ -272,7 +298,7 @@ class _Replay:
             _refuse(self._file.path, f"entries {row.first_index}..{row.last_index}", f"{ends[0]}..{ends[1]}")
         if row.first_index <= positions.base_index:
             # A suffix that begins in a segment that is gone was replaced: the log goes on before
-            # where this segment began. Only the tip still knows the term of the entry before.
+            # where this segment began. Only the high-water mark has the preceding term.
             positions.reset(Index(row.first_index - 1), Term(0))
         positions.append(entries, self._file.number, position, len(row.payload))
 

@@ -1,59 +1,67 @@
-"""One closed file of the log: a DuckDB database with a table of rows that never changes any more.
+"""One closed file of the log: a DuckDB database that never changes. README.md describes its two formats.
 
-It is made of a journal's rows, all at once, under another name, synced, and only then renamed to
-`log-<number>.duckdb`. So a file of that name that DuckDB refuses is damaged, never just unfinished, and the
-journal beside it is not needed. There is no key and no index, nothing is updated or deleted, and there is no
-WAL: DuckDB's known faults of replay live there.
+There is no key and no index, nothing is updated or deleted, and there is no WAL: DuckDB's known replay bugs
+involve these. Both formats give back the journal's rows byte for byte, so one checksum chain covers all
+files.
 
-Earlier versions appended to segments. They left the last one with a WAL, its rows spread over several tables,
-and sometimes an empty one prepared behind it; they are read here as they are.
+Early versions appended to segments. They left the last one with a WAL, its rows spread over several tables,
+and sometimes an empty one after it. These are read as they are.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import chain, groupby
+from operator import itemgetter
 from pathlib import Path
-from typing import Final
-
-import pyarrow as pa
+from typing import Any, Final
 
 from etcray_storage.engine import Engine
-from etcray_storage.limits import KIB, MIB
+from etcray_storage.errors import StorageCorruptError
+from etcray_storage.limits import MIB
+from etcray_storage.log.columns import KINDS, EntryRow
 from etcray_storage.log.journal import Journal
-from etcray_storage.log.record import Row, decode_row, encode_row
-from etcray_storage.syncing import sync_directory, sync_file
+from etcray_storage.log.record import Row, decode_row, encode_entries
+from etcray_storage.types import Entry
+
+SEGMENT_FORMAT_BLOB: Final = 1
+"""The table `records`, with one BLOB for each row of the journal."""
+
+SEGMENT_FORMAT_COLUMNS: Final = 2
+"""The tables `entries` and `writes`."""
 
 LOG_MEMORY_MIB: Final = 512
 """DuckDB's memory for a log: for the rows of the segment that is being written, and for those of a dozen
 that an earlier version left unfinished."""
 
 LOG_SEGMENT_BYTES: Final = 16 * MIB
-"""A journal of the log is closed once its payloads reach this size, and becomes a segment. Its rows are in
-memory for that, three times over."""
+"""A journal is closed, and converted to a segment, once its payloads reach this size,"""
 
 LOG_SEGMENT_ROWS: Final = 4_096
-"""A journal is also closed after this many rows, so that the log of a quiet cluster moves into DuckDB,
-too."""
+"""or it has this many rows,"""
 
-LOG_CALM_BYTES: Final = 64 * KIB
-"""If more than this was written between two looks, closed journals stay what they are. A segment takes 7 ms
-of CPU for each MiB, which then belong to clients, and a busy log has often let go of a journal before it is
-calm again."""
+LOG_JOURNAL_SECONDS: Final = 10.0
+"""or its first record is this old. The time doubles with each segment that the log has, so that a trickle of
+writes does not leave thousands of small files."""
+
+LOG_CONVERT_BYTES_MAX: Final = 64 * MIB
+"""One call of `Log.maintain` stops converting journals after this much: its thread has other work."""
 
 LOG_FREE_BYTES_MIN: Final = 16 * MIB
-"""A journal stays one unless this much of the disk remains free beside its segment."""
+"""A journal is converted only if this much disk space remains free afterwards."""
 
 _FILE_NAME: Final = re.compile(r"log-(\d{12})\.duckdb")
-_SPARE: Final = "spare.duckdb"
+SPARE_NAME: Final = "spare.duckdb"
+_ENTRY_COLUMNS: Final = "sequence, index, term, kind, payload"
 
 ROWS_PER_TABLE: Final = 256
 """In segments of earlier versions; the last of their tables took all that were left over."""
 
 
 class SegmentDatabase:
-    """The instance of DuckDB to which segments are attached. It begins with the first of them: a log that is
-    short, or new, does without. Belongs to one thread at a time."""
+    """The DuckDB instance to which segments are attached, opened for the first of them. One thread at a
+    time."""
 
     def __init__(self) -> None:
         self._engine: Engine | None = None
@@ -73,9 +81,10 @@ class SegmentDatabase:
 
 
 class Segment:
-    """An attached segment. Its connection is the caller's, who lends it to one thread at a time."""
+    """An attached segment. The caller owns the connection, and uses it from one thread at a time."""
 
     def __init__(self, engine: Engine, directory: Path, number: int) -> None:
+        """`rows` is 0 until `scan` has run. Raises StorageCorruptError if DuckDB refuses the file."""
         self.number = number
         self.path = segment_path(directory, number)
         self.name = f"log_{number}"
@@ -83,41 +92,86 @@ class Segment:
         self.bytes = 0
         """Sum of the payloads."""
         self._engine = engine
-        self._tables = 1
-
-    @classmethod
-    def attach(cls, engine: Engine, directory: Path, number: int) -> Segment:
-        """Its rows count once `scan` has seen them. Raises StorageCorruptError if DuckDB refuses the file."""
-        segment = cls(engine, directory, number)
-        engine.attach(segment.path, segment.name)
-        return segment
+        engine.attach(self.path, self.name)
+        tables = engine.query("SELECT table_name FROM duckdb_tables() WHERE database_name = ?", (self.name,))
+        self.format = SEGMENT_FORMAT_COLUMNS if ("entries",) in tables else SEGMENT_FORMAT_BLOB
+        self._tables = max(len(tables), 1)  # without any, the first query fails
 
     @classmethod
     def attach_copy(cls, engine: Engine, directory: Path, journal: Journal) -> Segment:
-        """The one that `write_segment` has made of a journal."""
-        segment = cls.attach(engine, directory, journal.number)
+        """The segment that was just written from this journal."""
+        segment = cls(engine, directory, journal.number)
         segment.rows, segment.bytes = journal.rows, journal.bytes
         return segment
 
     def scan(self) -> Iterator[Row]:
         """All rows in the order in which they were appended."""
-        ((tables,),) = self._engine.query(
-            "SELECT count(*) FROM duckdb_tables() WHERE database_name = ?", (self.name,)
-        )
-        self._tables = max(int(tables), 1)  # without any, the query below says so
-        for table in range(self._tables):
-            for rows in self._engine.query_batches(
-                f"SELECT record FROM {self._table(table)}", rows_per_batch=32
-            ):
-                for (stored,) in rows:
-                    row = decode_row(stored)
-                    self.rows += 1
-                    self.bytes += len(row.payload)
-                    yield row
+        for row in self._scan_columns() if self.format == SEGMENT_FORMAT_COLUMNS else self._scan_blobs():
+            self.rows += 1
+            self.bytes += len(row.payload)
+            yield row
 
     def rows_between(self, first: int, last: int) -> Iterator[tuple[int, Row]]:
-        """The rows from position `first` to `last`, those of them that are there, in order, with their
-        positions."""
+        """The rows that exist from position `first` to `last`, in order, with their positions."""
+        if self.format == SEGMENT_FORMAT_BLOB:
+            return self._blobs_between(first, last)
+        writes = self._writes_between(first, last)
+        entries = self._entries_of(writes, _ENTRY_COLUMNS)
+        return self._joined(writes, entries)
+
+    def entry_rows(self, first: int, last: int, *, with_payload: bool) -> Iterator[tuple[int, EntryRow]]:
+        """The entries of these rows, each with its row's position. Only in SEGMENT_FORMAT_COLUMNS."""
+        writes = self._writes_between(first, last)
+        positions = {sequence: position for position, sequence, *_ in writes}
+        payload = "payload" if with_payload else "NULL"
+        columns = f"sequence, index, term, epoch_ms(time), kind, origin, commands, size, {payload}"
+        for found in self._entries_of(writes, columns):
+            yield positions[found[0]], found[1:]
+
+    def _writes_between(self, first: int, last: int) -> list[tuple[Any, ...]]:
+        sql = f"SELECT rowid, * FROM {self.name}.writes WHERE rowid BETWEEN ? AND ?"
+        return self._engine.query(sql, (first, last))
+
+    def _entries_of(self, writes: list[tuple[Any, ...]], columns: str) -> list[tuple[Any, ...]]:
+        if not writes:
+            return []
+        sql = f"SELECT {columns} FROM {self.name}.entries WHERE sequence BETWEEN ? AND ?"
+        return self._engine.query(sql, (writes[0][1], writes[-1][1]))
+
+    def _scan_columns(self) -> Iterator[Row]:
+        writes = self._engine.query(f"SELECT rowid, * FROM {self.name}.writes")
+        batches = self._engine.query_batches(f"SELECT {_ENTRY_COLUMNS} FROM {self.name}.entries")
+        return (row for _, row in self._joined(writes, chain.from_iterable(batches)))
+
+    def _joined(
+        self, writes: list[tuple[Any, ...]], entries: Iterable[tuple[Any, ...]]
+    ) -> Iterator[tuple[int, Row]]:
+        """Rebuild the journal's rows. A changed or missing entry gives a row that fails its checksum."""
+        groups = groupby(entries, itemgetter(0))
+        sequence, group = next(groups, (None, iter(())))
+        for position, *numbers, header in writes:
+            payload = header or b""
+            if sequence == numbers[0]:
+                payload = encode_entries([self._entry(*found[1:]) for found in group])
+                sequence, group = next(groups, (None, iter(())))
+            yield position, Row._make((*numbers, payload))
+        if sequence is not None:
+            raise StorageCorruptError(
+                f"{self.path}: expected no further entries, found some of row {sequence}"
+            )
+
+    def _entry(self, index: Any, term: Any, kind: str, payload: bytes) -> Entry:
+        if kind not in KINDS:
+            raise StorageCorruptError(f"{self.path}: expected a kind of entry at {index}, found {kind!r}")
+        return Entry(index, term, KINDS[kind], payload)
+
+    def _scan_blobs(self) -> Iterator[Row]:
+        for table in range(self._tables):
+            sql = f"SELECT record FROM {self._table(table)}"
+            for rows in self._engine.query_batches(sql, rows_per_batch=32):
+                yield from (decode_row(stored) for (stored,) in rows)
+
+    def _blobs_between(self, first: int, last: int) -> Iterator[tuple[int, Row]]:
         while first <= last:
             table = min(first // ROWS_PER_TABLE, self._tables - 1)
             start = table * ROWS_PER_TABLE
@@ -136,23 +190,6 @@ class Segment:
         remove_database(self.path)
 
 
-def write_segment(directory: Path, journal: Journal) -> None:
-    """Write a journal's rows into a file of their own, durably. The journal is not needed any more then."""
-    spare = directory / _SPARE
-    remove_database(spare)  # of an attempt that found no space
-    engine = Engine.open(spare, LOG_MEMORY_MIB, scratch=True)
-    try:
-        records = [encode_row(row) for _, row in journal.rows_between(0, journal.rows - 1)]
-        engine.execute("CREATE TABLE records (record BLOB)")
-        engine.insert("records", pa.table({"record": pa.array(records, pa.binary())}))
-        engine.execute("CHECKPOINT")  # closing does it as well, and says nothing if it fails
-    finally:
-        engine.close()
-    sync_file(spare)
-    spare.rename(segment_path(directory, journal.number))
-    sync_directory(directory)
-
-
 def segment_path(directory: Path, number: int) -> Path:
     return directory / f"log-{number:012d}.duckdb"
 
@@ -164,7 +201,7 @@ def segment_numbers(directory: Path) -> set[int]:
 
 def remove_spare(directory: Path) -> None:
     """Remove what an unfinished segment left."""
-    remove_database(directory / _SPARE)
+    remove_database(directory / SPARE_NAME)
 
 
 def remove_database(path: Path) -> None:

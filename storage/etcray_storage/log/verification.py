@@ -9,7 +9,8 @@ over; the chain is taken up again at the header of the next one.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, NoReturn
+from contextlib import AbstractContextManager
+from typing import Final, NoReturn, Protocol
 
 import msgspec
 
@@ -19,16 +20,21 @@ from etcray_storage.log.journal import Journal
 from etcray_storage.log.record import Checksum, Row, decode_header, row_checksum
 from etcray_storage.log.segment import Segment
 
-if TYPE_CHECKING:
-    from etcray_storage.log.log import Log
-
 _BATCH_ROWS: Final = 64
+
+
+class LogFiles(Protocol):
+    """What the verifier needs of a `Log`."""
+
+    def drop_cache(self) -> None: ...
+
+    def reading_files(self) -> AbstractContextManager[list[Journal | Segment] | None]: ...
 
 
 class Verifier:
     """One endless sequence of passes. Not thread-safe; the next step may come whenever."""
 
-    def __init__(self, log: Log) -> None:
+    def __init__(self, log: LogFiles) -> None:
         self._log = log
         self._file = 0
         """The one that is being checked, or 0 between two passes."""

@@ -60,7 +60,7 @@ class LogWriter:
         log: Log,
         on_failure: Callable[[Exception], None],
         check_owned: Callable[[], None] = lambda: None,
-        make_room: Callable[[], bool] = lambda: False,
+        free_space: Callable[[], bool] = lambda: False,
         on_slow: Callable[[float], None] = lambda seconds: None,
     ) -> None:
         self._log: Final = log
@@ -68,8 +68,8 @@ class LogWriter:
         self._check_owned: Final = check_owned
         """Called after each sync, before anybody is told of it: raises if the files that were written
         are not those of the member's directory any more."""
-        self._make_room: Final = make_room
-        """Called when the disk is full, and says whether there is more room now: then the record, of
+        self._free_space: Final = free_space
+        """Called when the disk is full, and says whether there is more space now: then the record, of
         which nothing was stored, is tried once more."""
         self._on_slow: Final = on_slow
         """Called after a write that took longer than SLOW_WRITE_SECONDS, with how long."""
@@ -169,7 +169,7 @@ class LogWriter:
         try:
             self._store_once(jobs)
         except StorageFullError:
-            if not self._make_room():
+            if not self._free_space():
                 raise
             self._store_once(jobs)
 

@@ -1,15 +1,13 @@
-"""Room for the next journal: a file whose blocks have been written before.
+"""Preallocation of the next journal: a file whose blocks have been written before.
 
-Making appended bytes durable takes the file system two writes: the bytes, and a record of its own that the
-file has grown. Writing over bytes that are there already takes one. Room that is only reserved (`fallocate`)
-does not help, because each block's first use is recorded, too.
+Syncing appended bytes takes the file system two writes: the bytes, and the file's new size. Overwriting
+existing bytes takes one. `fallocate` does not help, because the first use of each block is also recorded.
 
-So the next journal begins as a file of this kind: an old journal that nobody needs any more, or, before
-there is one, a file of zeros, written little by little. What an old journal still holds behind the new rows
-does not continue their chain of checksums, and is not taken for rows. Its beginning is zeroed before it is
-put aside: a file that was not begun has no rows at all.
+So the next journal is either an old journal that is no longer needed, or a file of zeros, written in steps.
+Old rows after the new ones do not continue the checksum chain, and are ignored. The start of an old journal
+is zeroed before reuse, so that an unused file has no rows.
 
-A quiet log makes none. Whatever a process leaves is removed by the next start.
+A quiet log preallocates nothing. A file that a process leaves behind is removed at the next start.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ HEAD_BYTES: Final = 4096
 """Zeroed of an old journal."""
 
 
-class Room:
+class PreallocatedFile:
     """At most one such file. `grow` and `recycle` may be called from any thread, `take` by whoever
     appends."""
 
@@ -63,7 +61,7 @@ class Room:
             self.is_ready = self._written >= self._size
 
     def recycle(self, journal: Path) -> None:
-        """Make room of a closed journal that nobody needs any more, or remove it."""
+        """Keep a journal that is no longer needed as the preallocated file, or remove it."""
         if not self._size or self.is_ready or not self._making.acquire(blocking=False):
             journal.unlink()
             return
@@ -98,7 +96,7 @@ class Room:
             os.close(descriptor)
 
 
-def remove_room(directory: Path) -> None:
+def remove_preallocated(directory: Path) -> None:
     """What an earlier process left."""
     with suppress(FileNotFoundError):
         (directory / _NAME).unlink()
