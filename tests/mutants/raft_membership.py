@@ -148,7 +148,7 @@ MUTANTS = (
         "R6",
         (
             Edit(
-                "State.__init__",
+                "raft.state.State.__init__",
                 "self.commit = Index(max(min(hard_state.commit, self.log.last_index), applied))",
                 "self.commit = applied",
             ),
@@ -160,7 +160,7 @@ MUTANTS = (
         "R15",
         (
             Edit(
-                "State.__init__",
+                "raft.state.State.__init__",
                 "        self.log.find_changes(applied, config.apply_bytes_max)\n",
                 "",
             ),

@@ -100,7 +100,7 @@ MUTANTS = (
     Mutant(
         "changes are made without a leader",
         "B3",
-        (Edit("plan", "    if facts.leader == NOBODY:\n", "    if False:\n"),),
+        (Edit("reconciler.plan", "    if facts.leader == NOBODY:\n", "    if False:\n"),),
         (_TEST + "between_two_leaders_a_whole_cluster_waits",),
     ),
 )
