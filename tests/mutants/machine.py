@@ -258,8 +258,8 @@ MUTANTS = (
         (
             Edit(
                 "StateMachine.apply",
-                "        parts = (self.leases, self._alarms, self._members, self._auth, self._quotas, self._version)\n",
-                "        parts = (self._alarms, self._members, self._auth, self._quotas, self._version)\n",
+                "        parts = (self.leases, self._alarms,",
+                "        parts = (self._alarms,",
             ),
         ),
         (_HASH,),
