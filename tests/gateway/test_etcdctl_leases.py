@@ -18,6 +18,7 @@ from tests.gateway.test_etcdctl import ctl
 from tests.gateway.test_lock import line
 
 PROGRAMS = [(found.version, found.etcdctl) for found in distributions() if found.etcdctl is not None]
+pytestmark = pytest.mark.skipif(not PROGRAMS, reason="no etcdctl on PATH")
 
 
 @pytest.fixture(params=[path for _, path in PROGRAMS], ids=[version for version, _ in PROGRAMS])

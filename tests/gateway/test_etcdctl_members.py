@@ -12,6 +12,7 @@ from tests.gateway.local_member import MEMBER_ID
 from tests.gateway.serving import ServingGateway
 
 RELEASES = [found for found in distributions() if found.etcdctl is not None]
+pytestmark = pytest.mark.skipif(not RELEASES, reason="no etcdctl on PATH")
 
 
 @pytest.fixture(params=RELEASES, ids=[found.version for found in RELEASES])

@@ -14,6 +14,7 @@ from tests.gateway.grpc_calls import put
 from tests.gateway.serving import ServingGateway, until
 
 PROGRAMS = [found.etcdctl for found in distributions() if found.etcdctl is not None]
+pytestmark = pytest.mark.skipif(not PROGRAMS, reason="no etcdctl on PATH")
 
 
 @pytest.fixture(params=PROGRAMS, ids=[found.version for found in distributions() if found.etcdctl])
