@@ -15,8 +15,8 @@ import pyarrow as pa
 
 from etcray.gateway.sql import HistoryUnreachableError
 from etcray.history.api import QueryReply, QueryRequest, decode_query_request, decode_requests_note, encode
-from etcray.history.channels import Channels
 from etcray.history.following import Following
+from etcray.history.links import MemberLinks
 from etcray.history.service import HistoryService
 from etcray.member import api
 from etcray.member.member import Member
@@ -47,35 +47,23 @@ Command = tuple[CommandKind, Any]
 """With its request."""
 
 
-class DirectChannel:
-    """The way to one member of a `LocalCluster`, which may be stopped or cut off."""
+class LocalLink:
+    """To one member of a `LocalCluster`, which may be stopped or cut off."""
 
     def __init__(self, cluster: LocalCluster, member: MemberId) -> None:
         self._cluster = cluster
         self._member = member
 
-    def _target(self) -> Member:
+    def call(self, kind: int, request: bytes, seconds: float) -> bytes:
         member = self._cluster.board.members.get(self._member)
         if member is None:
             raise MemberUnreachableError("it is stopped")
-        return member
-
-    def history_rows(self, request: bytes, timeout_seconds: float) -> bytes:
-        try:
-            return api.encode(self._target().history_rows(request))
-        except RuntimeError as error:  # closed in the middle of the call
-            raise MemberUnreachableError(str(error)) from error
-
-    def read(self, request: bytes, timeout_seconds: float) -> bytes:
-        try:
-            return api.encode(self._target().read(request))
-        except RuntimeError as error:
-            raise MemberUnreachableError(str(error)) from error
+        return member.answer(kind, request)
 
 
-def channels_to(cluster: LocalCluster) -> Channels:
-    channels = Channels()
-    channels.set({member.id: DirectChannel(cluster, member.id) for member in cluster.spec.members})
+def channels_to(cluster: LocalCluster) -> MemberLinks:
+    channels = MemberLinks()
+    channels.set({member.id: LocalLink(cluster, member.id) for member in cluster.spec.members})
     return channels
 
 
@@ -232,9 +220,7 @@ def serving_history(
     service = HistoryService(spec)
     service.open()
     try:
-        service.set_channels(
-            {member.id: DirectChannel(cluster, member.id) for member in cluster.spec.members}
-        )
+        service.set_links({member.id: LocalLink(cluster, member.id) for member in cluster.spec.members})
         yield service
     finally:
         service.close()

@@ -13,6 +13,7 @@ from tests.history.model import Model, ask, open_store, rows_of
 from tests.manual.markdown import anchor, code, line, table
 
 ARGUMENTS = {"kv_at": "5", "kv_as_of": "now()", "changes": "2, 5", "history_of": "'a'", "prefixes": "1"}
+ARGUMENTS["raft_log"] = "NULL"
 
 COLUMNS = {
     "key": "The key.",
@@ -67,6 +68,14 @@ COLUMNS = {
     "is_refused": "Whether the code is other than OK or CANCELED.",
     "first_revision": "First missing revision.",
     "last_revision": "Last missing revision.",
+    "raft_log.index": "Raft index of the entry.",
+    "raft_log.term": "Raft term in which the entry was created.",
+    "raft_log.time": "When the leader created it, by its clock; NULL for the empty entry that starts a term.",
+    "raft_log.kind": "`commands`, or `membership` for a membership change.",
+    "raft_log.origin": "Session IDs of the gateways that sent its commands, or `leader`; comma-separated.",
+    "raft_log.commands": "Number of commands in the entry. A transaction is one command.",
+    "raft_log.size": "Size of the payload in bytes.",
+    "raft_log.payload": "The encoded commands, including values and password hashes.",
 }
 """By column, or by table and column where the meanings differ. Add a line for each new column."""
 

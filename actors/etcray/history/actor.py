@@ -10,7 +10,6 @@ import os
 from typing import TYPE_CHECKING
 
 from etcray.history import api
-from etcray.history.streams import BlockingStreamChannel
 from etcray.spec import decode_spec
 from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Address, Links
@@ -43,9 +42,7 @@ class HistoryActor:
     def set_streams(self, addresses: dict[int, Address]) -> None:
         """Where all members are; called again whenever one of them was created anew."""
         self._links.set_addresses(addresses)
-        self._service.set_channels(
-            {id: BlockingStreamChannel(link) for id, link in self._links.by_member.items()}
-        )
+        self._service.set_links(self._links.by_member)
 
     def member_died(self, member: int) -> None:
         """The supervisor saw a member's process end."""

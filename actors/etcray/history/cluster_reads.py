@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from etcray.history.channels import Channels
+from etcray.history.links import MemberLinks
 from etcray.member.api import Outcome, ReadReply, ReadRequest, decode_read_reply, encode
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.transport.link import Kind, MemberUnreachableError
 from etcray_storage.backup.files import Users
 from etcray_storage.commands import OWN, ReadKind, decode_credentials, read_by
 from etcray_storage.history.rows import LEASES_SCHEMA, MEMBERS_SCHEMA, SideTables, empty_sides
@@ -73,8 +73,8 @@ class Present(NamedTuple):
 class ClusterReads:
     """Safe to use from several threads."""
 
-    def __init__(self, channels: Channels) -> None:
-        self._channels = channels
+    def __init__(self, links: MemberLinks) -> None:
+        self._links = links
         self._lock = threading.Lock()
         self._leader = NOBODY
 
@@ -171,7 +171,7 @@ class ClusterReads:
             with self._lock:
                 hint = NOBODY if reply is None else reply.leader
                 self._leader = hint if hint not in avoided else NOBODY
-            if avoided >= set(self._channels.members):
+            if avoided >= set(self._links.members):
                 if not linearizable:
                     break
                 avoided.clear()
@@ -179,7 +179,7 @@ class ClusterReads:
         raise NoAnswerError("no member could confirm the current revision: there is no leader, or it is busy")
 
     def _choose(self, avoided: set[MemberId]) -> MemberId:
-        members = self._channels.members
+        members = self._links.members
         with self._lock:
             if self._leader in members:
                 return self._leader
@@ -187,7 +187,7 @@ class ClusterReads:
 
     def _ask(self, member: MemberId, request: bytes, timeout_seconds: float) -> ReadReply | None:
         try:
-            return decode_read_reply(self._channels.get(member).read(request, timeout_seconds))
+            return decode_read_reply(self._links.call(member, Kind.READ, request, timeout_seconds))
         except MemberUnreachableError:
             return None
 

@@ -24,11 +24,11 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray.history.channels import Channels
 from etcray.history.follower import Follower, Step
+from etcray.history.links import MemberLinks
 from etcray.member.api import HistoryRowsReply, Outcome, decode_history_rows_reply, encode
 from etcray.tick_clock import wall_ms
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.transport.link import Kind, MemberUnreachableError
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.history.base import BaseBuilder
 from etcray_storage.history.rows import Compaction, HistoryBatch
@@ -52,11 +52,11 @@ class Following:
     def __init__(
         self,
         store: HistoryStore,
-        channels: Channels,
+        links: MemberLinks,
         on_failure: Callable[[BaseException], None],
     ) -> None:
         self._store = store
-        self._channels = channels
+        self._links = links
         self._on_failure = on_failure
         self._follower = Follower(store.position)
         self._base: BaseBuilder | None = None
@@ -168,10 +168,10 @@ class Following:
     def _tell(self) -> None:
         with self._moved:
             tidings = encode(self._follower.tidings())
-        for member in self._channels.members:
+        for member in self._links.members:
             if member != self.source:
                 with suppress(MemberUnreachableError):
-                    self._channels.get(member).history_rows(tidings, CALL_TIMEOUT_SECONDS)
+                    self._links.call(member, Kind.HISTORY_ROWS, tidings, CALL_TIMEOUT_SECONDS)
         self._wait(TELL_SECONDS)
 
     def _forget(self) -> None:
@@ -233,7 +233,7 @@ class Following:
             self._pause(WATCH_POLL_SECONDS, "no member is known yet")
             return
         try:
-            data = self._channels.get(member).history_rows(encode(request), CALL_TIMEOUT_SECONDS)
+            data = self._links.call(member, Kind.HISTORY_ROWS, encode(request), CALL_TIMEOUT_SECONDS)
         except MemberUnreachableError as error:
             self._failed(member, NOBODY, f"member {member:x} does not answer: {error}")
             return

@@ -19,6 +19,7 @@ import time
 import traceback
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -35,12 +36,14 @@ from etcray.history.api import (
     RequestsNote,
 )
 from etcray.history.backups import Backups
-from etcray.history.channels import BlockingMemberChannel, Channels
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
 from etcray.history.following import Following
+from etcray.history.links import MemberLinks
+from etcray.history.member_logs import LogFetch
 from etcray.history.pruning import prune_store
 from etcray.spec import HISTORY_NAME, ClusterSpec
 from etcray.tick_clock import wall_ms
+from etcray.transport.link import Link
 from etcray_storage.backup.writing import Origin
 from etcray_storage.disk_space import directory_bytes, free_bytes
 from etcray_storage.errors import DataDirectoryError
@@ -80,8 +83,8 @@ class HistoryService:
         assert cluster.history is not None, f"cluster {cluster.name} has no history"
         self._cluster = cluster
         self._spec = cluster.history
-        self._channels = Channels()
-        self._reads = ClusterReads(self._channels)
+        self._links = MemberLinks()
+        self._reads = ClusterReads(self._links)
         self._opening = threading.Lock()
         self._opened: _Opened | None = None
         self._queries: dict[str, threading.Event] = {}
@@ -98,14 +101,14 @@ class HistoryService:
         among them means that the process before this one is not quite gone."""
         with self._opening:
             if self._opened is None:
-                self._opened = _Opened(self._cluster, self._channels, self._reads, self._fail)
-                self._opened.following.set_members(self._channels.members)
+                self._opened = _Opened(self._cluster, self._links, self._reads, self._fail)
+                self._opened.following.set_members(self._links.members)
 
-    def set_channels(self, channels: Mapping[MemberId, BlockingMemberChannel]) -> None:
+    def set_links(self, links: Mapping[MemberId, Link]) -> None:
         """The members; called again whenever one of them was created anew."""
-        self._channels.set(channels)
+        self._links.set(links)
         if self._opened is not None:
-            self._opened.following.set_members(list(channels))
+            self._opened.following.set_members(list(links))
 
     def member_died(self, member: MemberId) -> None:
         if self._opened is not None:
@@ -216,11 +219,26 @@ class HistoryService:
             if snapshot.position < present.revision:  # damaged rows were dropped since the wait
                 return _behind(snapshot.position, "", present)
             answer = opened.pool.run(query, snapshot, sides, cancelled)
+            if answer.wanted_logs and readable is None:  # payloads hold password hashes: trust no worker
+                run = partial(opened.pool.run, snapshot=snapshot, cancelled=cancelled)
+                fetch = LogFetch(
+                    self._links, self._member_ids(deadline), present.revision, deadline, cancelled.is_set
+                )
+                answer = fetch.run_query(query, sides, answer.wanted_logs, run)
         finally:
             snapshot.release()
         if answer.error_code == INVALID and may_be_damage(answer.error_message):
             opened.following.suspect_damage()
         return answer
+
+    def _member_ids(self, deadline: float) -> dict[str, MemberId]:
+        """By name: as a member lists them, or as they were when the history started if none responds."""
+        listed = self._reads.present(
+            "members", stale=True, deadline=deadline, is_cancelled=lambda: False
+        ).sides
+        if not listed.are_known:
+            return {member.name: member.id for member in self._cluster.members}
+        return {row["name"] or row["id"]: MemberId(int(row["id"], 16)) for row in listed.members.to_pylist()}
 
     def note_requests(self, note: RequestsNote) -> None:
         """Keep what was asked at a gateway. Raises OperatingError if that cannot be."""
@@ -303,7 +321,7 @@ class _Opened:
     def __init__(
         self,
         cluster: ClusterSpec,
-        channels: Channels,
+        links: MemberLinks,
         reads: ClusterReads,
         on_failure: Callable[[BaseException], None],
     ) -> None:
@@ -326,7 +344,7 @@ class _Opened:
         except BaseException:
             self.store.close()
             raise
-        self.following = Following(self.store, channels, on_failure)
+        self.following = Following(self.store, links, on_failure)
         self.following.start()
         named = Origin(cluster.name, f"{cluster.cluster_id:x}")
         self.backups = Backups(named, self.store, self.following, reads, spec.backups, on_failure)

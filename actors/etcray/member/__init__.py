@@ -43,7 +43,7 @@ revisions go; `cluster_version` when new commands may be used; the leader sees t
 `snapshots` brings a lagging member back, `lessor` and `leases` end leases, `event_ring`, `history` and
 `watching` have events for watchers, `row_feed` all revisions for the history actor, `backups` makes files of
 etcd's, `counts` copies what was counted, `token_table` knows which auth tokens are in use, `api` says what
-may be asked, `actor` is the Ray shell, `serving` the table of its methods.
+may be asked, `actor` is the Ray shell, `serving` the table of its methods, `log_reads` serves `raft_log()`.
 
 What it leaves out
 ------------------

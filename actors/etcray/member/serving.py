@@ -7,9 +7,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from etcray.member import api
+from etcray.member.log_reads import LogEntriesReply, log_entries
 from etcray.member.opened import OpenMember
 from etcray.member.waiters import Steps
 from etcray.transport.link import Kind
+from etcray_storage.errors import OperatingError
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
@@ -32,6 +34,7 @@ class Serving:
             Kind.DEFRAGMENT: _encoded(member.defragment),
             Kind.BACKUP: _encoded(member.backup),
             Kind.HISTORY_ROWS: _encoded(member.history_rows),
+            Kind.LOG_ENTRIES: _encoded(self._log_entries),
         }
         calls = opened.replica.calls
         self.waiting_calls: dict[int, Callable[[bytes], Steps[Any]]] = {
@@ -40,6 +43,14 @@ class Serving:
             Kind.KEEP_ALIVE: calls.keep_alive,
             Kind.WATCH: opened.watching.watch,
         }
+
+    def _log_entries(self, request: bytes) -> LogEntriesReply:
+        opened = self._opened
+        try:
+            return log_entries(opened.log, opened.applier.machine.revision, request)
+        except OperatingError as error:
+            opened.fail(error)
+            raise
 
     def hear(self, envelope: bytes) -> bytes | None:
         return self._member.hear(envelope)

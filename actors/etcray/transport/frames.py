@@ -41,6 +41,7 @@ class Kind(IntEnum):
     DEFRAGMENT = 26
     HISTORY_ROWS = 27
     BACKUP = 28
+    LOG_ENTRIES = 29
     """The calls of a member, as `member.api` has them."""
 
 

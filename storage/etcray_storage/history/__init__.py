@@ -39,6 +39,8 @@ untrusted code and DuckDB has no internal isolation, so there are four independe
 3. The kernel confines the process (`confinement`): it cannot write, execute, connect or exceed its memory.
 4. The process is disposable: its parent kills it after the timeout, and does not trust its output.
 
+`raft_log` defines the table function over members' logs, which the store does not hold.
+
 Out of scope
 ------------
 Merging parts: a query about one key reads each of them. Repair: a damaged part and all later ones are dropped

@@ -54,6 +54,8 @@ class Allowed(NamedTuple):
     """It is SHOW TABLES."""
     texts: frozenset[str] = frozenset()
     """Its literals between quotes."""
+    log_calls: tuple[list[dict[str, Any]], ...] = ()
+    """The arguments of each call of raft_log, as they are in the tree."""
 
 
 def check(tree: str) -> Allowed:
@@ -79,6 +81,7 @@ class _Walk:
     def __init__(self) -> None:
         self._names: set[str] = set()
         self._texts: set[str] = set()
+        self._log_calls: list[list[dict[str, Any]]] = []
         self._stack: list[tuple[Any, frozenset[str]]] = []
         """What is still to be looked at, with the names of the common table expressions that it sees."""
 
@@ -93,7 +96,12 @@ class _Walk:
                 self._node(value, scope)
             elif isinstance(value, list):
                 self._stack += [(item, scope) for item in value]
-        return Allowed(frozenset(self._names), lists_tables=False, texts=frozenset(self._texts))
+        return Allowed(
+            frozenset(self._names),
+            lists_tables=False,
+            texts=frozenset(self._texts),
+            log_calls=tuple(self._log_calls),
+        )
 
     def _node(self, node: dict[str, Any], scope: frozenset[str]) -> None:
         kind = node.get("type")
@@ -158,6 +166,8 @@ class _Walk:
                 f"the table function {name} is not allowed: use one of {', '.join(sorted(TABLE_FUNCTIONS))}"
             )
         self._names.add(name)
+        if name == "raft_log":
+            self._log_calls.append(function["arguments"])
         for part in (function, node):
             self._stack += [(value, scope) for key, value in part.items() if key != "function"]
 

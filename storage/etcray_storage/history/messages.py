@@ -53,6 +53,14 @@ class Query(msgspec.Struct, frozen=True):
     """The revision at which he might read them; what is newer is not for him. Without `readable`: any."""
 
 
+class LogRange(msgspec.Struct, frozen=True):
+    """Entries of a member's log that a query needs."""
+
+    member: str
+    first_index: int
+    last_index: int
+
+
 class QueryAnswer(msgspec.Struct, frozen=True):
     """What became of it. `error_code` is empty if it worked."""
 
@@ -65,6 +73,8 @@ class QueryAnswer(msgspec.Struct, frozen=True):
     """In the worker."""
     arrow: bytes = b""
     """An Arrow IPC stream; `result_types` says what its schema tells."""
+    wanted_logs: list[LogRange] = []
+    """If there are any, the query has to be run again with these entries: see `raft_log`."""
 
 
 class Kind(IntEnum):
@@ -78,7 +88,7 @@ class Kind(IntEnum):
 
 class Run(msgspec.Struct, frozen=True):
     """A query, and the snapshot that it runs on. The body holds the tables, in the order of their sizes
-    here: the tail's new rows, leases, members, compactions, requests."""
+    here: the tail's new rows, leases, members, compactions, requests, log entries."""
 
     query: Query
     position: int
@@ -93,6 +103,8 @@ class Run(msgspec.Struct, frozen=True):
     request_files: list[str] = []
     keeps_requests: bool = False
     knows_sides: bool = True
+    has_logs: bool = False
+    has_payloads: bool = False
 
 
 FRAME_BYTES_MAX: Final = HISTORY_RESULT_BYTES_MAX + 16 * MIB

@@ -91,6 +91,14 @@ class Requests(NamedTuple):
     are_kept: bool = True
 
 
+class MemberLogs(NamedTuple):
+    """The log entries that a query asked for."""
+
+    rows: pa.Table
+    """In `raft_log.LOG_ROWS_SCHEMA`."""
+    has_payloads: bool
+
+
 class SideTables(NamedTuple):
     """What has no history of its own: shipped with every query."""
 
@@ -101,6 +109,7 @@ class SideTables(NamedTuple):
     requests: Requests
     are_known: bool = True
     """False: no member said which leases and members there are."""
+    logs: MemberLogs | None = None
 
 
 def empty_sides() -> SideTables:

@@ -26,15 +26,18 @@ from etcray_storage.history.messages import (
     TIMEOUT,
     TOO_MANY_ROWS,
     UNAVAILABLE,
+    LogRange,
     Query,
     QueryAnswer,
     Run,
 )
+from etcray_storage.history.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
 from etcray_storage.history.readable import readable_parts, readable_rows
 from etcray_storage.history.rows import Gap
 from etcray_storage.history.schema import (
     OF_MEMBERS,
     RETENTION_MARK,
+    ROOT_ONLY,
     TABLE_FUNCTIONS,
     TABLES,
     GapTime,
@@ -96,13 +99,18 @@ class Sandbox:
                 text = f"revision {run.position} was dropped by retention before the query began: retry"
                 return QueryAnswer(UNAVAILABLE, text, run.position)
         arrow, rows, code, message = b"", 0, "", ""
+        ranges: list[LogRange] = []
+        wants_logs = False
         try:
             prefix, allowed = self._judge(query)
+            ranges = ranges_of(allowed.log_calls, query.parameters)
             if not run.knows_sides and allowed.names & OF_MEMBERS:
                 code, message = (
                     UNAVAILABLE,
                     "the tables leases and members are unavailable: no member responds",
                 )
+            elif ranges and not run.has_logs:
+                code, message, wants_logs = UNAVAILABLE, "the log entries were not fetched", True
             elif allowed.lists_tables:
                 arrow, rows = _listing(_metadata(run, allowed, {}), sees_all=query.readable is None)
             else:
@@ -113,9 +121,10 @@ class Sandbox:
             code, message = TOO_MANY_ROWS, str(e)
         except QueryFailedError as e:
             code, message = self._explained(e, query, run.memory_mib)
+            wants_logs = PAYLOAD_MARK in message
         self._interrupted = False
         elapsed_ms = (time.monotonic() - begun) * 1000
-        return QueryAnswer(code, message, run.position, rows, elapsed_ms, arrow)
+        return QueryAnswer(code, message, run.position, rows, elapsed_ms, arrow, ranges if wants_logs else [])
 
     def interrupt(self) -> None:
         """Stop the running query; from any thread."""
@@ -136,7 +145,11 @@ class Sandbox:
         if count != 1:
             raise RefusedError(f"send one statement at a time, not {count}")
         prefix, rest = without_explain(query.sql)
-        return prefix, check(self._parser.tree(rest))
+        allowed = check(self._parser.tree(rest))
+        if query.readable is not None and allowed.names & ROOT_ONLY:
+            name = min(allowed.names & ROOT_ONLY)
+            raise RefusedError(f"only users with the role root may query the table {name}")
+        return prefix, allowed
 
     def _execute(
         self, run: Run, relations: Mapping[str, pa.Table], prefix: str, allowed: Allowed, begun: float
@@ -145,9 +158,10 @@ class Sandbox:
         if query.readable is None:
             files = run.request_files
             made = statements(allowed.names, run.parts, run.position, run.gaps, request_files=files)
+            if allowed.log_calls:
+                made.append(macro(run.has_payloads))
+                relations = {"log_rows": LOG_ROWS_SCHEMA.empty_table(), **relations}
             engine = self._begin(run, relations, made, [*run.parts, *files])
-        elif "requests" in allowed.names:
-            raise RefusedError("only users with the role root may query the table requests")
         else:
             gap_times = self._gap_times(run, relations) if "kv_as_of" in allowed.names else []
             relations = self._readable(run, relations, allowed.names)
@@ -299,9 +313,10 @@ def _collect(
 def _listing(metadata: dict[bytes, bytes], *, sees_all: bool) -> tuple[bytes, int]:
     """SHOW TABLES, from the contract; DuckDB's own would show what is behind the tables."""
     entries = [
-        *((name, "table", what) for name, what in TABLES.items() if sees_all or name != "requests"),
+        *((name, "table", what) for name, what in TABLES.items()),
         *((name, "table function", what) for name, what in TABLE_FUNCTIONS.items()),
     ]
+    entries = [entry for entry in entries if sees_all or entry[0].partition("(")[0] not in ROOT_ONLY]
     columns = [pa.array(values, pa.string()) for values in zip(*entries, strict=True)]
     fields = [
         pa.field(name, pa.string(), metadata={SQL_TYPE: b"VARCHAR"})

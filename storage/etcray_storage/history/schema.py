@@ -49,7 +49,12 @@ TABLE_FUNCTIONS: Final = {
     "changes(from_revision, to_revision)": "keys whose state differs between two revisions",
     "history_of(key)": "every revision of one key, given as text or blob",
     "prefixes(depth)": "keys, bytes and writes per prefix, to a depth of '/'-separated parts",
+    "raft_log(member, first_index, last_index)": (
+        "a member's Raft log; the indexes are optional; requires the role root"
+    ),
 }
+
+ROOT_ONLY: Final = frozenset({"requests", "raft_log"})
 
 _PAIR_COLUMNS: Final = """key, value, key_text, {value_text} AS value_text,
     {value_json} AS value_json, main AS mod_revision, sub AS sub_revision,

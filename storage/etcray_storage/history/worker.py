@@ -20,6 +20,7 @@ import pyarrow as pa
 
 from etcray_storage.history.confinement import confine
 from etcray_storage.history.messages import Kind, Query, QueryAnswer, Run, read_frame, write_frame
+from etcray_storage.history.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.history.requests import REQUESTS
 from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, empty_sides
 from etcray_storage.history.sandbox import Sandbox
@@ -29,7 +30,7 @@ HISTORY_QUERY_ADDRESS_SPACE_MIB: Final = 1_536
 against its own limit; this is what stops the rest."""
 
 
-RELATIONS: Final = ("tail", "lease_rows", "member_rows", "compaction_rows", "request_rows")
+RELATIONS: Final = ("tail", "lease_rows", "member_rows", "compaction_rows", "request_rows", "log_rows")
 TAIL_CHUNKS_MAX: Final = 64
 """More pieces of the tail than this are made one; a scan pays for each."""
 
@@ -116,7 +117,7 @@ def warm_up(memory_mib: int) -> None:
     sides = empty_sides()
     compactions = COMPACTIONS_SCHEMA.empty_table()
     tables = (ROWS_SCHEMA.empty_table(), sides.leases, sides.members, compactions, sides.requests.rows)
-    relations = dict(zip(RELATIONS, tables, strict=True))
+    relations = dict(zip(RELATIONS, (*tables, LOG_ROWS_SCHEMA.empty_table()), strict=True))
     query = Query("", "SELECT *, now() FROM history WHERE value_json->>'a' = key_text ORDER BY committed_at")
     run = Run(query, 1, [], [], 0, [], memory_mib)
     answer: QueryAnswer = Sandbox().run(run, relations)

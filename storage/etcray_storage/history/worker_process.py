@@ -24,6 +24,7 @@ from etcray_storage.history.messages import (
     read_frame,
     write_frame,
 )
+from etcray_storage.history.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, SideTables
 from etcray_storage.history.store import Snapshot
 from etcray_storage.history.tail import above
@@ -98,12 +99,14 @@ class WorkerProcess:
             if compactions
             else COMPACTIONS_SCHEMA.empty_table(),
             sides.requests.rows,
+            sides.logs.rows if sides.logs else LOG_ROWS_SCHEMA.empty_table(),
         )
         bodies = [_encoded(table) for table in tables]
         sizes = [len(body) for body in bodies]
         run = Run(
             query, snapshot.position, snapshot.parts, snapshot.gaps, snapshot.epoch, sizes, memory_mib,
             snapshot.forgets, sides.requests.files, sides.requests.are_kept, sides.are_known,
+            sides.logs is not None, sides.logs is not None and sides.logs.has_payloads,
         )  # fmt: skip
         try:
             with self._write_lock:

@@ -1,0 +1,152 @@
+"""Fetches members' logs for a query that calls `raft_log()`, piece by piece."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+import pyarrow as pa
+
+from etcray.history.links import MemberLinks
+from etcray.member.api import encode
+from etcray.member.log_reads import LogEntriesRequest, decode_reply
+from etcray.transport.link import Kind, MemberUnreachableError
+from etcray_storage.history.messages import (
+    CANCELLED,
+    INVALID,
+    TIMEOUT,
+    TOO_MANY_ROWS,
+    UNAVAILABLE,
+    LogRange,
+    Query,
+    QueryAnswer,
+)
+from etcray_storage.history.raft_log import LOG_ROWS_SCHEMA
+from etcray_storage.history.rows import MemberLogs, SideTables
+from etcray_storage.limits import MIB
+from etcray_storage.log.columns import arrow_table
+from etcray_storage.log.table import Piece
+from etcray_storage.types import MemberId
+
+LOG_QUERY_BYTES_MAX: Final = 64 * MIB
+"""Of the entries that one query may fetch. Payloads count only if the query reads them."""
+
+CALL_SECONDS: Final = 5.0
+CATCH_UP_SECONDS: Final = 1.0
+"""How long a lagging member gets to receive what was committed before the query. Then its log is shown as it
+is, because a member that is stuck is worth a look."""
+RETRY_SECONDS: Final = 0.02
+
+_UNKNOWN_CALL: Final = ("knows no call", "closed the connection")
+"""How a member of an older version responds, on the transports ray and direct."""
+
+
+class LogFetchError(Exception):
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+class LogFetch:
+    """For one query. Every loop ends at its deadline."""
+
+    def __init__(
+        self,
+        links: MemberLinks,
+        members: Mapping[str, MemberId],
+        revision: int,
+        deadline: float,
+        is_cancelled: Callable[[], bool],
+    ) -> None:
+        self._links = links
+        self._members = members
+        self._revision = revision
+        self._deadline = deadline
+        self._is_cancelled = is_cancelled
+
+    def run_query(
+        self, query: Query, sides: SideTables, ranges: Sequence[LogRange], run: Callable[..., QueryAnswer]
+    ) -> QueryAnswer:
+        """`run` it on the entries without their payloads, and again with them if it needs them."""
+        for with_payload in (False, True):
+            try:
+                logs = self._fetch(ranges, with_payload)
+            except LogFetchError as error:
+                return QueryAnswer(error.code, str(error), 0)
+            remaining_ms = max(int((self._deadline - time.monotonic()) * 1000), 1)
+            answer = run(
+                msgspec.structs.replace(query, timeout_ms=remaining_ms), sides=sides._replace(logs=logs)
+            )
+            if not answer.wanted_logs:
+                break
+        return answer
+
+    def _fetch(self, ranges: Sequence[LogRange], with_payload: bool) -> MemberLogs:
+        tables = [LOG_ROWS_SCHEMA.empty_table()]
+        for wanted in ranges:
+            if wanted.member not in self._members:
+                known = ", ".join(sorted(self._members))
+                raise LogFetchError(INVALID, f"there is no member {wanted.member!r}: the members are {known}")
+            bytes_left = LOG_QUERY_BYTES_MAX - sum(table.nbytes for table in tables)
+            tables += self._entries(wanted, with_payload, bytes_left)
+        return MemberLogs(pa.concat_tables(tables), with_payload)
+
+    def _entries(self, wanted: LogRange, with_payload: bool, bytes_max: int) -> list[pa.Table]:
+        """Up to the entry that was the member's newest at the first call, and all of one state of its log."""
+        tables: list[pa.Table] = []
+        first, last, size = wanted.first_index, wanted.last_index, 0
+        term: int | None = None
+        while first <= last:
+            piece = self._piece(wanted.member, first, last, with_payload)
+            is_compacted = piece.first_index > first
+            is_replaced = piece.last_index < first or (bool(piece.rows) and piece.previous_term != term)
+            if tables and (is_compacted or is_replaced):
+                tables, first, last, size = [], wanted.first_index, wanted.last_index, 0
+                continue
+            first, last = max(first, piece.first_index), min(last, piece.last_index)
+            if piece.rows:
+                tables.append(arrow_table([(*row, wanted.member) for row in piece.rows], LOG_ROWS_SCHEMA))
+                first, term, size = piece.rows[-1][0] + 1, piece.rows[-1][1], size + tables[-1].nbytes
+            if size > bytes_max:
+                raise LogFetchError(
+                    TOO_MANY_ROWS,
+                    f"the query needs more than {LOG_QUERY_BYTES_MAX // MIB} MiB of log entries: leave out "
+                    f"the column payload, or give a range within {piece.first_index} to {piece.last_index}, "
+                    f"as in raft_log('{wanted.member}', {max(last - 9, piece.first_index)}, {last})",
+                )
+        return tables
+
+    def _piece(self, name: str, first: int, last: int, with_payload: bool) -> Piece:
+        catch_up_by = time.monotonic() + CATCH_UP_SECONDS
+        while True:
+            request = LogEntriesRequest(first, last, with_payload, self._revision)
+            piece = decode_reply(self._call(name, encode(request))).piece
+            if piece is not None:
+                return piece
+            time.sleep(RETRY_SECONDS)
+            if time.monotonic() > catch_up_by:
+                self._revision = 0
+
+    def _call(self, name: str, request: bytes) -> bytes:
+        problem = ""
+        for _ in range(2):  # a member that just died also closes the connection, but only once
+            remaining = self._deadline - time.monotonic()
+            if self._is_cancelled():
+                raise LogFetchError(CANCELLED, "the query was cancelled")
+            if remaining <= 0:
+                raise LogFetchError(TIMEOUT, f"the query timed out while reading the log of {name}")
+            try:
+                return self._links.call(
+                    self._members[name], Kind.LOG_ENTRIES, request, min(remaining, CALL_SECONDS)
+                )
+            except MemberUnreachableError as error:
+                problem = str(error)
+            if not any(text in problem for text in _UNKNOWN_CALL):
+                raise LogFetchError(UNAVAILABLE, f"cannot read the log of {name}: {problem}")
+        raise LogFetchError(
+            UNAVAILABLE,
+            f"{name} runs an older version of etcray, which does not support raft_log: upgrade it with "
+            f"`etcray restart` ({problem})",
+        )

@@ -1,0 +1,32 @@
+"""The member method behind `raft_log()`: pieces of this member's log, for the history. No SQL runs here."""
+
+from __future__ import annotations
+
+import msgspec
+
+from etcray_storage.log import Log
+from etcray_storage.log.table import Piece, read_piece
+
+
+class LogEntriesRequest(msgspec.Struct, frozen=True):
+    first_index: int
+    last_index: int
+    with_payload: bool
+    revision: int = 0
+    """A member that has not applied this revision returns no piece."""
+
+
+class LogEntriesReply(msgspec.Struct, frozen=True):
+    piece: Piece | None
+
+
+_decode_request = msgspec.msgpack.Decoder(LogEntriesRequest).decode
+decode_reply = msgspec.msgpack.Decoder(LogEntriesReply).decode
+
+
+def log_entries(log: Log, applied_revision: int, encoded_request: bytes) -> LogEntriesReply:
+    request = _decode_request(encoded_request)
+    if applied_revision < request.revision:
+        return LogEntriesReply(None)
+    piece = read_piece(log, request.first_index, request.last_index, with_payload=request.with_payload)
+    return LogEntriesReply(piece)
