@@ -101,7 +101,7 @@ class Hosts:
             "add chain inet firewall input { type filter hook input priority 0; policy drop; }",
             "add rule inet firewall input iif lo accept",
             "add rule inet firewall input ct state established accept",
-            f"add rule inet firewall input tcp dport {{ {RAY_PORT}, 10000-19999, {ports} }} accept",
+            f"add rule inet firewall input tcp dport {{ {RAY_PORT}, 9999-19999, {ports} }} accept",
         )
         self.run(number, "nft", "; ".join(rules))
 
@@ -168,7 +168,7 @@ class Hosts:
             "--object-store-memory=80000000",
             "--disable-usage-stats",
             "--node-manager-port=10000",
-            "--object-manager-port=10001",
+            "--object-manager-port=9999",
             "--no-monitor",
             "--include-log-monitor=false",
         )
