@@ -6,7 +6,7 @@ import atexit
 import threading
 import time
 import warnings
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import nullcontext
 from os import PathLike
 from types import TracebackType
@@ -19,15 +19,14 @@ from etcray.errors import ClusterNotFoundError, NotReadyError, naming_parameters
 from etcray.launching import launch as launching
 from etcray.launching import ray_connection, ray_runtime, run_file
 from etcray.launching.backing_up import back_up
-from etcray.launching.client_auth import NO_AUTH_OPTIONS, ClientAuthOptions
-from etcray.launching.client_tls import NOTHING_SAID, ClientTlsOptions, files_for_own_clients
+from etcray.launching.client_tls import files_for_own_clients
 from etcray.launching.finding import advice, client_urls, places
-from etcray.launching.options import LaunchOptions
+from etcray.launching.option_table import LaunchOptions, options_from, taking_all_options
 from etcray.launching.ray_connection import RaySession
 from etcray.launching.ray_runtime import STATUS_SECONDS
 from etcray.launching.readiness import Waiting
+from etcray.launching.reconfiguring import reconfigure
 from etcray.launching.restarting import restart
-from etcray.launching.restoring import BackupMoment
 from etcray.status import ClusterStatus, decode_status, nearest_first
 from etcray.tick_clock import TickClock
 from etcray_storage.types import MemberId
@@ -44,6 +43,8 @@ Result = TypeVar("Result")
 
 MAP_TIMEOUT_SECONDS: Final = 10.0
 """Of the client that `map` creates; it outlasts an outage of six times as long."""
+
+CONFIGURE_SECONDS: Final = 30.0
 
 HISTORY_START_SECONDS: Final = 30.0
 """A query waits so long for the history, which may still be starting when a launch returns."""
@@ -78,37 +79,18 @@ class Cluster(Membership):
         self._ending = threading.RLock()
 
     @classmethod
+    @taking_all_options
     def launch(
         cls,
         nodes: int | None = None,
         gateways: int | None = None,
         name: str = "default",
-        data_dir: str = "./etcray-data",
+        data_dir: str | PathLike[str] = "./etcray-data",
         listen: str | None = None,
         address: str | None = None,
         *,
-        replace_after: float | None = None,
-        history: bool = True,
-        transport: str | None = None,
-        durability: str | None = None,
-        gateways_in: str | None = None,
-        tune: Mapping[str, int] | None = None,
-        heartbeat_interval: int | None = None,
-        election_timeout: int | None = None,
-        advertise_client_urls: str | Sequence[str] | None = None,
-        from_snapshot: str | PathLike[str] | None = None,
-        from_backup: BackupMoment | None = None,
-        bump_revision: int = 0,
-        mark_compacted: bool = False,
-        accept_data_loss: bool = False,
-        client_tls: ClientTlsOptions | None = None,
-        client_auth: ClientAuthOptions | None = None,
-        members_on: str | Sequence[str] | None = None,
-        gateways_on: str | Sequence[str] | None = None,
-        zone_label: str | None = None,
-        leader_on: str | Sequence[str] | None = None,
-        replicas: int | None = None,
         timeout: float | None = None,
+        **options: Any,
     ) -> Cluster:
         """Start a cluster, or restart the one in `data_dir`, and wait until it serves (see `wait_ready`).
 
@@ -116,48 +98,18 @@ class Cluster(Membership):
         else in this program's Ray, and outlives the program; else in a new local Ray, and ends with it.
         In its own Ray, gateways listen on `listen` (127.0.0.1:2379) and the next ports; port 0 picks a free
         one. In another Ray, each machine (up to `gateways`) has one at its own address, unless `listen` names
-        one. `advertise_client_urls` overrides what clients are told.
-        A member whose Ray node is gone for `replace_after` seconds (default 60; 0: never) is replaced.
-        `history` keeps every revision for `sql`. For `durability` and `tune` see `etcray.tuning`;
-        `heartbeat_interval` and `election_timeout` are in milliseconds. Omitted options keep their stored
-        values; `transport` and `gateways_in` are unused. `members_on`, `gateways_on`, `leader_on` and
-        `zone_label` select Ray nodes (`launching.placement`). `replicas` adds non-voting members for
-        serializable reads. `client_tls` and `client_auth` hold etcd's TLS and authentication flags.
-        `from_snapshot` (an etcd snapshot, plain, gzip or zip, or an etcd's `member/snap/db`) or `from_backup`
-        restores a new cluster. `bump_revision` with `mark_compacted` raises its revision as etcdutl does;
-        `accept_data_loss` allows an older state if the newest is damaged.
+        one.
+
+        Every option of `etcray up` is a keyword, with underscores for dashes. Its value is the flag's text or
+        a Python value: `quota_backend_bytes="8G"`, `history=False`, `backup_every=3600`,
+        `tune={"append_bytes": 65536}`. Omitted options keep their stored values. `client_tls`, `client_auth`,
+        `backups` and `from_backup` also take several options as one object.
 
         Raises ClusterError (see `etcray.errors`) or DataDirectoryError; nothing is left running then."""
-        options = LaunchOptions(
-            name=name,
-            nodes=nodes,
-            gateways=gateways,
-            data_dir=data_dir,
-            listen=listen,
-            address=address,
-            replace_after=replace_after,
-            history=history,
-            transport=transport,
-            durability=durability,
-            gateways_in=gateways_in,
-            tune=tune or {},
-            heartbeat_interval=heartbeat_interval,
-            election_timeout=election_timeout,
-            advertise_client_urls=advertise_client_urls,
-            from_snapshot=None if from_snapshot is None else str(from_snapshot),
-            from_backup=from_backup,
-            bump_revision=bump_revision,
-            mark_compacted=mark_compacted,
-            accept_data_loss=accept_data_loss,
-            client_tls=client_tls or NOTHING_SAID,
-            client_auth=client_auth or NO_AUTH_OPTIONS,
-            members_on=members_on,
-            gateways_on=gateways_on,
-            zone_label=zone_label,
-            leader_on=leader_on,
-            replicas=replicas,
-        )
-        return cls._launch_and_wait(options, timeout)
+        first = {"nodes": nodes, "gateways": gateways, "name": name, "data_dir": data_dir}
+        with naming_parameters():
+            chosen = options_from({**first, "listen": listen, "address": address, **options})
+        return cls._launch_and_wait(chosen, timeout)
 
     @classmethod
     def _launch_and_wait(cls, options: LaunchOptions, timeout: float | None) -> Cluster:
@@ -361,6 +313,19 @@ class Cluster(Membership):
             record = msgspec.structs.replace(self._launched.record, endpoints=status.endpoints)
             self._launched.record = record
             run_file.write(record)
+
+    def configure(self, *, timeout: float = CONFIGURE_SECONDS, **options: Any) -> list[str]:
+        """Change quotas, compaction, retention or backups without a restart, and store the change. Options
+        are as for `launch`: `configure(quota_backend_bytes="8G")`. Returns a line for each changed setting.
+
+        Raises OptionsError for an invalid value, or an option that needs a restart."""
+        with naming_parameters():
+            return self.configure_with(options_from(options), timeout=timeout)
+
+    def configure_with(self, options: LaunchOptions, *, timeout: float = CONFIGURE_SECONDS) -> list[str]:
+        """As `configure`, with the options as one object."""
+        with ray_connection.calls(self._session):
+            return reconfigure(self._supervisor, options, timeout)
 
     def restart(self, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent) -> None:
         """End and begin every process, one after the other, while clients go on: so a version that was

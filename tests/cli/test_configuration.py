@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import pytest
 import typer.main
 from typer.testing import CliRunner
 
 from etcray.cli.main import app
+from etcray.cli.up_options import launch_options
 from etcray.errors import OptionsError
+from etcray.launching.options import LaunchOptions
 
 
-def options(*arguments: str) -> dict[str, Any]:
+def options(*arguments: str) -> LaunchOptions:
     """As `up` gets them."""
     context = typer.main.get_command(app).commands["up"].make_context("up", list(arguments))  # type: ignore[attr-defined]
-    return context.params
+    return launch_options(context.params)
 
 
 def test_the_nearest_word_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -28,19 +29,19 @@ def test_the_nearest_word_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setenv("ETCD_ELECTION_TIMEOUT", "3000")
     monkeypatch.setenv("ETCRAY_ELECTION_TIMEOUT", "4000")
     found = options("--config-file", str(file), "--heartbeat-interval=50")
-    assert (found["heartbeat_interval"], found["election_timeout"]) == (50, 4000)
-    assert (found["name"], found["quota_backend_bytes"]) == ("filed", "8589934592")
+    assert (found.heartbeat_interval, found.election_timeout) == (50, 4000)
+    assert (found.name, found.quota_backend_bytes) == ("filed", 8 << 30)
     monkeypatch.setenv("ETCRAY_CONFIG_FILE", str(file))
-    assert options()["name"] == "filed"
+    assert options().name == "filed"
 
 
 def test_options_that_are_switches_or_lists_can_be_said_anywhere(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ETCRAY_HISTORY", "false")
     monkeypatch.setenv("ETCRAY_TUNE", "appends_in_flight=3,append_bytes=9")
     found = options()
-    assert found["history"] is False
-    assert list(found["tune"]) == ["appends_in_flight=3", "append_bytes=9"]
-    assert options("--history")["history"] is True
+    assert found.history is False
+    assert found.tune == {"appends_in_flight": 3, "append_bytes": 9}
+    assert options("--history").history is True
 
 
 def test_an_option_whose_parameter_has_another_name_is_heard(
@@ -50,7 +51,7 @@ def test_an_option_whose_parameter_has_another_name_is_heard(
     file.write_text("history-retention-bytes: 500M\n")
     monkeypatch.setenv("ETCRAY_HISTORY_RETENTION_AGE", "7d")
     found = options("--config-file", str(file))
-    assert (found["history_retention_age"], found["history_retention_bytes"]) == ("7d", "500M")
+    assert (found.history_retention_seconds, found.history_retention_bytes) == (7 * 86_400, 500 << 20)
 
 
 def test_etcds_own_flags_are_understood_or_named(capsys: pytest.CaptureFixture[str]) -> None:
@@ -66,13 +67,13 @@ def test_etcds_own_flags_are_understood_or_named(capsys: pytest.CaptureFixture[s
         "--name",
         "jobs",
     )
-    assert (found["listen"], found["name"]) == ("[::1]:2379", "jobs")
+    assert (found.listen, found.name) == ("[::1]:2379", "jobs")
     told = capsys.readouterr().err
     assert told.count("\n") == 1
     assert "--initial-cluster" in told
     assert "--snapshot-count" in told
     assert "cors" not in told
-    assert found["cors"] == "*"
+    assert found.client_auth.cors == "*"
 
 
 def test_a_launch_in_the_background_gets_the_same_words(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -89,8 +90,14 @@ def test_a_launch_in_the_background_gets_the_same_words(monkeypatch: pytest.Monk
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--peer-cert-file", "server.pem"], "certificates that the cluster"),
-        (["--peer-client-cert-auth"], "certificates that the cluster"),
+        (["--enable-v2"], "only the v3 API"),
+        (["--enable-grpc-gateway=false"], "cannot be disabled"),
+        (["--max-concurrent-streams", "10"], "is fixed"),
+        (["--proxy=on"], "no v2 proxy"),
+        (["--initial-cluster=a=http://a:2380,b=http://b:2380"], "separate clusters"),
+        (["--discovery-srv=example.com"], "separate clusters"),
+        (["--max-txn-ops"], "needs a value"),
+        (["--auto-tls=perhaps"], "--auto-tls: 'perhaps' is not true or false"),
         (["--host-whitelist=a.example"], "does not filter requests by host"),
         (["--listen-client-urls=127.0.0.1"], "http://HOST:PORT"),
         (["--force-new-cluster"], "etcray recover"),
@@ -99,7 +106,7 @@ def test_a_launch_in_the_background_gets_the_same_words(monkeypatch: pytest.Monk
 def test_what_must_not_be_passed_over_is_refused(arguments: list[str], message: str) -> None:
     with pytest.raises(OptionsError, match=message):
         options(*arguments)
-    assert options("--peer-client-cert-auth=false")["name"] == "default"
+    assert options("--peer-client-cert-auth=false").name == "default"
 
 
 @pytest.mark.parametrize(
@@ -111,7 +118,7 @@ def test_what_must_not_be_passed_over_is_refused(arguments: list[str], message: 
         ("name:\u00a0jobs\nlisten: :2380\n".encode(), "line 1 has a no-break space"),
         (b"just words\n", "one option per line"),
         (b"\xff\xfe\x00", "not valid UTF-8"),
-        (b"peer-transport-security:\n  cert-file: server.pem\n", "certificates that the cluster"),
+        (b"heartbeat-interval: 1:30\n", "'1:30' is not a whole number"),
         (None, "No such file"),
     ],
 )
@@ -143,10 +150,10 @@ auto-compaction-retention: "1"
     for text in (sample, "\ufeff" + sample, sample.replace("\n", "\r\n")):
         file.write_text(text, newline="")
         found = options("--config-file", str(file))
-        assert (found["name"], found["listen"], found["data_dir"]) == (
+        assert (found.name, found.listen, found.data_dir) == (
             "jobs",
             "localhost:2379",
             "./etcray-data",
         )
-        assert found["auto_compaction_retention"] == "1"
+        assert found.auto_compaction_retention == "1"
     assert "pre-vote" in capsys.readouterr().err

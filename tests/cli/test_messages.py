@@ -87,10 +87,10 @@ def test_settings_are_shown_a_line_each(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("file", "environment", "refusal"),
     [
-        ("nodes: 2", {}, "--nodes is one of 1, 3, 5, 7, not 2"),
+        ("nodes: 2", {}, "--nodes must be one of 1, 3, 5, 7, not 2"),
         ("nodes: 5", {}, "has 1 members, --nodes 5 asks for 5"),
         ("", {"ETCRAY_QUOTA_BACKEND_BYTES": "lots"}, "--quota-backend-bytes: 'lots' is not a size"),
-        ("", {"ETCRAY_HEARTBEAT_INTERVAL": "1000"}, "less than five times --heartbeat-interval 1000"),
+        ("", {"ETCRAY_ELECTION_TIMEOUT": "300"}, "less than five times --heartbeat-interval 100"),
     ],
 )
 def test_settings_that_a_start_would_refuse_are_shown_and_refused(

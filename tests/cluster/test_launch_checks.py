@@ -71,9 +71,6 @@ def own_run_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         (LaunchOptions(listen="localhost:http"), "--listen"),
         (LaunchOptions(listen="127.0.0.1:65535", gateways=2), "65536"),
         (LaunchOptions(listen="::1:2379"), "--listen"),
-        (LaunchOptions(advertise_client_urls="http://0.0.0.0:2379"), "clients cannot connect to"),
-        (LaunchOptions(advertise_client_urls=["http://[::]:2379"]), "clients cannot connect to"),
-        (LaunchOptions(advertise_client_urls="https://0.0.0.0:2379"), "clients cannot connect to"),
         (LaunchOptions(advertise_client_urls="http://db.example:http"), "--advertise-client-urls"),
     ],
 )
@@ -85,9 +82,9 @@ def test_options_that_make_no_sense_are_refused(options: LaunchOptions, word: st
 @pytest.mark.parametrize(
     ("choice", "told"),
     [
-        ({"nodes": 2}, "nodes is one of 1, 3, 5, 7, not 2"),
-        ({"heartbeat_interval": 5}, "heartbeat_interval is 10 ms or more, not 5"),
-        ({"client_auth": ClientAuthOptions(bcrypt_cost=3)}, "bcrypt_cost is between 4 and 31, not 3"),
+        ({"nodes": 2}, "nodes must be one of 1, 3, 5, 7, not 2"),
+        ({"heartbeat_interval": 5}, "heartbeat_interval must be at least 10 ms, not 5"),
+        ({"client_auth": ClientAuthOptions(bcrypt_cost=3)}, "bcrypt_cost must be between 4 and 31, not 3"),
     ],
 )
 def test_python_callers_read_the_names_of_parameters(

@@ -8,11 +8,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from etcray.cli.option_classes import options_of
 from etcray.cli.screen import deviations
-from etcray.cli.up_options import Launch
 from etcray.errors import OptionsError
 from etcray.launching import state_file
+from etcray.launching.option_table import OPTIONS
 from etcray.launching.options import LaunchOptions, check_options, timed
 from etcray.spec import ClusterSpec, Timing, compose_members, derive_cluster_id
 from etcray.tuning import (
@@ -76,7 +75,7 @@ def test_a_timer_that_is_left_out_stays_as_stored() -> None:
 @pytest.mark.parametrize(
     ("options", "words"),
     [
-        (LaunchOptions(heartbeat_interval=0), "--heartbeat-interval is 10 ms or more, not 0"),
+        (LaunchOptions(heartbeat_interval=0), "--heartbeat-interval must be at least 10 ms, not 0"),
         (
             LaunchOptions(heartbeat_interval=300),
             "--election-timeout 1000 is .* choose 1500 or more",
@@ -85,7 +84,7 @@ def test_a_timer_that_is_left_out_stays_as_stored() -> None:
             LaunchOptions(election_timeout=400),
             "--election-timeout 400 is .* choose 500 or more",
         ),
-        (LaunchOptions(election_timeout=60_000), "--election-timeout is 50000 ms or less, not 60000"),
+        (LaunchOptions(election_timeout=60_000), "--election-timeout must be at most 50000 ms, not 60000"),
     ],
 )
 def test_timers_that_make_no_sense_together_are_refused(options: LaunchOptions, words: str) -> None:
@@ -111,8 +110,7 @@ def test_a_number_is_given_once() -> None:
 def test_every_number_is_in_the_help_and_has_bounds_around_its_default() -> None:
     numbers = {name for name, value in msgspec.structs.asdict(DEFAULT_TUNING).items() if type(value) is int}
     assert numbers == KNOBS.keys()
-    option = next(option.default for option in options_of(Launch) if option.name == "tune")
-    assert all(name in option.help for name in KNOBS)
+    assert all(name in OPTIONS["tune"].help for name in KNOBS)
 
 
 def make_spec(directory: Path, tuning: Tuning) -> ClusterSpec:

@@ -9,7 +9,7 @@ import pytest
 import typer.main
 
 from etcray.cli.main import app
-from etcray.cli.up_options import Logins
+from etcray.cli.up_options import launch_options
 from etcray.errors import OptionsError
 from etcray.launching.client_auth import ClientAuthOptions, chosen, notes, settings
 from etcray.spec import DEFAULT_AUTH, ClientAuth, ClusterSpec
@@ -18,7 +18,7 @@ from etcray_storage.types import ClusterId
 
 def parse(*arguments: str) -> ClientAuthOptions:
     context = typer.main.get_command(app).commands["up"].make_context("up", list(arguments))  # type: ignore[attr-defined]
-    return ClientAuthOptions(**vars(Logins.out_of(context.params)))
+    return launch_options(context.params).client_auth
 
 
 def test_up_takes_etcds_flags_its_environment_and_its_file(
@@ -30,7 +30,7 @@ def test_up_takes_etcds_flags_its_environment_and_its_file(
     )
     monkeypatch.setenv("ETCD_BCRYPT_COST", "5")
     said = parse("--config-file", str(file), "--auth-token-ttl=90")
-    assert said == ("jwt,sign-method=HS256,priv-key=secret", 90, 5, "*")
+    assert said == ClientAuthOptions("jwt,sign-method=HS256,priv-key=secret", 90, 5, "*")
 
 
 def test_a_start_that_says_nothing_leaves_it_as_it_was(

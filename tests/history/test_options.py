@@ -36,7 +36,7 @@ def spec_in(directory: Path) -> ClusterSpec:
 
 @pytest.mark.parametrize(
     ("text", "seconds"),
-    [("45s", 45), ("30m", 1_800), ("12h", 43_200), ("90D", 7_776_000), (" 2w ", 1_209_600)],
+    [("45s", 45), ("30m", 1_800), ("12h", 43_200), ("90D", 7_776_000), (" 2w ", 1_209_600), ("1.5h", 5_400)],
 )
 def test_spans_of_time_are_read(text: str, seconds: int) -> None:
     assert parse_seconds(text) == seconds
@@ -49,7 +49,7 @@ def test_amounts_of_bytes_are_read(text: str, count: int) -> None:
     assert parse_bytes(text) == count
 
 
-@pytest.mark.parametrize("text", ["", "5", "-5d", "1.5h", "5y", "d"])
+@pytest.mark.parametrize("text", ["", "5", "-5d", "1.5s", "5y", "d"])
 def test_what_is_no_span_of_time_is_refused(text: str) -> None:
     with pytest.raises(OptionsError, match="90d"):
         parse_seconds(text)

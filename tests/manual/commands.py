@@ -10,8 +10,9 @@ from typing import Literal, get_args, get_origin, get_type_hints
 import typer.main
 
 from etcray.cli import etcd_flags
-from etcray.cli.configuration import CONFIG_FILE, NOT_OPTIONS, PREFIXES
+from etcray.cli.configuration import CONFIG_FILE, PREFIXES, variable_of
 from etcray.cli.main import app
+from etcray.launching.option_table import OPTIONS
 from etcray.tuning import DEFAULT_TUNING, KNOBS
 from tests.manual.markdown import anchor, code, line, table
 
@@ -121,11 +122,15 @@ def commands_page():
     ]
 
 
-def _variable(parameter):
-    name = parameter.opts[0].removeprefix("--")
-    if name in NOT_OPTIONS and name != CONFIG_FILE:
-        return ""
-    return code(PREFIXES[0] + name.replace("-", "_").upper())
+def _option_row(command, parameter):
+    row = OPTIONS.get(parameter.opts[0].removeprefix("--"))
+    if row is None:
+        variable = code(variable_of(CONFIG_FILE)) if parameter.opts[0] == f"--{CONFIG_FILE}" else ""
+        return *_row(command, parameter), "", "", variable
+    stored = "yes, and `config set`" if row.changeable else "yes" if row.stored else ""
+    etcd = code(f"--{row.name if row.etcd is True else row.etcd}") if row.etcd else ""
+    default = code(row.default) if row.default else ""
+    return _name(command, parameter), default, line(row.help), stored, etcd, code(variable_of(row.name))
 
 
 def _flags(names):
@@ -134,32 +139,38 @@ def _flags(names):
 
 def options_page():
     up = all_commands()["etcray up"]
-    options = [(*_row(up, parameter), _variable(parameter)) for parameter in _visible(up)]
+    options = [_option_row(up, parameter) for parameter in _visible(up)]
     knobs = [
         (code(name), f"{getattr(DEFAULT_TUNING, name):,}", f"{least:,} to {most:,}")
         for name, (least, most) in KNOBS.items()
     ]
-    replaced = [(code(f"--{name}"), line(advice)) for name, advice in etcd_flags.ELSEWHERE.items()]
+    refused = [
+        (code(f"--{name}"), code(*refusal.harmless), line(refusal.advice))
+        for name, refusal in etcd_flags.REFUSED.items()
+    ]
     return [
         "# Options of `etcray up`",
         (
             f"Each variable also works with the prefix `{PREFIXES[1]}` instead of `{PREFIXES[0]}`. "
             "In a configuration file, the key is the option without its leading dashes. See "
-            '[Configuration](../configuration.md) for their precedence. "As stored" means the value from the '
-            "previous start of the same cluster."
+            "[Configuration](../configuration.md) for their precedence. A stored option keeps its value "
+            "from the previous start, and `etcray config set` changes some in a running cluster. "
+            "`Cluster.launch` takes each option as a keyword, with underscores."
         ),
-        table((*HEADINGS, "Environment variable"), options),
+        table((*HEADINGS, "Stored", "In etcd", "Environment variable"), options),
         "## Tuning parameters",
         "Set with `--tune NAME=VALUE`.",
         table(("Name", "Default", "Range"), knobs),
         "## etcd flags",
-        (
-            f"The options above that etcd also has keep etcd's names. `--{etcd_flags.LISTEN}` is accepted in "
-            "place of `--listen`, with one URL. The prefix `experimental-` is ignored."
-        ),
+        "The options above also work under their names in etcd. The prefix `experimental-` is ignored.",
         "### Ignored with a warning",
-        _flags(etcd_flags.NO_USE),
+        _flags(etcd_flags.IGNORED),
+        "### Peer TLS",
+        f"Ignored with a warning: {etcd_flags.PEER_TLS_WARNING}.",
+        _flags(etcd_flags.PEER_TLS - {"peer-transport-security"}),
+        "### Bootstrapping",
+        f"Rejected if they name other members: {etcd_flags.BOOTSTRAP_ERROR}.",
+        _flags(etcd_flags.BOOTSTRAP - {"discovery-config"}),
         "### Rejected",
-        "These restrict access, so ignoring them would be unsafe: " + _flags(etcd_flags.GUARDS),
-        table(("Flag", "Error"), replaced),
+        table(("Flag", "Accepted values", "Reason"), refused),
     ]

@@ -72,7 +72,7 @@ MUTANTS = (
         "R23",
         (
             Edit(
-                "Delivery",
+                "delivery.Delivery",
                 "        self._again(now, send, PAUSE_SECONDS)\n\n",
                 "        self.remove(send.parcel)\n\n",
             ),
@@ -176,7 +176,7 @@ MUTANTS = (
         (
             Edit(
                 "check_size",
-                "    if len(request) > limits.REQUEST_BYTES_MAX:\n",
+                "    if len(request) > LIMITS.request_bytes:\n",
                 "    if False:\n",
             ),
         ),
@@ -188,8 +188,8 @@ MUTANTS = (
         (
             Edit(
                 "check_size",
-                "    if len(request) > limits.REQUEST_BYTES_MAX:\n",
-                "    if len(request) >= limits.REQUEST_BYTES_MAX:\n",
+                "    if len(request) > LIMITS.request_bytes:\n",
+                "    if len(request) >= LIMITS.request_bytes:\n",
             ),
         ),
         ("tests/gateway/test_grpc.py::test_largest_request_is_taken_and_a_large_answer_arrives_whole",),

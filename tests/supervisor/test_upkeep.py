@@ -17,6 +17,12 @@ def test_a_new_cluster_has_etcds_quota_and_one_that_had_none_goes_on_without() -
     assert chosen(NO_UPKEEP, None, None, None) == NO_UPKEEP
 
 
+def test_another_mode_needs_a_retention_if_one_is_stored() -> None:
+    assert chosen(OF_NEW_CLUSTER, None, "revision", None) == OF_NEW_CLUSTER
+    with pytest.raises(OptionsError, match="needs --auto-compaction-retention"):
+        chosen(Upkeep(keep_revisions=5), None, "periodic", None)
+
+
 def test_what_is_not_said_stays() -> None:
     stored = Upkeep(quota_bytes=8 * GIB, keep_seconds=60)
     assert chosen(stored, None, None, None) == stored
@@ -35,7 +41,6 @@ def test_a_span_is_what_etcd_takes_it_for(text: str, seconds: int) -> None:
     [
         ((1 << 20, None, None), "at least 16M"),
         ((None, "daily", "1"), "periodic or revision"),
-        ((None, "periodic", None), "needs --auto-compaction-retention"),
         ((None, None, "an hour"), "number of hours"),
         ((None, "revision", "1h"), "not a whole number"),
     ],

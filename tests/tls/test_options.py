@@ -11,7 +11,7 @@ import typer.main
 
 from etcray.cli.client_options import At
 from etcray.cli.main import app
-from etcray.cli.up_options import Certificates
+from etcray.cli.up_options import launch_options
 from etcray.errors import OptionsError
 from etcray.launching import ray_protection, ray_settings
 from etcray.launching.client_tls import (
@@ -48,7 +48,7 @@ def test_up_takes_etcds_flags_its_environment_and_its_file(
     )
     monkeypatch.setenv("ETCD_CERT_FILE", "environment.pem")
     params = parse("up", "--config-file", str(file), "--trusted-ca-file=ca.pem", "--cipher-suites", "A,B")
-    said = Certificates.out_of(params)
+    said = launch_options(params).client_tls
     assert (said.cert_file, said.key_file, said.trusted_ca_file) == ("environment.pem", "filed.key", "ca.pem")
     assert (said.client_cert_auth, said.auto_tls, said.tls_min_version) == (True, False, "TLS1.3")
     for spelling in ("--auto-tls", "--auto-tls=true"):

@@ -11,7 +11,7 @@ import typer
 
 from etcray.cli import passwords
 from etcray.cli.option_classes import Options
-from etcray.cli.options import Answering
+from etcray.cli.options import Answering, duration_option
 from etcray.errors import OptionsError
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ Endpoints = Annotated[
     ),
 ]
 CommandTimeout = Annotated[
-    float, typer.Option("--command-timeout", help="Timeout in seconds, including retries.")
+    float, duration_option("--command-timeout", help="Timeout, including retries: 5s, 500ms, or seconds.")
 ]
 
 

@@ -1,31 +1,33 @@
-"""`etcray config show`: what `up` would do, and who says so."""
+"""`etcray config`: show the settings that `up` would use, and change those of a running cluster."""
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import typer
 
-from etcray.cli.configuration import AROUND, Setting, UpCommand
+from etcray.cli.configuration import AROUND, Setting
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import ConfigFile, DataDirectory, Json, Name
-from etcray.cli.up_options import Certificates, Kept, Launch, Logins, launch_options
+from etcray.cli.options import ConfigFile, DataDirectory, Json, Name, Running
+from etcray.cli.up_options import launch_options
+from etcray.errors import OptionsError
+from etcray.launching.option_table import OPTIONS, UNSET, LaunchOptions, options_from
 
 app = Commands()
-config_app = Commands(help="Inspect the configuration of a cluster.", no_args_is_help=True)
+config_app = Commands(help="Show or change the configuration of a cluster.", no_args_is_help=True)
 app.add_typer(config_app, name="config")
 
-DEFAULTS: Final = (None, "default", "./etcray-data")
-"""Of the options here. They leave the word to the environment and the file."""
+CHANGEABLE: Final = ", ".join(row.name for row in OPTIONS.values() if row.changeable)
 
 
 @config_app.command()
 def show(
     context: typer.Context,
-    name: Name = "default",
-    data_dir: DataDirectory = "./etcray-data",
+    name: Name = UNSET.name,
+    data_dir: DataDirectory = UNSET.data_dir,
     config_file: ConfigFile = None,
     json: Json = False,
 ) -> None:
@@ -41,8 +43,12 @@ def show(
     from etcray.launching import state_file
 
     root = context.find_root()
-    chosen = {"--config-file": config_file, "--name": name, "--data-dir": data_dir}
-    words = [f"{option}={value}" for option, value in chosen.items() if value not in DEFAULTS]
+    chosen = {
+        "config-file": (config_file, None),
+        "name": (name, UNSET.name),
+        "data-dir": (data_dir, UNSET.data_dir),
+    }
+    words = [f"--{option}={value}" for option, (value, default) in chosen.items() if value != default]
     up = root.command.commands["up"].make_context("up", words, parent=root)  # type: ignore[attr-defined]
     settings = in_force(up)
     if json:
@@ -57,53 +63,75 @@ def show(
     }
     for option, setting in settings.items():
         table.add_row(f"--{option}", setting.value, "stored" if setting.source in stored else setting.source)
-    console = Console(width=None if sys.stdout.isatty() else 1_000, highlight=False)  # whole lines for grep
+    width = None if sys.stdout.isatty() else 1_000  # whole lines for grep
+    console = Console(width=width, highlight=False, markup=False, emoji=False)
     console.print(table)
     for path in stored:
         console.print(f"\nstored: in {path}", soft_wrap=True)
     check(up.params)
 
 
+@config_app.command("set", context_settings={"ignore_unknown_options": True})
+def change(
+    settings: Annotated[
+        list[str], typer.Argument(metavar="NAME=VALUE", help=f"Names: {CHANGEABLE}.", show_default=False)
+    ],
+    *,
+    at: Running,
+) -> None:
+    """Change quotas, compaction, retention or backups of a running cluster, without a restart.
+
+    Names and values are those of `etcray up`, as in `etcray config set quota-backend-bytes=8G`. The change is
+    stored, so later starts keep it unless their options say otherwise.
+    """
+    from etcray.launching.reconfiguring import check_changeable
+
+    options = parse_settings(settings)
+    check_changeable(options)
+    with at.connected() as cluster:
+        lines = cluster.configure_with(options)
+    at.answer({"changes": lines}, lines or ["nothing changed"])
+
+
+def parse_settings(words: Iterable[str]) -> LaunchOptions:
+    """Each as NAME=VALUE or NAME VALUE, with or without dashes. Raises OptionsError."""
+    values: dict[str, Any] = {}
+    rest = iter(words)
+    for word in rest:
+        name, equals, value = word.lstrip("-").partition("=")
+        row = OPTIONS.get(name)
+        if row is None or not row.changeable:
+            problem = "is not an option" if row is None else "cannot be changed at run time"
+            raise OptionsError(f"{name!r} {problem}. These can be changed: {CHANGEABLE}")
+        if not (value := value if equals else next(rest, "")):
+            raise OptionsError(f"{name} needs a value")
+        values[row.keyword] = [*values.get(row.keyword, ()), value] if row.type.is_repeated else value
+    return options_from(values)
+
+
 def in_force(up: typer.Context) -> dict[str, Setting]:
     """By option, for that call of `up`. Raises DataDirectoryError."""
     from etcray.launching import state_file
-    from etcray.launching.options import NODES_DEFAULT
     from etcray.launching.settings import settings_of
-    from etcray.launching.upkeep import OF_NEW_CLUSTER
-    from etcray.spec import ClusterSpec
-    from etcray_storage.types import ClusterId
 
-    said: dict[str, Setting] = up.meta[AROUND]
-    name, data_dir = up.params["name"], up.params["data_dir"]
+    name, data_dir = up.params["name"] or UNSET.name, up.params["data_dir"] or UNSET.data_dir
     directory = Path(data_dir).expanduser().absolute() / name
-    stored = state_file.read(directory)
-    new = ClusterSpec(
-        name=name, token="", cluster_id=ClusterId(0), members=(), gateways=(), upkeep=OF_NEW_CLUSTER
-    )
-    values = settings_of(stored or new)
-    if stored is None:
-        values["nodes"] = str(NODES_DEFAULT)
-    source = str(directory / state_file.FILE_NAME) if stored is not None else "default"
-    found = {}
-    for parameter in up.command.params:
-        option = parameter.opts[0][2:]
-        value = values.get(option, "" if parameter.default is None else str(parameter.default).lower())
-        found[option] = said.get(option) or Setting(value or "-", source if option in values else "default")
+    found = {row.name: Setting(row.default or "-", "default") for row in OPTIONS.values() if not row.hidden}
+    if (stored := state_file.read(directory)) is not None:
+        source = str(directory / state_file.FILE_NAME)
+        found |= {option: Setting(value or "-", source) for option, value in settings_of(stored).items()}
+    found |= up.meta[AROUND]
     for option, value in (("name", name), ("data-dir", data_dir)):
         if found[option].value != value:
             found[option] = Setting(value, f"--{option}")
-    command: UpCommand = up.command  # type: ignore[assignment]
-    hidden = {p.opts[0][2:] for p in command.params if getattr(p, "hidden", False)}
-    return {option: found[option] for option in command.options() if option not in hidden}
+    return found
 
 
-def check(given: dict[str, Any]) -> None:
+def check(parameters: dict[str, Any]) -> None:
     """Raises what `up` with these parameters would before it starts anything."""
     from etcray.launching.launch import checked
     from etcray.launching.options import check_options
 
-    options = launch_options(
-        Launch.out_of(given), Kept.out_of(given), Certificates.out_of(given), Logins.out_of(given)
-    )
+    options = launch_options(parameters)
     check_options(options)
     checked(options, Path(options.data_dir).expanduser().absolute() / options.name)

@@ -1,9 +1,12 @@
-"""etcd's server flags, as `etcray up` takes them: what they are here, what has no use, and what must not be
-passed over."""
+"""etcd's server flags that are not options of etcray: which are ignored with a warning, which are refused.
+
+A flag is ignored only if clients get the same answers without it.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from etcray.errors import OptionsError
@@ -13,95 +16,103 @@ def _names(text: str) -> frozenset[str]:
     return frozenset(text.split())
 
 
-NO_USE: Final = _names(
+IGNORED: Final = _names(
     """
-    wal-dir snapshot-count initial-election-tick-advance listen-peer-urls listen-client-http-urls
-    max-wals max-snapshots memory-mlock backend-bbolt-freelist-type backend-batch-interval
-    backend-batch-limit max-txn-ops max-request-bytes max-concurrent-streams grpc-keepalive-min-time
-    grpc-keepalive-interval grpc-keepalive-timeout socket-reuse-port socket-reuse-address
-    enable-grpc-gateway raft-read-timeout raft-write-timeout feature-gates initial-advertise-peer-urls
-    initial-cluster initial-cluster-state initial-cluster-token discovery discovery-token
-    discovery-endpoints discovery-dial-timeout discovery-request-timeout discovery-keepalive-time
-    discovery-keepalive-timeout discovery-insecure-transport discovery-insecure-skip-tls-verify
-    discovery-cert discovery-key discovery-cacert discovery-user discovery-password discovery-fallback
-    discovery-proxy discovery-srv discovery-srv-name strict-reconfig-check pre-vote
-    enable-pprof metrics listen-metrics-urls logger log-outputs log-level
-    log-format enable-log-rotation log-rotation-config-json warning-unary-request-duration
-    enable-distributed-tracing distributed-tracing-address distributed-tracing-service-name
-    distributed-tracing-instance-id distributed-tracing-sampling-rate corrupt-check-time
-    compact-hash-check-time compaction-batch-limit peer-skip-client-san-verification
-    watch-progress-notify-interval warning-apply-duration bootstrap-defrag-threshold-megabytes
-    max-learners compaction-sleep-interval downgrade-check-time snapshot-catchup-entries
-    self-signed-cert-validity enable-v2 proxy v2-deprecation initial-corrupt-check
-    enable-lease-checkpoint enable-lease-checkpoint-persist debug
+    wal-dir snapshot-count initial-election-tick-advance listen-peer-urls max-wals max-snapshots memory-mlock
+    backend-bbolt-freelist-type backend-batch-interval backend-batch-limit grpc-keepalive-min-time
+    grpc-keepalive-interval grpc-keepalive-timeout socket-reuse-port socket-reuse-address socket-options
+    raft-read-timeout raft-write-timeout feature-gates initial-advertise-peer-urls initial-cluster-state
+    initial-cluster-token discovery-token discovery-dial-timeout discovery-request-timeout
+    discovery-keepalive-time discovery-keepalive-timeout discovery-insecure-transport
+    discovery-insecure-skip-tls-verify discovery-cert discovery-key discovery-cacert discovery-user
+    discovery-password discovery-fallback discovery-proxy discovery-srv-name strict-reconfig-check pre-vote
+    enable-pprof metrics logger log-outputs log-output log-package-levels log-level log-format
+    enable-log-rotation log-rotation-config-json warning-unary-request-duration enable-distributed-tracing
+    distributed-tracing-address distributed-tracing-service-name distributed-tracing-instance-id
+    distributed-tracing-sampling-rate corrupt-check-time compact-hash-check-time compact-hash-check-enabled
+    compaction-batch-limit peer-skip-client-san-verification warning-apply-duration
+    bootstrap-defrag-threshold-megabytes max-learners compaction-sleep-interval downgrade-check-time
+    snapshot-catchup-entries self-signed-cert-validity v2-deprecation initial-corrupt-check
+    enable-lease-checkpoint enable-lease-checkpoint-persist debug txn-mode-write-with-shared-buffer
+    stop-grpc-service-on-defrag proxy-failure-wait proxy-refresh-interval proxy-dial-timeout
+    proxy-write-timeout proxy-read-timeout
     """
 )
-"""What they are about is decided otherwise, or not there to be chosen."""
 
-GUARDS: Final = _names(
+PEER_TLS: Final = _names(
     """
     peer-cert-file peer-key-file peer-client-cert-auth peer-client-cert-file peer-client-key-file
     peer-trusted-ca-file peer-cert-allowed-cn peer-cert-allowed-hostname peer-auto-tls peer-crl-file
-    host-whitelist peer-transport-security
+    peer-transport-security
     """
 )
-"""They keep somebody out. To pass them over would open a door that a person wants shut."""
+PEER_TLS_WARNING: Final = (
+    "peer certificates are not used. If clients use TLS, traffic between machines is encrypted by Ray or "
+    "with certificates that the cluster generates; otherwise only if Ray uses TLS"
+)
 
-ELSEWHERE: Final = {
-    "force-new-cluster": "not supported; use `etcray recover`",
-    "unsafe-no-fsync": "not supported; use --durability written",
+BOOTSTRAP: Final = _names("initial-cluster discovery discovery-srv discovery-endpoints discovery-config")
+"""They can name other members. Each machine that ignored them would serve a separate store."""
+BOOTSTRAP_ERROR: Final = (
+    "etcd would form one cluster with other machines, but `etcray up` on each of them would start separate "
+    "clusters. Run it once, with --address to spread the members over a Ray cluster, or with --nodes to keep "
+    "them on this machine"
+)
+
+
+class Refusal(NamedTuple):
+    harmless: tuple[str, ...]
+    """Values that ask for what etcray does anyway."""
+    advice: str
+
+
+REFUSED: Final[Mapping[str, Refusal]] = {
+    "enable-grpc-gateway": Refusal(("true",), "the JSON API cannot be disabled"),
+    "enable-v2": Refusal(("false",), "etcray serves only the v3 API"),
+    "force-new-cluster": Refusal(("false",), "use `etcray recover`"),
+    "host-whitelist": Refusal(("*", "false"), "etcray does not filter requests by host"),
+    "max-concurrent-streams": Refusal(("0", "4294967295"), "the limit of streams per connection is fixed"),
+    "proxy": Refusal(("off", "false"), "etcray has no v2 proxy; use --gateways for more endpoints"),
+    "unsafe-no-fsync": Refusal(("false",), "use --durability written"),
 }
 
-WITHOUT_VALUE: Final = _names(
+SWITCHES: Final = _names(
     """
-    initial-election-tick-advance memory-mlock socket-reuse-port socket-reuse-address
-    enable-grpc-gateway strict-reconfig-check pre-vote discovery-insecure-transport
-    discovery-insecure-skip-tls-verify enable-pprof enable-log-rotation enable-distributed-tracing
-    peer-skip-client-san-verification client-cert-auth auto-tls peer-client-cert-auth peer-auto-tls
-    force-new-cluster unsafe-no-fsync enable-v2 initial-corrupt-check enable-lease-checkpoint
-    enable-lease-checkpoint-persist debug
+    initial-election-tick-advance memory-mlock socket-reuse-port socket-reuse-address enable-grpc-gateway
+    strict-reconfig-check pre-vote discovery-insecure-transport discovery-insecure-skip-tls-verify
+    enable-log-rotation enable-distributed-tracing peer-skip-client-san-verification peer-client-cert-auth
+    peer-auto-tls force-new-cluster unsafe-no-fsync enable-v2 initial-corrupt-check enable-lease-checkpoint
+    enable-lease-checkpoint-persist debug compact-hash-check-enabled txn-mode-write-with-shared-buffer
+    stop-grpc-service-on-defrag enable-pprof
     """
 )
-"""Go's own rule: a value is written behind =, or not at all."""
+"""As in Go, their value follows an equals sign or is left out."""
 
-LISTEN: Final = "listen-client-urls"
-SWITCHES: Final = frozenset({"auto-tls", "client-cert-auth"})
-"""Options here as well, for which Go's rule holds."""
-KNOWN: Final = NO_USE | GUARDS | ELSEWHERE.keys() | {LISTEN} | SWITCHES
-
-
-def plain(name: str) -> str:
-    """Without the prefix that many had in etcd 3.4 to 3.6."""
-    return name.removeprefix("experimental-")
+KNOWN: Final = IGNORED | PEER_TLS | BOOTSTRAP | REFUSED.keys()
+EXPERIMENTAL: Final = "experimental-"
+"""The prefix that many flags had in etcd 3.4 to 3.6."""
 
 
-def check_use(name: str, value: str) -> None:
-    """Raises OptionsError for one that matters, and that etcray does not obey."""
-    if name in GUARDS and value.strip().lower() not in ("", "false", "*"):
-        raise OptionsError(f"{name}: {_why_refused(name)}")
-    if name in ELSEWHERE and value.strip().lower() != "false":
-        raise OptionsError(f"{name}: {ELSEWHERE[name]}")
+def check(name: str, value: str, *, is_placed: bool) -> None:
+    """Raises OptionsError unless the flag can be ignored. `is_placed`: --nodes or --address is given."""
+    if name in REFUSED and value.strip().lower() not in REFUSED[name].harmless:
+        raise OptionsError(f"{name}={value} is not supported: {REFUSED[name].advice}")
+    members = {member.partition("=")[0].strip() for member in value.split(",") if member.strip()}
+    if name in BOOTSTRAP and not is_placed and (name != "initial-cluster" or len(members) > 1):
+        raise OptionsError(f"{name}: {BOOTSTRAP_ERROR}")
 
 
-def _why_refused(name: str) -> str:
-    if name.startswith("peer-"):
-        return "not supported; peer TLS uses certificates that the cluster generates. Remove this option"
-    return (
-        "not supported; etcray does not filter requests by host, so ignoring this option would leave the "
-        "cluster open"
-    )
+def _listen_of(urls: str) -> str:
+    """The value of --listen. http:// stays only beside https://, where it asks for a port without TLS."""
+    found = [urlsplit(url.strip()) for url in urls.split(",")]
+    for url in found:
+        if url.scheme not in ("http", "https") or not url.netloc:
+            raise OptionsError(
+                f"listen-client-urls must be http://HOST:PORT or https://HOST:PORT, not {url.geturl()!r}"
+            )
+    has_tls = any(url.scheme == "https" for url in found)
+    return ",".join(f"{url.scheme}://{url.netloc}" if has_tls else url.netloc for url in found)
 
 
-def listen_of(urls: str) -> str:
-    """HOST:PORT of `--listen-client-urls`, with https:// if it says so. Raises OptionsError."""
-    found = []
-    for url in urls.split(","):
-        parts = urlsplit(url.strip())
-        if parts.scheme not in ("http", "https") or not parts.netloc:
-            raise OptionsError(f"{LISTEN} must be http://HOST:PORT or https://HOST:PORT, not {url!r}")
-        found.append(("https://" if parts.scheme == "https" else "") + parts.netloc)
-    if len(found) > 1:
-        raise OptionsError(
-            f"{LISTEN}: a gateway listens on one address; use http://0.0.0.0:2379 for all interfaces"
-        )
-    return found[0]
+CONVERTED: Final[Mapping[str, Callable[[str], str]]] = {"listen-client-urls": _listen_of}
+"""From the value of an etcd flag to that of the option with another name. They raise OptionsError."""

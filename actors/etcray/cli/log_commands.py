@@ -9,7 +9,7 @@ import typer
 
 from etcray.cli.client_options import PatientAt
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import Address, Json, Name
+from etcray.cli.options import Address, Json, Name, duration_option
 
 app = Commands()
 
@@ -56,7 +56,7 @@ def top(
     depth: Annotated[
         int, typer.Option("--depth", help="Number of key segments in a prefix: /a/b/ has 2.")
     ] = 1,
-    interval: Annotated[float, typer.Option("--interval", "-d", help="Refresh interval in seconds.")] = 2.0,
+    interval: Annotated[float, duration_option("--interval", "-d", help="Refresh interval.")] = 2.0,
     limit: Annotated[int, typer.Option("--limit", "-n", help="Maximum number of prefixes.")] = 30,
     once: Annotated[bool, typer.Option("--once", help="Print one sample and exit.")] = False,
     *,

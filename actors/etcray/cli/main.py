@@ -27,7 +27,7 @@ from etcray.cli.client_options import DEFAULT_ENDPOINTS, Endpoints, Login
 from etcray.cli.configuration import WORDS, UpCommand
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import ConfigFile, Json, Running
-from etcray.cli.up_options import Certificates, Kept, Launch, Logins, launch_options
+from etcray.cli.up_options import UpFlags, launch_options
 from etcray.errors import ClusterError, OptionsError
 from etcray.terminal import say
 
@@ -97,10 +97,7 @@ def up(
     ] = False,
     json: Json = False,
     *,
-    launch: Launch,
-    kept: Kept,
-    certificates: Certificates,
-    logins: Logins,
+    flags: UpFlags,
 ) -> None:
     """Start a cluster, or start again the one that is stored, and show it until Ctrl-C."""
     from etcray.launching.platforms import check_platform
@@ -108,7 +105,7 @@ def up(
     check_platform()
     from etcray.cli import up as command
 
-    options = launch_options(launch, kept, certificates, logins)
+    options = launch_options(vars(flags))
     if detach:
         command.run_detached(options, json, context.meta[WORDS])
     else:

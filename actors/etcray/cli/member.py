@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import Running
+from etcray.cli.options import Running, duration_option
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ app.add_typer(member_app, name="member")
 class Changing(Running):
     """A cluster whose members are to change."""
 
-    timeout: Annotated[float, typer.Option("--timeout", help="Timeout in seconds.")] = 120.0
+    timeout: Annotated[float, duration_option("--timeout", help="Timeout: 2m, 90s, or seconds.")] = 120.0
 
     @property
     def tell(self) -> Teller:

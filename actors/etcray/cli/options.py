@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from etcray.cli.option_classes import Options
+from etcray.errors import OptionsError
+from etcray.quantities import parse_duration
 
 if TYPE_CHECKING:
     from etcray.cluster import Cluster
@@ -39,6 +41,18 @@ class Consistency(StrEnum):
 
     LINEARIZABLE = "l"
     SERIALIZABLE = "s"
+
+
+def duration_option(*names: str, help: str) -> Any:
+    """An option for a `float` of seconds, which also takes Go durations as etcdctl does."""
+
+    def parse(value: object) -> float:
+        try:
+            return parse_duration(str(value))
+        except OptionsError as error:
+            raise typer.BadParameter(str(error)) from error
+
+    return typer.Option(*names, help=help, metavar="DURATION", parser=parse)
 
 
 Json = Annotated[bool, typer.Option("--json", help="Print only JSON.")]

@@ -19,7 +19,6 @@ import subprocess
 import sys
 import time
 from collections import deque
-from dataclasses import replace
 from pathlib import Path
 from types import FrameType
 from typing import Final
@@ -31,7 +30,8 @@ from etcray.cli.screen import Screen, headline, open_screen
 from etcray.cluster import Cluster
 from etcray.errors import ClusterNotFoundError, NotReadyError, OptionsError
 from etcray.launching import run_file, state_file
-from etcray.launching.options import LaunchOptions, check_options
+from etcray.launching.option_table import OPTIONS, RESTORING, UNSET, LaunchOptions, value_of, with_value
+from etcray.launching.options import check_options
 from etcray.launching.platforms import check_platform
 from etcray.launching.ray_connection import RayDiedError
 from etcray.launching.systemd import Notifier
@@ -131,17 +131,12 @@ def _run(options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Not
 
 
 def _continuing(options: LaunchOptions) -> LaunchOptions:
-    """Without what applies to the first start only: a restore, and a size that may have changed since."""
-    return replace(
-        options,
-        nodes=None,
-        replicas=None,
-        from_snapshot=None,
-        from_backup=None,
-        bump_revision=0,
-        mark_compacted=False,
-        accept_data_loss=False,
-    )
+    """Without what applies to the first start only: a restore, and settings that may have changed since."""
+    first_only = ("nodes", "replicas", *RESTORING)
+    for row in OPTIONS.values():
+        if row.changeable or row.name in first_only:
+            options = with_value(options, row.path, value_of(UNSET, row))
+    return options
 
 
 def _serve(

@@ -22,6 +22,7 @@ from etcray.errors import OptionsError
 from etcray.event_log import EventLog, beside, own_output
 from etcray.gateway.operations.feed import SupervisorUnreachableError
 from etcray.gateway.own_certificate import ensure, hosts_of
+from etcray.gateway.request_limits import LIMITS
 from etcray.gateway.request_notes import RequestNotes
 from etcray.gateway.sql import HistoryUnreachableError
 from etcray.gateway.status import GatewayStatus
@@ -132,6 +133,7 @@ class GatewayActor:
             return self._endpoint
         from etcray.gateway.server import GatewayServer
 
+        LIMITS.configure(self._cluster.client_api)
         try:
             if self._cluster.client_tls is not None and self._cluster.client_tls.is_made:
                 hosts = hosts_of(self._cluster, self._spec)
@@ -141,6 +143,7 @@ class GatewayActor:
                 self._links.by_member,
                 [],
                 random.Random(os.urandom(16)),
+                progress_seconds=self._cluster.client_api.watch_progress_seconds,
                 tuning=self._cluster.tuning,
                 timing=self._cluster.timing,
                 client_tls=self._cluster.client_tls,
@@ -157,6 +160,8 @@ class GatewayActor:
         own = self._spec
         try:
             await server.open(own.host, own.port)
+            for address in self._cluster.extra_addresses_of(own):
+                await server.open_extra(address)
             await server.open_also(own.also, own.port)
         except BaseException:
             await server.stop(0.0)

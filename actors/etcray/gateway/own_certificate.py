@@ -70,6 +70,7 @@ def hosts_of(cluster: ClusterSpec, gateway: GatewaySpec) -> list[str]:
     """By which clients reach the gateways of this one's machine."""
     beside = [other for other in cluster.gateways if other.pin == gateway.pin]
     told = [other.advertised.removeprefix("https://").rpartition(":")[0].strip("[]") for other in beside]
+    told += [address.host for address in cluster.extra_addresses]
     return [*told, *(host for other in beside for host in (other.host, other.reached, other.also))]
 
 

@@ -22,7 +22,9 @@ class HttpRoutes:
     json_api: PlainHandler
     """Set it before the first request."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, only_added: bool = False) -> None:
+        """`only_added`: without the JSON API and the console."""
+        self._only_added = only_added
         self._handlers: dict[str, tuple[str, PlainHandler]] = {}
 
     def add(self, methods: str, path: str, handler: PlainHandler) -> None:
@@ -33,12 +35,13 @@ class HttpRoutes:
         """OPTIONS gets its answer from the headers that every response has."""
         if request.method == "OPTIONS":
             return HttpResponse(200, "", b"")
-        if request.target.startswith(_JSON_API):
+        if request.target.startswith(_JSON_API) and not self._only_added:
             return await self.json_api(request)
         path = urlsplit(request.target).path
         found = self._handlers.get(path) or self._handlers.get(path[: path.find("/", 1) + 1])
         if found is None:
-            return find_page(request) or _refusal(path, 404, "404 page not found")
+            page = None if self._only_added else find_page(request)
+            return page or _refusal(path, 404, "404 page not found")
         methods, handler = found
         if request.method not in methods.split(", "):
             return _refusal(path, 405, "Method Not Allowed", methods)

@@ -43,7 +43,7 @@ from etcray.gateway.tree import TreeApi
 from etcray.gateway.watch.feed import WatchFeed
 from etcray.gateway.watch.hub import PROGRESS_SECONDS
 from etcray.gateway.watchers import WatchersApi
-from etcray.spec import DEFAULT_AUTH, DEFAULT_TIMING, ClientAuth, ClientTls, Timing
+from etcray.spec import DEFAULT_AUTH, DEFAULT_TIMING, ClientAuth, ClientTls, ListenAddress, Timing
 from etcray.transport.link import AsyncLink
 from etcray.tuning import DEFAULT_TUNING, Tuning
 from etcray_storage.errors import ListenError
@@ -106,10 +106,8 @@ class GatewayServer:
         self.metrics = MetricsPages(self.context, self.sql, self._router.tallies, traffic, self.counters)
         self.feed = Feed(self.context, self._router.tallies, self.counters)
         cluster = ClusterPages(self.feed, self.context)
-        add_health(routes, HealthChecks(self.context))
+        self._add_monitoring(routes)
         routes.add("GET, HEAD", "/version", tell_version)
-        routes.add("GET", "/metrics", self.metrics.handle)
-        routes.add("GET", "/metrics/", self.metrics.handle)
         routes.add("POST", "/sql", self.sql.handle)
         routes.add("POST", "/tree", TreeApi(self.context, listener).handle)
         routes.add("GET", "/watchers", WatchersApi(self.context, self.watches.hub).handle)
@@ -123,7 +121,13 @@ class GatewayServer:
         self._passwords = Passwords(client_auth.bcrypt_cost)
         AuthService(self.context, self._passwords).register(self._router)
         self._http = HttpServer(self._router, traffic, self._tls)
-        self._http_also = HttpServer(self._router, traffic, self._tls)
+        self._others: list[HttpServer] = []
+        """At further addresses."""
+
+    def _add_monitoring(self, routes: HttpRoutes) -> None:
+        add_health(routes, HealthChecks(self.context))
+        routes.add("GET", "/metrics", self.metrics.handle)
+        routes.add("GET", "/metrics/", self.metrics.handle)
 
     async def open(self, host: str, port: int) -> int:
         """Bind and serve. Returns the port; raises `ListenError`."""
@@ -134,7 +138,20 @@ class GatewayServer:
         """Serve the same at a second address, if there is one and nobody else has the port there."""
         if host:
             with suppress(ListenError):
-                await self._http_also.listen(host, port)
+                await self.open_extra(ListenAddress(host=host, port=port))
+
+    async def open_extra(self, address: ListenAddress) -> int:
+        """Serve at a further address. Returns the port; raises `ListenError`."""
+        router = self._router
+        if address.is_metrics:
+            routes = HttpRoutes(only_added=True)
+            self._add_monitoring(routes)
+            router = Router(routes.handle, self.context.admit)
+            router.origins = self._router.origins
+        server = HttpServer(router, self._traffic, self._tls if address.is_secure else None)
+        port = await server.listen(address.host, address.port)
+        self._others.append(server)
+        return port
 
     def tell(self, note: Note) -> Refusals:
         """Note what people may ask about later. The caller has the refusals `look` often."""
@@ -145,7 +162,7 @@ class GatewayServer:
         """Let running requests finish within the grace time, then end the rest."""
         self.watches.stop()
         others = asyncio.gather(
-            self.doors.close_others((), grace_seconds), self._http_also.stop(grace_seconds)
+            self.doors.close_others((), grace_seconds), *(one.stop(grace_seconds) for one in self._others)
         )
         await self._http.stop(grace_seconds)  # at once: clients hear of it before their watches do
         await others
@@ -154,7 +171,7 @@ class GatewayServer:
 
     def counters(self) -> GatewayCounters:
         proposals, reads = self.dispatcher.proposals, self.dispatcher.reads.values()
-        servers = (self._http, self._http_also, *self.doors.servers)
+        servers = (self._http, *self._others, *self.doors.servers)
         return GatewayCounters(
             connections=sum(len(server.connections) for server in servers),
             calls=self._router.call_count,

@@ -44,6 +44,10 @@ class HistoryActor:
         self._links.set_addresses(addresses)
         self._service.set_links(self._links.by_member)
 
+    def configure(self, spec: bytes) -> None:
+        """Take the retention and the backup schedule of a newer spec."""
+        self._service.configure(decode_spec(spec))
+
     def member_died(self, member: int) -> None:
         """The supervisor saw a member's process end."""
         self._service.member_died(MemberId(member))

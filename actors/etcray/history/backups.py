@@ -49,18 +49,28 @@ class Backups:
         self._plan = plan
         self._on_failure = on_failure
         self._closing = threading.Event()
+        self._woken = threading.Event()
+        """The plan has changed, or this is closing."""
         self._thread: threading.Thread | None = None
         self.status = BackupStatus()
         """Of scheduled backups."""
 
     def start(self) -> None:
-        if self._plan is not None:
-            self._thread = threading.Thread(target=self._run, args=(self._plan,), name="backups", daemon=True)
+        if self._plan is not None and self._thread is None:
+            self._thread = threading.Thread(target=self._run, name="backups", daemon=True)
             self._thread.start()
+
+    def set_plan(self, plan: BackupPlan | None) -> None:
+        """Change the schedule. A backup that is under way finishes first."""
+        if plan != self._plan:
+            self._plan = plan
+            self._woken.set()
+            self.start()
 
     def close(self) -> None:
         """A backup that takes longer than `CLOSE_SECONDS` is abandoned."""
         self._closing.set()
+        self._woken.set()
         if self._thread is not None:
             self._thread.join(CLOSE_SECONDS)
 
@@ -114,23 +124,32 @@ class Backups:
             warnings=written.warnings,
         )
 
-    def _run(self, plan: BackupPlan) -> None:
-        """The first backup is due one interval after the newest in the directory."""
+    def _run(self) -> None:
         try:
-            pause = max(0.0, self._newest_ms(plan) / 1000 + plan.every_seconds - wall_ms() / 1000)
-            while not self._closing.wait(min(pause, plan.every_seconds)):
-                reply = self.make(plan.directory, plan.keep)
-                if reply.problem:
-                    self.status = BackupStatus(self.status.revision, self.status.time_ms, reply.problem)
+            while True:
+                self._woken.clear()
+                if self._closing.is_set():
+                    return
+                if (plan := self._plan) is None:
+                    self._woken.wait()
                 else:
-                    self.status = BackupStatus(
-                        reply.revision, reply.time_ms, warning="; ".join(reply.warnings)
-                    )
-                pause = min(RETRY_SECONDS, plan.every_seconds) if reply.problem else plan.every_seconds
+                    self._follow(plan)
         except BaseException as error:
             if not self._closing.is_set():
                 self._on_failure(error)
             raise
+
+    def _follow(self, plan: BackupPlan) -> None:
+        """Until woken. The first backup is due one interval after the newest in the directory."""
+        self.status = BackupStatus()
+        pause = max(0.0, self._newest_ms(plan) / 1000 + plan.every_seconds - wall_ms() / 1000)
+        while not self._woken.wait(min(pause, plan.every_seconds)):
+            reply = self.make(plan.directory, plan.keep)
+            if reply.problem:
+                self.status = BackupStatus(self.status.revision, self.status.time_ms, reply.problem)
+            else:
+                self.status = BackupStatus(reply.revision, reply.time_ms, warning="; ".join(reply.warnings))
+            pause = min(RETRY_SECONDS, plan.every_seconds) if reply.problem else plan.every_seconds
 
     def _newest_ms(self, plan: BackupPlan) -> int:
         try:

@@ -110,6 +110,17 @@ class HistoryService:
         if self._opened is not None:
             self._opened.following.set_members(list(links))
 
+    def configure(self, newer: ClusterSpec) -> None:
+        """Take over its retention and its backup schedule."""
+        spec, opened = newer.history, self._opened
+        if spec is None or opened is None:
+            raise RuntimeError("the history is not open")
+        self._spec = spec
+        opened.store.retention = Retention(
+            spec.retention_seconds, spec.retention_revisions, spec.retention_bytes
+        )
+        opened.backups.set_plan(spec.backups)
+
     def member_died(self, member: MemberId) -> None:
         if self._opened is not None:
             self._opened.following.member_died(member)

@@ -2,7 +2,8 @@
 
 `launch` locks the cluster's directory and creates the supervisor, which creates everything else.
 
-- Options: `options` are the user's choices, checked alone and against the stored cluster. `upkeep` handles
+- Options: `option_table` declares each once, with `option_types`. `options` checks them, alone and against
+  the stored cluster, and `reconfiguring` applies them to a running one. `upkeep` handles
   quota and compaction, `history_options` the history and its backups, `client_tls` certificates,
   `client_auth` passwords and tokens, `transports` the transport; `settings` describes stored settings.
   `platforms` refuses systems other than Linux, `existing_data` an empty cluster in place of a stored one.

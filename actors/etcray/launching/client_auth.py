@@ -4,26 +4,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from etcray.errors import OptionsError
 from etcray.gateway.auth.json_web_tokens import ignored_options, web_tokens
 from etcray.gateway.http.origins import is_origin
+from etcray.launching.option_table import ClientAuthOptions
 from etcray.quantities import settled
 from etcray.spec import ClientAuth, ClusterSpec
 
 BCRYPT_COSTS: Final = range(4, 32)
-
-
-class ClientAuthOptions(NamedTuple):
-    """Named after etcd's flags. None or an empty string keeps the stored value."""
-
-    auth_token: str | None = None
-    auth_token_ttl: int | None = None
-    """In seconds."""
-    bcrypt_cost: int | None = None
-    cors: str | None = None
-    """Comma-separated origins."""
 
 
 NO_AUTH_OPTIONS: Final = ClientAuthOptions()

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
@@ -20,6 +21,7 @@ from etcray.gateway.http.tls_context import (
     read_files,
     server_context,
 )
+from etcray.launching.option_table import ClientTlsOptions
 from etcray.quantities import OFF, settled
 from etcray.spec import Authority, ClientTls, ClusterSpec, GatewayPlan, GatewaySpec
 from etcray.status import ClusterStatus
@@ -29,24 +31,8 @@ MADE: Final = (".tls/cert.pem", ".tls/key.pem")
 """What `--auto-tls` makes, below the cluster's directory on each machine: no member can have such a name."""
 
 
-class ClientTlsOptions(NamedTuple):
-    """Named after etcd's flags. None or an empty string keeps the stored value; OFF removes it."""
-
-    cert_file: str | None = None
-    """OFF disables TLS."""
-    key_file: str | None = None
-    trusted_ca_file: str | None = None
-    client_cert_auth: bool | None = None
-    client_cert_allowed_hostname: str | Sequence[str] | None = None
-    client_crl_file: str | None = None
-    auto_tls: bool | None = None
-    tls_min_version: str | None = None
-    tls_max_version: str | None = None
-    cipher_suites: str | Sequence[str] | None = None
-    client_cert_file: str | None = None
-    client_key_file: str | None = None
-
-
+HANDSHAKE_FLAGS: Final = ("--tls-min-version", "--tls-max-version", "--cipher-suites")
+"""They do not ask for TLS, and etcd's sample configuration has them without a certificate."""
 NOTHING_SAID: Final = ClientTlsOptions()
 
 
@@ -65,10 +51,8 @@ def chosen(stored: ClientTls | None, options: ClientTlsOptions, directory: Path)
     elif not before.is_made:
         cert, key = cert or before.cert_file, key or before.key_file
     if not (cert and key):
-        said = [name for name, value in options._asdict().items() if value not in (None, "", (), False, OFF)]
-        if said:
-            flags = ", ".join(f"--{name.replace('_', '-')}" for name in said)
-            raise OptionsError(f"{flags}: TLS needs --cert-file and --key-file, or --auto-tls")
+        if flags := [flag for flag in _given(options) if flag not in HANDSHAKE_FLAGS]:
+            raise OptionsError(f"{', '.join(flags)}: TLS needs --cert-file and --key-file, or --auto-tls")
         return None
     tls = settled(
         before,
@@ -87,6 +71,11 @@ def chosen(stored: ClientTls | None, options: ClientTlsOptions, directory: Path)
     )
     _check(tls)
     return tls
+
+
+def _given(options: ClientTlsOptions) -> list[str]:
+    values = dataclasses.asdict(options).items()
+    return [f"--{name.replace('_', '-')}" for name, value in values if value and value != OFF]
 
 
 def _check(tls: ClientTls) -> None:
@@ -129,7 +118,7 @@ def _listed(said: str | Sequence[str] | None) -> tuple[str, ...] | None:
 
 def check_listen(listen: str | None, tls: ClientTls | None) -> None:
     """Raises OptionsError for an https:// address without TLS."""
-    if tls is None and listen is not None and listen.startswith("https://"):
+    if tls is None and listen is not None and "https://" in listen:
         raise OptionsError(f"to listen at {listen}, give --cert-file and --key-file, or --auto-tls")
 
 
@@ -156,9 +145,14 @@ def authority_for(spec: ClusterSpec) -> Authority | None:
         raise OptionsError(str(error)) from error
 
 
-def notes(spec: ClusterSpec) -> Iterator[str]:
+def notes(spec: ClusterSpec, options: ClientTlsOptions = NOTHING_SAID) -> Iterator[str]:
     """Warnings to print at the start."""
     tls = spec.client_tls
+    if tls is None and (unused := [flag for flag in _given(options) if flag in HANDSHAKE_FLAGS]):
+        yield f"warning: ignoring {', '.join(unused)}: TLS is off without --cert-file or --auto-tls"
+    for address in spec.extra_addresses if tls is not None else ():
+        if not address.is_secure and not address.is_metrics:
+            yield f"warning: http://{address.endpoint} serves clients without TLS or client certificates"
     if tls is not None and not tls.is_made:
         try:
             warnings = expiry_warnings(tls, read_files(tls), time.time())

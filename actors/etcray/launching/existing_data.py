@@ -16,7 +16,7 @@ from typing import NamedTuple
 from etcray.errors import OptionsError
 from etcray.launching import run_file, state_file
 from etcray.launching.gateways import parse_listen
-from etcray.launching.options import LaunchOptions
+from etcray.launching.option_table import LaunchOptions
 from etcray_storage.errors import DataDirectoryError
 
 

@@ -11,17 +11,28 @@ Clients are told an address at which others reach the gateway, or what `--advert
 from __future__ import annotations
 
 import errno
+import re
 import socket
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from typing import Final
 
 import msgspec
 
 from etcray.errors import OptionsError, PortInUseError
+from etcray.launching.option_types import AUTO
 from etcray.launching.own_address import outer_address
 from etcray.launching.ray_connection import is_loopback
-from etcray.spec import GatewayPlan, GatewaySpec, NodePin, endpoint_of
+from etcray.spec import (
+    ClientApi,
+    ClusterSpec,
+    GatewayPlan,
+    GatewaySpec,
+    ListenAddress,
+    NodePin,
+    client_urls,
+    endpoint_of,
+)
 
 LOOPBACK: Final = "127.0.0.1"
 EVERY_IPV4: Final = "0.0.0.0"
@@ -35,26 +46,72 @@ on so many."""
 
 
 def parse_listen(listen: str | None, gateways: int) -> tuple[str, int]:
-    """HOST:PORT, where an IPv6 host is in brackets. The host is empty where none is named: the Ray in which
-    the cluster runs decides then. Raises OptionsError."""
-    if listen is None:
+    """The main address of the first gateway. The host is empty where none is named: the Ray in which the
+    cluster runs decides then. Raises OptionsError."""
+    if listen in (None, AUTO):
         return "", PORT_DEFAULT
-    host, colon, port_text = listen.removeprefix("https://").rpartition(":")
-    is_bare_ipv6 = ":" in host and not (host.startswith("[") and host.endswith("]"))
-    if not colon or not port_text.isdecimal() or is_bare_ipv6:
-        raise OptionsError(
-            f"--listen must be HOST:PORT, such as 127.0.0.1:2379 or [::1]:2379, not {listen!r}"
-        )
-    port = int(port_text)
-    if port + gateways - 1 > 65535:
-        raise OptionsError(f"--listen {listen}: {gateways} gateways need ports up to {port + gateways - 1}")
-    return host.removeprefix("[").removesuffix("]"), port
+    main = _addresses("listen", str(listen), gateways)[0]
+    return main.host, main.port
+
+
+def _addresses(flag: str, text: str, gateways: int = 1) -> list[ListenAddress]:
+    """The best one for the other machines comes first: with TLS, and not loopback. Raises OptionsError."""
+    found = []
+    for url in map(str.strip, text.split(",")):
+        host, colon, port_text = re.sub(r"^https?://|/$", "", url).rpartition(":")
+        is_bare_ipv6 = ":" in host and not (host.startswith("[") and host.endswith("]"))
+        if not colon or not port_text.isdecimal() or is_bare_ipv6:
+            raise OptionsError(
+                f"--{flag} must be HOST:PORT, such as 127.0.0.1:2379 or http://[::1]:2379, not {url!r}"
+            )
+        port = int(port_text)
+        if port + gateways - 1 > 65535:
+            raise OptionsError(f"--{flag} {url}: {gateways} gateways need ports up to {port + gateways - 1}")
+        is_secure = not url.startswith("http://")
+        found.append(ListenAddress(host=host.strip("[]"), port=port, is_secure=is_secure))
+    return sorted(
+        found, key=lambda one: (not one.is_secure, not is_every_address(one.host), _is_local(one.host))
+    )
+
+
+def _is_local(host: str) -> bool:
+    return host == "localhost" or is_loopback(host)
+
+
+def extra_addresses(api: ClientApi) -> tuple[ListenAddress, ...]:
+    """Where gateways listen beside their main address. An address keeps to plain HTTP, while the cluster has
+    TLS, only if it says http://. Raises OptionsError."""
+    count = api.gateways or 1
+    main, *more = _addresses("listen", api.listen or f":{PORT_DEFAULT}", count)
+    if api.listen_client_http_urls:
+        more += _addresses("listen-client-http-urls", api.listen_client_http_urls, count)
+    if api.listen_metrics_urls:
+        metrics = _addresses("listen-metrics-urls", api.listen_metrics_urls)
+        more += [msgspec.structs.replace(one, is_metrics=True) for one in metrics]
+    found = [main]
+    for one in more:
+        if not one.host or not one.port:
+            raise OptionsError(f"an additional listen address needs a host and a port, not {one.endpoint!r}")
+        if not any(_covers(other, one) for other in found):
+            found.append(one)
+    return tuple(found[1:])
+
+
+def _covers(wide: ListenAddress, narrow: ListenAddress) -> bool:
+    """Whether a socket at the first address serves the second as well."""
+    has_host = wide.host == narrow.host or (wide.host == EVERY_IPV4 and ":" not in narrow.host)
+    return has_host and msgspec.structs.replace(wide, host=narrow.host) == narrow
 
 
 def parse_client_urls(urls: str | Sequence[str] | None) -> tuple[str, ...]:
-    """The HOST:PORTs of `--advertise-client-urls`, none if it is left out. Raises OptionsError."""
-    if not urls:
-        return ()
+    """The HOST:PORTs of `--advertise-client-urls`, without those that no client can connect to, such as
+    0.0.0.0. Raises OptionsError."""
+    return tuple(url for url, is_usable in _client_urls(urls) if is_usable)
+
+
+def _client_urls(urls: str | Sequence[str] | None) -> Iterator[tuple[str, bool]]:
+    if not urls or urls == AUTO:
+        return
     from etcray.client.retry import parse_endpoints
 
     try:
@@ -67,11 +124,15 @@ def parse_client_urls(urls: str | Sequence[str] | None) -> tuple[str, ...]:
             raise OptionsError(
                 f"--advertise-client-urls must be comma-separated http://HOST:PORT URLs, not {endpoint!r}"
             )
-        if is_every_address(host.strip("[]")):
-            raise OptionsError(
-                f"--advertise-client-urls: clients cannot connect to {endpoint}; use a specific address"
-            )
-    return told
+        yield endpoint, not is_every_address(host.strip("[]"))
+
+
+def notes(spec: ClusterSpec) -> Iterator[str]:
+    """Warnings to print at the start."""
+    for url, is_usable in _client_urls(spec.client_api.advertise_client_urls):
+        if not is_usable:
+            instead = ", ".join(client_urls(spec.gateways))
+            yield f"warning: clients cannot reach {url} of --advertise-client-urls; advertising {instead}"
 
 
 def is_every_address(host: str) -> bool:
@@ -166,7 +227,25 @@ def free_ports(count: int, host: str) -> list[int]:
         return found
 
 
-def check_ports(gateways: Iterable[GatewaySpec]) -> None:
+def check_extra_addresses(spec: ClusterSpec, here: Sequence[GatewaySpec]) -> None:
+    """`here`: the gateways of this machine. Raises as `check_ports`."""
+    for one in spec.extra_addresses if spec.gateway_plan is not None else ():
+        if not is_every_address(one.host) and not _is_local(one.host):
+            raise OptionsError(
+                f"each machine has a gateway, and only one of them can listen on {one.endpoint}: use "
+                "0.0.0.0 or 127.0.0.1, or give --listen an address of this machine"
+            )
+    taken: list[GatewaySpec | ListenAddress] = list(here)
+    for one in [one for gateway in here for one in spec.extra_addresses_of(gateway)]:
+        for other in taken:
+            is_wide = is_every_address(one.host) or is_every_address(other.host)
+            if one.port == other.port and (one.host == other.host or is_wide):
+                raise OptionsError(f"{one.endpoint} is needed twice: gateways take consecutive ports")
+        check_ports([one])
+        taken.append(one)
+
+
+def check_ports(gateways: Iterable[GatewaySpec | ListenAddress]) -> None:
     """Of this machine. Raises PortInUseError if one could not listen now, OptionsError if it never could."""
     for gateway in gateways:
         where = endpoint_of(gateway.host, gateway.port)

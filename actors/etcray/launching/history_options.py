@@ -1,39 +1,28 @@
-"""What a person says about the history: what it keeps, and where its backups go."""
+"""The options of the history: its retention, its audit log and its backups."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final
 
 import msgspec
 
 from etcray.errors import OptionsError
-from etcray.quantities import OFF, Limit, settled, show_bytes
+from etcray.launching.option_table import BackupOptions, LaunchOptions
+from etcray.quantities import OFF, settled, show_bytes
 from etcray.spec import HISTORY_NAME, BackupPlan, ClusterSpec, HistorySpec
-
-if TYPE_CHECKING:
-    from etcray.launching.options import LaunchOptions
 
 AUDIT_BYTES_MIN: Final = 1 << 20
 EVERY_SECONDS_MIN: Final = 10
 EVERY_SECONDS: Final = 3600
 KEEP: Final = 24
-"""Backups, unless somebody says otherwise."""
-
-
-class BackupOptions(NamedTuple):
-    """The schedule. None: as stored."""
-
-    directory: str | None = None
-    """On the machine of the history; OFF ends the schedule."""
-    every_seconds: int | None = None
-    keep: Limit = None
+"""The default number of backups."""
 
 
 AS_STORED: Final = BackupOptions()
 
 
-def check(options: LaunchOptions) -> None:
+def check(options: LaunchOptions, *, has_history: bool) -> None:
     """Raises OptionsError."""
     limits = {
         "history-retention-age": options.history_retention_seconds,
@@ -44,23 +33,23 @@ def check(options: LaunchOptions) -> None:
     for name, limit in limits.items():
         if isinstance(limit, int) and limit <= 0:
             raise OptionsError(f"--{name} must be above 0, or {OFF} to keep everything")
-        if limit is not None and not options.history:
+        if limit is not None and not has_history:
             raise OptionsError(f"--{name} cannot be used with --no-history")
-    _check_audit(options)
+    _check_audit(options, has_history)
     every_seconds = options.backups.every_seconds
     if every_seconds is not None and every_seconds < EVERY_SECONDS_MIN:
         raise OptionsError(f"--backup-every must be at least {EVERY_SECONDS_MIN}s, not {every_seconds}s")
-    if options.backups.directory not in (None, OFF) and not options.history:
+    if options.backups.directory not in (None, OFF) and not has_history:
         raise OptionsError(
             "--backup-dir cannot be used with --no-history: backups are copies of the history. Use "
             "`etcdctl snapshot save` to save the current state"
         )
 
 
-def _check_audit(options: LaunchOptions) -> None:
+def _check_audit(options: LaunchOptions, has_history: bool) -> None:
     if isinstance(options.audit, int) and options.audit < AUDIT_BYTES_MIN:
         raise OptionsError(f"--audit must be at least {show_bytes(AUDIT_BYTES_MIN)}, or {OFF}")
-    if isinstance(options.audit, int) and not options.history:
+    if isinstance(options.audit, int) and not has_history:
         raise OptionsError("--audit cannot be used with --no-history: the history stores the audit log")
 
 
@@ -71,9 +60,8 @@ def with_history(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> 
 
 
 def compose_history(options: LaunchOptions, spec: ClusterSpec, directory: Path) -> HistorySpec | None:
-    """Beside the first member, always: where its directory is. It may forget what the newest launch that said
-    anything about that allowed."""
-    if not options.history:
+    """The stored history, updated by the options. It always runs on the machine of the first member."""
+    if not (spec.has_history if options.history is None else options.history):
         return None
     stored = spec.history or spec.history_before or HistorySpec(directory="")
     history = settled(

@@ -6,7 +6,7 @@ that Ray; the state file; and the supervisor, which does the rest. When a step f
 undone.
 
 A data directory stores its cluster's name, token, members and their placement. A later launch continues that
-cluster, and refuses options that contradict it. Gateways and their ports are chosen anew by each launch. On a
+cluster, and refuses options that contradict it. Each launch plans the gateways anew. On a
 multi-node Ray every node may have a copy: the newest is used, so a cold start needs no particular node.
 """
 
@@ -37,13 +37,22 @@ from etcray.launching import (
     state_file,
     transports,
 )
-from etcray.launching.gateways import check_ports, parse_client_urls, plan_gateways
+from etcray.launching.gateways import (
+    check_extra_addresses,
+    check_ports,
+    parse_client_urls,
+    parse_listen,
+    plan_gateways,
+)
+from etcray.launching.gateways import notes as gateway_notes
+from etcray.launching.option_table import NODES_DEFAULT, LaunchOptions
 from etcray.launching.options import (
-    NODES_DEFAULT,
-    LaunchOptions,
     check_against_stored,
     check_options,
     in_force,
+    notes,
+    restore_options,
+    restore_source,
 )
 from etcray.launching.periodic import Periodic
 from etcray.launching.placement import chosen, pin_of, place_members, suited
@@ -61,7 +70,7 @@ from etcray.spec import (
     encode_spec,
     supervisor_actor_name,
 )
-from etcray.tuning import WRITTEN_WARNING, Durability, unused_choices
+from etcray.tuning import WRITTEN_WARNING, Durability
 
 SUPERVISOR_CONCURRENCY: Final = 16
 COPIES_SECONDS: Final = 30.0
@@ -142,7 +151,7 @@ def launch(
     `tell` hears of each step that takes time. Raises ClusterError or DataDirectoryError.
     """
     check_platform()
-    host, port = check_options(options)
+    check_options(options)
     directory = Path(options.data_dir).expanduser().absolute() / options.name
     state_file.make_directory(directory)
     with _launching, ExitStack() as undo:
@@ -152,11 +161,10 @@ def launch(
         stored, new = checked(options, directory)
         before = _check_run_record(options.name, directory, tell)
         if not options.address and not ray_connection.is_connected():
-            check_ports(plan_gateways(options.gateways, host, port, (), None, ())[0])
+            _with_gateways(in_force(stored or new, options, directory), [])  # fails before Ray starts
         if options.has_past:
             undo.callback(restoring.clear, directory)
-            source = options.from_snapshot or options.from_backup
-            restoring.restore(source, new, directory, tell, options.restore_options)
+            restoring.restore(restore_source(options), new, directory, tell, restore_options(options))
         record = RunRecord(
             name=options.name,
             data_directory=str(directory),
@@ -223,20 +231,11 @@ def _start(
         )
     if stored is None and not options.has_past:
         _check_empty_start(options, directory, nodes, tell)
-    host, port = check_options(options)
-    client_urls = parse_client_urls(options.advertise_client_urls)
     placement = chosen((stored or new).placement, options)
     spec = stored or place_members(new, nodes, placement, first_is_here=options.has_past)
     spec = transports.kept_private(in_force(spec, options, directory), options.transport, session, tell)
-    machines = [pin_of(node) for node in suited(nodes, placement.gateways_on)]
-    here = pin_of(nodes[0]) if nodes else None
-    gateways, plan = plan_gateways(options.gateways, host, port, client_urls, here, machines)
-    gateways, plan = client_tls.secured(gateways, plan, spec.client_tls)
-    check_ports(one for one in gateways if here is None or (one.pin and one.pin.address == here.address))
     spec = msgspec.structs.replace(
-        spec,
-        gateways=gateways,
-        gateway_plan=plan,
+        _with_gateways(spec, nodes),
         authority=client_tls.authority_for(spec),
         founders=spec.first_members,
         version=spec.version + 1,
@@ -258,8 +257,9 @@ def _start(
     for line in changes(stored, spec) if stored is not None else ():
         tell(line)
     for line in (
-        *unused_choices(options.gateways_in, options.tune),
-        *client_tls.notes(spec),
+        *notes(spec, options),
+        *gateway_notes(spec),
+        *client_tls.notes(spec, options.client_tls),
         *client_auth.notes(spec),
         *ray_protection.notes(session),
     ):
@@ -267,6 +267,22 @@ def _start(
     tell(f"creating {len(spec.members)} members, {len(spec.gateways)} {gateway_word}{history_too}")
     supervisor = create_supervisor(spec, factories)
     return Launched(spec, directory, lock, session, supervisor, record)
+
+
+def _with_gateways(spec: ClusterSpec, nodes: list[dict[str, Any]]) -> ClusterSpec:
+    """`nodes` are those of a joined Ray, this one first. Raises OptionsError or PortInUseError."""
+    api = spec.client_api
+    host, port = parse_listen(api.listen, api.gateways or 1)
+    machines = [pin_of(node) for node in suited(nodes, spec.placement.gateways_on)]
+    here = pin_of(nodes[0]) if nodes else None
+    urls = parse_client_urls(api.advertise_client_urls)
+    gateways, plan = plan_gateways(api.gateways, host, port, urls, here, machines)
+    gateways, plan = client_tls.secured(gateways, plan, spec.client_tls)
+    spec = msgspec.structs.replace(spec, gateways=gateways, gateway_plan=plan)
+    local = [one for one in gateways if here is None or (one.pin and one.pin.address == here.address)]
+    check_ports(local)
+    check_extra_addresses(spec, local)
+    return spec
 
 
 def create_supervisor(spec: ClusterSpec, factories: Factories) -> Any:

@@ -1,154 +1,94 @@
-"""What a person may choose of a cluster, and whether it makes sense: by itself, and beside what is stored."""
+"""Checks the options of a launch, alone and against the stored cluster, and applies them to its spec.
+
+The options themselves are declared in `option_table`."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from etcray.errors import OptionsError
 from etcray.launching import client_auth, client_tls, history_options, placement, transports, upkeep
-from etcray.launching.client_auth import NO_AUTH_OPTIONS, ClientAuthOptions
-from etcray.launching.client_tls import NOTHING_SAID, ClientTlsOptions
-from etcray.launching.gateways import GATEWAYS_MAX, parse_client_urls, parse_listen
-from etcray.launching.history_options import AS_STORED, BackupOptions
+from etcray.launching.gateways import GATEWAYS_MAX, extra_addresses, parse_client_urls, parse_listen
+from etcray.launching.option_table import OPTIONS, value_of
+from etcray.launching.option_table import LaunchOptions as LaunchOptions
 from etcray.launching.restoring import BackupMoment, RestoreOptions
-from etcray.quantities import Limit, settled
-from etcray.spec import NAME, VOTERS, ClusterSpec, Timing, Upkeep
+from etcray.quantities import OFF, settled
+from etcray.spec import DEFAULT_TIMING, NAME, VOTERS, ClusterSpec, Timing, Transport, Upkeep
 from etcray.tuning import DEFAULT_TUNING, tuned, unused_choices
 from etcray_storage.machine.members import REPLICAS_MAX
 
-NODES_DEFAULT: Final = 3
 HEARTBEAT_MS_MIN: Final = 10
 """A call between members takes a millisecond or two."""
 ELECTION_MS_MAX: Final = 50_000
+HEARTBEATS_PER_ELECTION_MIN: Final = 5
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LaunchOptions:
-    """What a person may choose."""
-
-    name: str = "default"
-    nodes: int | None = None
-    """None: as stored, or 3 for a new cluster."""
-    gateways: int | None = None
-    """None: one, or in a joined Ray one on each machine; see `gateways`."""
-    data_dir: str = "./etcray-data"
-    listen: str | None = None
-    """HOST:PORT of the first gateway; each further one takes the next port, unless it is on a machine of its
-    own. Port 0: the system chooses. None: port 2379 of the loopback address, or in a joined Ray of each
-    machine's own address."""
-    advertise_client_urls: str | Sequence[str] | None = None
-    """What clients are told, for gateways that they reach in another way than this machine does."""
-    address: str | None = None
-    """Of a running Ray, or `auto`. None: the Ray that this process is connected to, or a new one."""
-    replace_after: float | None = None
-    """Seconds after which a member whose Ray node is gone is replaced; 0: never. None: as stored, or 60."""
-    history: bool = True
-    """With the history actor, which answers SQL."""
-    history_retention_seconds: Limit = None
-    """What it may forget: rows that are older. None: as stored, and OFF keeps all; so are the next two."""
-    history_retention_revisions: Limit = None
-    """All but so many of the newest revisions."""
-    history_retention_bytes: Limit = None
-    """What is more than so much on disk."""
-    audit: Limit = None
-    """So much is kept of who asked gateways for what, as the table `requests`. None: as stored."""
-    durability: str | None = None
-    """`synced` or `written`. None: as stored, or the default of `Tuning`."""
-    transport: str | None = None
-    """`ray` or `direct`. None: as stored, or `ray` for a new cluster."""
-    gateways_in: str | None = None
-    """Without effect."""
-    tune: Mapping[str, int] = field(default_factory=dict)
-    """Numbers of `Tuning`, by name; those that are left out stay."""
-    heartbeat_interval: int | None = None
-    """Milliseconds, as is the next. None: as stored, or the default of `Timing`."""
-    election_timeout: int | None = None
-    quota_backend_bytes: Limit = None
-    """What keys may take on a member's disk. None: as stored, or 2 GiB for a new cluster; OFF: any amount."""
-    quota_prefix: Sequence[str] = ()
-    """PREFIX=SIZE; see `upkeep.prefix_quotas`."""
-    auto_compaction_mode: str | None = None
-    """`periodic` or `revision`."""
-    auto_compaction_retention: str | None = None
-    """What is kept: a span as 1h30m, or a number of hours; or of revisions. 0: all. None: as stored."""
-    backups: BackupOptions = AS_STORED
-    from_snapshot: str | None = None
-    """Start a new cluster from an etcd snapshot (plain, gzip or zip) or an etcd's `member/snap/db`."""
-    from_backup: BackupMoment | None = None
-    """Start a new cluster from a backup, at a point in time."""
-    bump_revision: int = 0
-    """Add this to the restored revision. Requires `mark_compacted`, as in etcdutl."""
-    mark_compacted: bool = False
-    """Mark the bumped revision as compacted, so that watchers of the original cluster list again."""
-    accept_data_loss: bool = False
-    """Restore an older state if the newest one is damaged."""
-    members_on: str | Sequence[str] | None = None
-    """Words for Ray nodes; see `placement`. None: as stored, or any; so is the next one."""
-    gateways_on: str | Sequence[str] | None = None
-    leader_on: str | Sequence[str] | None = None
-    zone_label: str | None = None
-    """Of Ray nodes. None: as stored, or Ray's own."""
-    replicas: int | None = None
-    """Members without a vote, for reads. None: as stored, or none."""
-    client_tls: ClientTlsOptions = NOTHING_SAID
-    client_auth: ClientAuthOptions = NO_AUTH_OPTIONS
-    dashboard: bool = False
-    is_command: bool = False
-    """See RunRecord."""
-
-    @property
-    def has_past(self) -> bool:
-        """Whether a new cluster is restored from a snapshot or a backup."""
-        return self.from_snapshot is not None or self.from_backup is not None
-
-    @property
-    def restore_options(self) -> RestoreOptions:
-        return RestoreOptions(self.bump_revision, self.mark_compacted, self.accept_data_loss, self.history)
-
-
-def check_options(options: LaunchOptions) -> tuple[str, int]:
-    """The host and port to listen on; the host is empty if the Ray decides. Raises OptionsError."""
+def check_options(options: LaunchOptions) -> None:
+    """Raises OptionsError for options that are invalid whatever is stored."""
     if not NAME.fullmatch(options.name):
         raise OptionsError(
-            f"{options.name!r} cannot be a cluster's name: use up to 63 letters, digits, '.', '_' and '-', "
+            f"{options.name!r} is not a valid cluster name: use up to 63 letters, digits, '.', '_' and '-', "
             "beginning with a letter or digit"
         )
+    for row in OPTIONS.values():
+        row.check(value_of(options, row))
     if options.nodes is not None and options.nodes not in VOTERS:
-        raise OptionsError(f"--nodes is one of {', '.join(map(str, VOTERS))}, not {options.nodes}")
+        raise OptionsError(f"--nodes must be one of {', '.join(map(str, VOTERS))}, not {options.nodes}")
     if options.replace_after is not None and not 0 <= options.replace_after < float("inf"):
-        raise OptionsError(
-            f"--replace-after is a number of seconds, or 0 for never, not {options.replace_after}"
-        )
+        raise OptionsError(f"--replace-after must be a duration, or 0 for never, not {options.replace_after}")
     if options.replicas is not None and not 0 <= options.replicas <= REPLICAS_MAX:
-        raise OptionsError(f"--replicas is from 0 to {REPLICAS_MAX}, not {options.replicas}")
-    gateways = 1 if options.gateways is None else options.gateways
+        raise OptionsError(f"--replicas must be from 0 to {REPLICAS_MAX}, not {options.replicas}")
+    gateways = options.gateways if isinstance(options.gateways, int) else 1
     if not 1 <= gateways <= GATEWAYS_MAX:
-        raise OptionsError(f"--gateways is from 1 to {GATEWAYS_MAX}, not {options.gateways}")
-    if options.from_snapshot is not None and options.from_backup is not None:
-        raise OptionsError("--from-snapshot and --from-backup cannot be combined")
-    options.restore_options.check(has_source=options.has_past)
-    history_options.check(options)
+        raise OptionsError(f"--gateways must be from 1 to {GATEWAYS_MAX}, not {options.gateways}")
+    restore_source(options)
+    restore_options(options).check(has_source=options.has_past)
+    history_options.check(options, has_history=options.history is not False)
     tuned(DEFAULT_TUNING, options.durability, options.tune)
     transports.chosen(transports.OF_NEW_CLUSTER, options.transport)
     unused_choices(options.gateways_in, options.tune)
     parse_client_urls(options.advertise_client_urls)
     upkeep_of(options, upkeep.OF_NEW_CLUSTER)
-    return parse_listen(options.listen, gateways)
+    parse_listen(options.listen, gateways)
+
+
+def restore_source(options: LaunchOptions) -> str | BackupMoment | None:
+    """The snapshot file or the backup that a new cluster is restored from. Raises OptionsError."""
+    if options.from_backup is None:
+        if options.at is not None or options.at_revision is not None:
+            raise OptionsError("--at and --at-revision need --from-backup")
+        return options.from_snapshot
+    if options.from_snapshot is not None:
+        raise OptionsError("--from-snapshot and --from-backup cannot be combined")
+    moment = (
+        BackupMoment(options.from_backup) if isinstance(options.from_backup, str) else options.from_backup
+    )
+    if options.at is not None or options.at_revision is not None:
+        moment = moment._replace(at=options.at, revision=options.at_revision)
+    moment.check()
+    return moment
+
+
+def restore_options(options: LaunchOptions) -> RestoreOptions:
+    has_history = options.history is not False
+    return RestoreOptions(
+        options.bump_revision, options.mark_compacted, options.accept_data_loss, has_history
+    )
 
 
 def in_force(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:
-    """The cluster with what the options say of its settings: the others stay as they are stored. Raises
-    OptionsError."""
+    """The spec with the given options applied; all other settings stay. Raises OptionsError."""
     tls = client_tls.chosen(spec.client_tls, options.client_tls, directory)
     client_tls.check_listen(options.listen, tls)
-    spec = settled(spec, replace_after_seconds=options.replace_after, replicas=options.replicas)
+    spec = with_settings(spec, options)
+    history_options.check(options, has_history=spec.has_history)
     return msgspec.structs.replace(
         history_options.with_history(spec, options, directory),
+        extra_addresses=extra_addresses(spec.client_api),
         placement=placement.chosen(spec.placement, options),
         client_tls=tls,
         client_auth=client_auth.chosen(spec.client_auth, options.client_auth),
@@ -159,12 +99,41 @@ def in_force(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> Clus
     )
 
 
+def with_settings(spec: ClusterSpec, options: LaunchOptions) -> ClusterSpec:
+    """Applies the options that have a `setting` in the table. Raises OptionsError."""
+    if options.listen is not None and options.listen != spec.client_api.listen:
+        spec = _with_field(spec, ("client_api", "advertise_client_urls"), OFF)  # they led to the old address
+    for row in OPTIONS.values():
+        if row.setting and (value := value_of(options, row)) is not None:
+            value = row.read(value)
+            spec = _with_field(spec, row.setting.split("."), OFF if value == row.type.reset else value)
+    return spec
+
+
+def _with_field(struct: Any, path: Sequence[str], value: object) -> Any:
+    inner = _with_field(getattr(struct, path[0]), path[1:], value) if path[1:] else value
+    return settled(struct, **{path[0]: inner})
+
+
+def notes(spec: ClusterSpec, options: LaunchOptions) -> Iterator[str]:
+    """Warnings about options that have no effect."""
+    yield from unused_choices(options.gateways_in, options.tune)
+    if options.transport_ports not in (None, OFF) and spec.transport is Transport.RAY:
+        yield "warning: --transport-ports has no effect with --transport ray, which uses only Ray's ports"
+
+
 def upkeep_of(options: LaunchOptions, stored: Upkeep) -> Upkeep:
     chosen = upkeep.chosen(
         stored, options.quota_backend_bytes, options.auto_compaction_mode, options.auto_compaction_retention
     )
     quotas = upkeep.prefix_quotas(stored.prefix_quotas, options.quota_prefix)
-    return msgspec.structs.replace(chosen, prefix_quotas=quotas)
+    return settled(chosen, prefix_quotas=quotas, cluster_version=options.cluster_version)
+
+
+def check_cluster_version(options: LaunchOptions, stored: ClusterSpec) -> None:
+    """Raises OptionsError: only a new cluster may have an older version."""
+    if options.cluster_version is not None and options.cluster_version < stored.upkeep.cluster_version:
+        raise OptionsError(f"--cluster-version is {stored.upkeep.cluster_version}, and cannot be lowered")
 
 
 def timed(options: LaunchOptions, stored: Timing) -> Timing:
@@ -172,21 +141,26 @@ def timed(options: LaunchOptions, stored: Timing) -> Timing:
     if options.heartbeat_interval is None and options.election_timeout is None:
         return stored
     timing = settled(stored, heartbeat_ms=options.heartbeat_interval, election_ms=options.election_timeout)
+    if options.election_timeout is None and stored.election_ms == DEFAULT_TIMING.election_ms:
+        # etcd's default is longer, so its configurations raise the heartbeat interval alone.
+        least = min(HEARTBEATS_PER_ELECTION_MIN * timing.heartbeat_ms, ELECTION_MS_MAX)
+        timing = settled(timing, election_ms=max(timing.election_ms, least))
     heartbeat_ms, election_ms = timing.heartbeat_ms, timing.election_ms
     if heartbeat_ms < HEARTBEAT_MS_MIN:
-        raise OptionsError(f"--heartbeat-interval is {HEARTBEAT_MS_MIN} ms or more, not {heartbeat_ms}")
+        raise OptionsError(f"--heartbeat-interval must be at least {HEARTBEAT_MS_MIN} ms, not {heartbeat_ms}")
     if election_ms > ELECTION_MS_MAX:
-        raise OptionsError(f"--election-timeout is {ELECTION_MS_MAX} ms or less, not {election_ms}")
-    if election_ms < 5 * heartbeat_ms:
+        raise OptionsError(f"--election-timeout must be at most {ELECTION_MS_MAX} ms, not {election_ms}")
+    if election_ms < HEARTBEATS_PER_ELECTION_MIN * heartbeat_ms:
         raise OptionsError(
             f"--election-timeout {election_ms} is less than five times --heartbeat-interval {heartbeat_ms}: "
-            f"choose {5 * heartbeat_ms} or more"
+            f"choose {HEARTBEATS_PER_ELECTION_MIN * heartbeat_ms} or more"
         )
     return timing
 
 
 def check_against_stored(options: LaunchOptions, stored: ClusterSpec) -> None:
     """Raises OptionsError if the options ask for another cluster than is stored."""
+    check_cluster_version(options, stored)
     if options.has_past:
         kind = "backup" if options.from_backup is not None else "snapshot"
         raise OptionsError(

@@ -10,18 +10,16 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from etcray.errors import OptionsError
+from etcray.launching.option_table import LaunchOptions
 from etcray.quantities import settled
 from etcray.spec import ClusterSpec, MemberSpec, NodePin, Placement
 from etcray_storage.errors import QuarantinedError
 from etcray_storage.file_errors import refusal
-
-if TYPE_CHECKING:
-    from etcray.launching.options import LaunchOptions
 
 ANY: Final = "any"
 """The word for all Ray nodes."""

@@ -1,12 +1,14 @@
-"""What is stored of a cluster's settings, in the words of the options that set them."""
+"""A cluster's stored settings, printed as values of the options that set them."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from operator import attrgetter
 
 import msgspec
 
 from etcray.launching import client_auth, client_tls
+from etcray.launching.option_table import OPTIONS
 from etcray.launching.placement import ANY
 from etcray.launching.upkeep import PERIODIC, REVISION
 from etcray.quantities import OFF, show_bytes, show_seconds
@@ -26,9 +28,9 @@ def settings_of(spec: ClusterSpec) -> dict[str, str]:
     ]
     return {
         "nodes": str(spec.nodes),
-        "replicas": str(spec.replicas),
-        "replace-after": f"{spec.replace_after_seconds:g}",
+        **{row.name: row.show(attrgetter(row.setting)(spec)) for row in OPTIONS.values() if row.setting},
         "transport": str(spec.transport),
+        "cluster-version": str(upkeep.cluster_version),
         "durability": str(tuning["durability"]),
         "tune": ",".join(numbers),
         "heartbeat-interval": str(spec.timing.heartbeat_ms),
@@ -76,5 +78,5 @@ def changes(before: ClusterSpec, now: ClusterSpec) -> Iterator[str]:
     old = settings_of(before)
     for option, value in settings_of(now).items():
         if value != old.get(option, ""):
-            was, is_now = (text or "as by default" for text in (old.get(option, ""), value))
+            was, is_now = (text or "not set" for text in (old.get(option, ""), value))
             yield f"--{option} is now {is_now}; it was {was}"

@@ -1,13 +1,14 @@
-"""What a person says about quota and compaction, in etcd's words."""
+"""The options for quotas and automatic compaction, with etcd's meanings."""
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from typing import Final
 
 from etcray.errors import OptionsError
-from etcray.quantities import OFF, Limit, parse_bytes, parse_count, settled
+from etcray.quantities import OFF, Limit, parse_bytes, parse_count, parse_duration, settled
 from etcray.spec import Upkeep
 from etcray_storage import versions
 from etcray_storage.limits import MIB
@@ -21,19 +22,19 @@ PREFIX_QUOTAS_MAX: Final = 32
 PERIODIC: Final = "periodic"
 REVISION: Final = "revision"
 
-_UNITS: Final = {"h": 3600, "m": 60, "s": 1}
-
 
 def chosen(stored: Upkeep, quota: Limit, mode: str | None, retention: str | None) -> Upkeep:
     """Raises OptionsError."""
+    if isinstance(quota, int) and quota <= 0:  # as in etcd
+        quota = OFF if quota else OF_NEW_CLUSTER.quota_bytes
     upkeep = settled(stored, quota_bytes=quota)
     if 0 < upkeep.quota_bytes < QUOTA_BYTES_MIN:
         raise OptionsError(f"--quota-backend-bytes must be at least {QUOTA_BYTES_MIN // MIB}M, or off")
     if mode not in (None, PERIODIC, REVISION):
         raise OptionsError(f"--auto-compaction-mode must be {PERIODIC} or {REVISION}, not {mode!r}")
     if retention is None:
-        if mode is not None:
-            raise OptionsError("--auto-compaction-mode needs --auto-compaction-retention")
+        if (mode == PERIODIC and stored.keep_revisions) or (mode == REVISION and stored.keep_seconds):
+            raise OptionsError("changing --auto-compaction-mode needs --auto-compaction-retention")
         return upkeep
     if mode == REVISION:
         return settled(upkeep, keep_revisions=parse_count(retention), keep_seconds=0)
@@ -64,13 +65,11 @@ def prefix_quotas(stored: tuple[tuple[str, int], ...], said: Sequence[str]) -> t
 
 
 def parse_span(text: str) -> int:
-    """As etcd reads it: 1h30m, 45s, or a plain number of hours. Raises OptionsError."""
-    text = text.strip()
-    if text.isdecimal():
-        return int(text) * 3600
-    if re.fullmatch(r"(\d+[hms])+", text) is None:
+    """As etcd reads it: a Go duration, or a number of hours. Raises OptionsError."""
+    try:
+        return math.ceil(parse_duration(text + "h" if re.fullmatch(r"[\d.]+", text.strip()) else text))
+    except OptionsError as error:
         raise OptionsError(
             "--auto-compaction-retention must be a number of hours or a duration such as 1h30m, not "
             f"{text!r}; with --auto-compaction-mode {REVISION} it is a number of revisions"
-        )
-    return sum(int(count) * _UNITS[unit] for count, unit in re.findall(r"(\d+)([hms])", text))
+        ) from error

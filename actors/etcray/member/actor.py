@@ -85,6 +85,10 @@ class MemberActor:
         """The status, for a gateway."""
         return self._member.answer(*joined(pieces))
 
+    def configure(self, spec: bytes) -> None:
+        """Take the quotas and compaction of a newer spec."""
+        self._member.configure(msgspec.msgpack.decode(spec, type=ClusterSpec))
+
     def member_died(self, member: int) -> None:
         """The supervisor saw a member's process end."""
         self._member.member_died(MemberId(member))

@@ -92,6 +92,12 @@ class Member:
                 self._opened = opened
                 self._server = links.carrier.listen(Serving(self, opened))
 
+    def configure(self, newer: ClusterSpec) -> None:
+        """Take over its quotas and compaction."""
+        opened = self._require_open()
+        self.cluster = opened.cluster = msgspec.structs.replace(self.cluster, upkeep=newer.upkeep)
+        opened.replica.set_upkeep(newer.upkeep)
+
     def connect(self, addresses: Mapping[int, Address]) -> None:
         """Learn where other members are, also ones that are not members yet; again whenever one of them
         was created anew."""

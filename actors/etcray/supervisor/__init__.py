@@ -25,6 +25,7 @@ Modules
     reconciler  pure: from the observed state to the next step
     forecast    pure: all steps to a goal, for dry runs
     membership  builds the observed state, and carries out the steps
+    settings    changes of quotas, compaction, retention and backups at run time
     book        stores the cluster's spec and its copies
     report      what `etcray status` shows
 

@@ -8,16 +8,17 @@ import traceback
 from typing import Final
 
 from etcray.event_log import EventLog, beside
-from etcray.spec import cluster_directory, decode_spec
+from etcray.spec import cluster_directory, decode_spec, encode_spec
 from etcray.status import ClusterStatus, encode_status
 from etcray.supervisor.book import Book
 from etcray.supervisor.forecast import foresee
 from etcray.supervisor.gateways import GatewayKeeper
 from etcray.supervisor.goals import Forecast, decode_goal, encode_forecast
-from etcray.supervisor.keeper import Keeper
+from etcray.supervisor.keeper import Keeper, News
 from etcray.supervisor.machines import Machines
 from etcray.supervisor.membership import MembershipKeeper, Wish
 from etcray.supervisor.report import make_report
+from etcray.supervisor.settings import Request, SettingsKeeper, settings_in
 from etcray.supervisor.watched import (
     ActorFactory,
     Watched,
@@ -55,12 +56,13 @@ class Supervisor:
                 WatchedHistory: history_class,
             },
             lambda: self._book.spec,
-            lambda news: self._membership.hear(news),
+            self._hear,
             self._log.note,
         )
         machines = Machines()
         self._membership = MembershipKeeper(self._keeper, self._book, machines)
         self._gateways = GatewayKeeper(self._keeper, self._book, machines)
+        self._settings = SettingsKeeper(self._keeper, self._book)
         self._stopping = threading.Event()
         self._stop_lock = threading.Lock()
         self._report = self._make_report()
@@ -94,6 +96,25 @@ class Supervisor:
             return encode_forecast(Forecast(refusal="the supervisor does not know its members yet"))
         return encode_forecast(foresee(facts, decode_goal(goal)))
 
+    def spec(self) -> bytes:
+        """The encoded `ClusterSpec` as it is now."""
+        return encode_spec(self._book.spec)
+
+    def configure(self, before: bytes, after: bytes, seconds: float) -> str:
+        """Change the run-time settings from those of one spec to those of another. Empty once every serving
+        actor has them; otherwise the problem. Idempotent."""
+        request = Request(settings_in(decode_spec(before)), settings_in(decode_spec(after)))
+        self._settings.submit(request)
+        if request.done.wait(seconds):
+            return request.refusal
+        request.done.set()
+        if not request.is_stored:
+            return f"the supervisor has not stored the change after {seconds:.0f} s: see `etcray config show`"
+        return (
+            f"the change is stored, but {', '.join(request.waits_for)} has not applied it after "
+            f"{seconds:.0f} s: see `etcray status`; `etcray restart` applies it"
+        )
+
     def stop(self) -> None:
         """Stop gateways and history, then members, each cleanly, and end their processes. Idempotent. The
         supervisor does nothing any more then, and is for the caller to kill."""
@@ -117,6 +138,7 @@ class Supervisor:
                 self._keeper.turn()
                 self._membership.turn()
                 self._gateways.turn()
+                self._settings.turn()
                 self._report = self._make_report()
                 self._membership.answer()
                 self._keeper.wait()
@@ -127,6 +149,10 @@ class Supervisor:
             self._log.note("failed", reason=reason, traceback=traceback.format_exc())
             self._log.write()
             os._exit(EXIT_DEFECT)
+
+    def _hear(self, news: News) -> None:
+        self._membership.hear(news)
+        self._settings.hear(news)
 
     def _make_report(self) -> ClusterStatus:
         membership = self._membership

@@ -22,7 +22,9 @@ from etcray.spec import (
     ClusterSpec,
     Founder,
     GatewaySpec,
+    HistorySpec,
     MemberSpec,
+    Upkeep,
     cluster_directory,
     decode_spec,
     encode_spec,
@@ -100,6 +102,15 @@ class Book:
         )
         if members != self.spec.members:
             self._change(members=members)
+
+    def configure(self, upkeep: Upkeep, history: HistorySpec | None) -> None:
+        """Raises DataDirectoryError if it cannot be stored; nothing is changed then."""
+        before = self.spec
+        try:
+            self._change(upkeep=upkeep, history=history)
+        except DataDirectoryError:
+            self.spec = before
+            raise
 
     def formed(self) -> None:
         """All founders have opened."""

@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 from google.protobuf.message import DecodeError, Message
 from librt.strings import BytesWriter, read_i32_be, write_i32_be
 
-from etcray_storage import limits
+from etcray.gateway.request_limits import LIMITS
 from etcray_storage.errors import Code, EtcdError
 
 _PREFIX_BYTES: Final = 5
@@ -90,7 +90,7 @@ def find_decompressor(encoding: bytes | None) -> Decompressor | None:
 
 
 def _gunzip(data: bytes) -> bytes:
-    limit = limits.GRPC_RECEIVE_BYTES_MAX
+    limit = LIMITS.grpc_bytes
     inflater = zlib.decompressobj(wbits=31)
     try:
         message = inflater.decompress(data, limit + 1)
@@ -108,7 +108,7 @@ def _gunzip(data: bytes) -> bytes:
 def whole_message(data: bytes) -> bytes | None:
     """The message, if the data is exactly one that is not compressed, as nearly every unary request is."""
     length = len(data) - _PREFIX_BYTES
-    if length < 0 or data[0] or length > limits.GRPC_RECEIVE_BYTES_MAX or read_i32_be(data, 1) != length:
+    if length < 0 or data[0] or length > LIMITS.grpc_bytes or read_i32_be(data, 1) != length:
         return None
     return data[_PREFIX_BYTES:]
 
@@ -137,10 +137,10 @@ class Deframer:
         messages: list[bytes] = []
         while len(buffer) >= self._missing:
             length = int.from_bytes(buffer[1:_PREFIX_BYTES], "big")
-            if length > limits.GRPC_RECEIVE_BYTES_MAX:
+            if length > LIMITS.grpc_bytes:
                 raise EtcdError(
                     Code.RESOURCE_EXHAUSTED,
-                    f"grpc: received message larger than max ({length} vs. {limits.GRPC_RECEIVE_BYTES_MAX})",
+                    f"grpc: received message larger than max ({length} vs. {LIMITS.grpc_bytes})",
                 )
             end = _PREFIX_BYTES + length
             if len(buffer) < end:

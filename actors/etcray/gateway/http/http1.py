@@ -20,7 +20,7 @@ from etcray.gateway.http.farewell import Farewell
 from etcray.gateway.http.http2 import Application
 from etcray.gateway.http.messages import HttpRequest, HttpResponse, Socket, fields_of
 from etcray.gateway.http.websocket import HandshakeError, WebSocket, asks_for_websocket, read_handshake
-from etcray_storage import limits
+from etcray.gateway.request_limits import LIMITS
 
 logger = logging.getLogger(__name__)
 
@@ -73,7 +73,7 @@ class Http1:
                 return
             self._keep_alive = head.keep_alive and not self._owner.stopping
             announced = head.content_length or 0
-            if announced > limits.HTTP_BODY_BYTES_MAX:
+            if announced > LIMITS.http_bytes:
                 self._leave_out_body(announced)
             elif head.body_kind != "empty":
                 self._decoder = H1BodyDecoder(head.body_kind, announced)
@@ -107,7 +107,7 @@ class Http1:
     def _collect(self, decoder: H1BodyDecoder) -> bool:
         """Whether the request can be answered: its body is complete, or too large."""
         while (chunk := decoder.decode()) is not None:
-            if self._body_bytes + len(chunk) > limits.HTTP_BODY_BYTES_MAX:
+            if self._body_bytes + len(chunk) > LIMITS.http_bytes:
                 self._leave_out_body(self._body_bytes + len(chunk))
                 return True
             if not self._application.hold(len(chunk)):

@@ -10,6 +10,7 @@ from etcray.gateway.http.http2 import Application, Http2
 from etcray.gateway.http.http2_streams import Stream
 from etcray.gateway.http.messages import HttpRequest, fields_of
 from etcray.gateway.http.request_head import RequestHead
+from etcray.gateway.request_limits import LIMITS
 from etcray_storage import limits
 
 logger = logging.getLogger(__name__)
@@ -47,7 +48,7 @@ class PlainStream(Stream):
 
     @property
     def _is_too_large(self) -> bool:
-        return self._received_bytes > limits.HTTP_BODY_BYTES_MAX
+        return self._received_bytes > LIMITS.http_bytes
 
     def end_received(self) -> None:
         head = self._head

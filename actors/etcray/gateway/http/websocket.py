@@ -14,7 +14,7 @@ checked here, because the head is parsed already.
 
 How it ends: whoever has enough sends a close frame, and the call is cancelled if it still runs. The codes
 are 1000 when the call is over, also after an error, which was the last message; 1001 when the gateway stops;
-1009 for a message above `limits.HTTP_BODY_BYTES_MAX`; 1013 when the gateway holds too many parts of
+1009 for a message above `LIMITS.http_bytes`; 1013 when the gateway holds too many parts of
 messages; 1011 for a defect of ours; and what the library finds for frames that are none. We wait
 `CLOSING_SECONDS_MAX` for the client's close frame, and then say `farewell` without it. The client has no way
 to say only that it will not ask any more.
@@ -45,6 +45,7 @@ from etcray.gateway.http.http2 import Application
 from etcray.gateway.http.messages import Exchange, Headers, HttpRequest, Socket
 from etcray.gateway.http.peer import Peer
 from etcray.gateway.http.request_head import HeaderFields
+from etcray.gateway.request_limits import LIMITS
 from etcray_storage import limits
 
 logger = logging.getLogger(__name__)
@@ -145,7 +146,7 @@ class WebSocket:
                 return
 
     def _part_received(self, part: bytes, *, end: bool) -> None:
-        if len(self._message) + len(part) > limits.HTTP_BODY_BYTES_MAX:
+        if len(self._message) + len(part) > LIMITS.http_bytes:
             self._close(CloseReason.MESSAGE_TOO_BIG, "message is too large")
             return
         if not self._application.hold(len(part)):

@@ -39,7 +39,7 @@ from etcray.gateway.http.messages import (
 from etcray.gateway.http.request_head import HeaderFields
 from etcray.gateway.json.codec import parse_values
 from etcray.gateway.json.routes import ROUTES, Route
-from etcray_storage import limits
+from etcray.gateway.request_limits import LIMITS
 from etcray_storage.errors import Code, EtcdError
 
 _METADATA_PREFIX: Final = "grpc-metadata-"
@@ -82,7 +82,7 @@ class JsonGateway:
             seconds = _timeout(request.headers)
             handler = self._router.stream_handlers.get(route.rpc)
             if request.too_large:
-                error = _larger_than_max(request.too_large, limits.HTTP_BODY_BYTES_MAX)
+                error = _larger_than_max(request.too_large, LIMITS.http_bytes)
                 return _error_response(error) if handler is None else _error_as_stream(error)
             if handler is not None:
                 return await self._stream(route, handler, request.body, call, seconds)
@@ -272,8 +272,8 @@ async def _requests(route: Route, first: list[bytes], values: Iterator[Any]) -> 
 
 def _encode_request(route: Route, value: object) -> bytes:
     message = route.request.decode(value).SerializeToString()
-    if len(message) > limits.GRPC_RECEIVE_BYTES_MAX:
-        raise _larger_than_max(len(message), limits.GRPC_RECEIVE_BYTES_MAX)
+    if len(message) > LIMITS.grpc_bytes:
+        raise _larger_than_max(len(message), LIMITS.grpc_bytes)
     return message
 
 

@@ -13,7 +13,8 @@ from etcray.gateway.dispatch.proposals import Reply
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.unary_call import Responder
 from etcray.gateway.http.messages import HttpRequest
-from etcray_storage import limits, wire
+from etcray.gateway.request_limits import LIMITS
+from etcray_storage import wire
 from etcray_storage.commands import By, Question, ReadKind, Right, encode_auth
 from etcray_storage.errors import NO_LEADER, REQUEST_TOO_LARGE, EtcdError, error_by_number
 from etcray_storage.types import NOBODY as NO_MEMBER
@@ -145,5 +146,5 @@ class ResponseTicket(Ticket):
 
 def check_size(request: bytes) -> None:
     """Refuse what must not enter the log."""
-    if len(request) > limits.REQUEST_BYTES_MAX:
+    if len(request) > LIMITS.request_bytes:
         raise error_by_number(REQUEST_TOO_LARGE.number)

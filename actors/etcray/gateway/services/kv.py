@@ -12,14 +12,12 @@ from typing import Final, final
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.grpc.unary_call import Responder, awaited
+from etcray.gateway.request_limits import LIMITS
 from etcray.gateway.services.context import ResponseTicket, ServiceContext, check_size
 from etcray_storage import wire
 from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.machine import plain, validate
 from etcray_storage.proto import rpc_pb2 as rpc
-
-TXN_OPS_MAX: Final = 128
-"""Longest of the compare, success and failure lists of a transaction."""
 
 # A member of an enum is looked up anew each time, even if compiled.
 _KEY: Final = ReadKind.KEY
@@ -68,11 +66,11 @@ class KvService:
         is_read_only: bool
         is_serializable: bool
         txn = plain.read_txn(request)
-        if txn is not None and txn.width() <= TXN_OPS_MAX:
+        if txn is not None and txn.width() <= LIMITS.txn_ops:
             is_read_only, is_serializable = txn.is_read_only(), txn.is_serializable()
         else:
             message = parse_message(rpc.TxnRequest, request)
-            validate.check_txn(message, TXN_OPS_MAX)
+            validate.check_txn(message, LIMITS.txn_ops)
             is_read_only = validate.is_read_only_txn(message)
             is_serializable = validate.is_serializable_txn(message)
         if is_read_only:

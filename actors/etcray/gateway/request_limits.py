@@ -1,0 +1,32 @@
+# etcray: pure, compiled
+"""The limits on requests that `--max-request-bytes` and `--max-txn-ops` set.
+
+A process has one gateway, which sets `LIMITS` before it serves. So framing, HTTP and the services read them
+here, without a parameter on the path of every request.
+"""
+
+from __future__ import annotations
+
+from typing import Final, final
+
+from etcray.spec import ClientApi
+from etcray_storage.limits import GRPC_RECEIVE_BYTES_MAX, HTTP_BODY_BYTES_MAX, REQUEST_BYTES_MAX
+
+
+@final
+class RequestLimits:
+    """`etcray_storage.limits` has the default sizes, and says what each is."""
+
+    def __init__(self) -> None:
+        self.txn_ops = self.request_bytes = self.grpc_bytes = self.http_bytes = 0
+        self.configure(ClientApi())
+
+    def configure(self, api: ClientApi) -> None:
+        more = api.max_request_bytes - REQUEST_BYTES_MAX
+        self.txn_ops = api.max_txn_ops
+        self.request_bytes = api.max_request_bytes
+        self.grpc_bytes = GRPC_RECEIVE_BYTES_MAX + more
+        self.http_bytes = HTTP_BODY_BYTES_MAX + 2 * more
+
+
+LIMITS: Final = RequestLimits()

@@ -1,0 +1,162 @@
+"""What declares an option: its type, which reads and prints its values, and its row of `option_table`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from etcray.errors import OptionsError
+from etcray.quantities import (
+    OFF,
+    parse_bytes,
+    parse_count,
+    parse_duration,
+    parse_seconds,
+    show_bytes,
+    show_duration,
+    show_seconds,
+)
+from etcray.tuning import parse_numbers
+
+AUTO: Final = "auto"
+"""Resets a stored option whose default depends on the Ray cluster."""
+ROW: Final = "option"
+"""The key of an `Option` in the metadata of its dataclass field."""
+
+_BOOLEANS: Final = dict.fromkeys(("true", "t", "yes", "on", "1"), True) | dict.fromkeys(
+    ("false", "f", "no", "off", "0"), False
+)
+
+
+@dataclass(frozen=True)
+class Type:
+    """The values of an option."""
+
+    metavar: str | None
+    parse: Callable[[Any], Any]
+    """Reads a text, or a list of texts if the option is repeated. Raises OptionsError."""
+    show: Callable[[Any], str] = str
+    python: tuple[type, ...] = ()
+    """Values of these types need no parsing."""
+    reset: str = ""
+    """The word that removes a stored value."""
+    is_repeated: bool = False
+
+    def read(self, value: object) -> Any:
+        """Raises OptionsError."""
+        if isinstance(value, self.python) and (bool in self.python or not isinstance(value, bool)):
+            return value
+        if self.is_repeated:
+            return self.parse(list(map(str, value)) if isinstance(value, list | tuple) else [str(value)])
+        text = ",".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
+        return self.reset if self.reset and text.strip().lower() == self.reset else self.parse(text)
+
+
+def _boolean(text: str) -> bool:
+    if (value := _BOOLEANS.get(text.strip().lower())) is None:
+        raise OptionsError(f"{text!r} is not true or false")
+    return value
+
+
+def _integer(text: str) -> int:
+    return -parse_count(text[1:]) if re.fullmatch(r"-\d+", text) else parse_count(text)
+
+
+def _quota(text: str) -> int:
+    return int(text) if re.fullmatch(r"-\d+", text) else parse_bytes(text)
+
+
+def _ports(text: str) -> tuple[int, int]:
+    found = re.fullmatch(r"(\d+)(?:[-,](\d+))?", text.strip())
+    first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
+    if not 0 < first <= last <= 65535:
+        raise OptionsError(f"{text!r} is not a range of ports, such as 2380-2389")
+    return first, last
+
+
+def text(metavar: str, reset: str = "") -> Type:
+    return Type(metavar, str, reset=reset)
+
+
+def integer(metavar: str = "N", reset: str = "") -> Type:
+    return Type(metavar, _integer, python=(int,), reset=reset)
+
+
+SWITCH: Final = Type(None, _boolean, lambda value: str(value).lower(), (bool,))
+SECONDS: Final = Type("DURATION", parse_duration, show_duration)
+"""A Go duration, or a number of seconds."""
+INTERVAL: Final = Type("DURATION", parse_seconds, show_seconds, (int,))
+SIZE: Final = Type("BYTES", parse_bytes, show_bytes, (int,))
+AGE_LIMIT: Final = Type("DURATION", parse_seconds, show_seconds, (int,), OFF)
+COUNT_LIMIT: Final = Type("N", parse_count, str, (int,), OFF)
+SIZE_LIMIT: Final = Type("BYTES", parse_bytes, show_bytes, (int,), OFF)
+QUOTA: Final = Type("BYTES", _quota, show_bytes, (int,), OFF)
+PORTS: Final = Type("FIRST-LAST", _ports, lambda ports: f"{ports[0]}-{ports[1]}", reset=OFF)
+NUMBERS: Final = Type("NAME=VALUE", parse_numbers, python=(Mapping,), is_repeated=True)
+PREFIX_SIZES: Final = Type("PREFIX=SIZE", tuple, is_repeated=True)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Option:
+    """One option of `etcray up`."""
+
+    type: Type
+    help: str
+    default: str = ""
+    """As the user would write it. With a `setting`, the spec's default is filled in."""
+    name: str = ""
+    """The flag without its dashes; by default the name of the field."""
+    path: tuple[str, ...] = ()
+    """The field of `LaunchOptions`, and of the group in it. Filled in by the table."""
+    etcd: str | bool = False
+    """etcd's name for it, or True if that is the same."""
+    setting: str = ""
+    """The field of `ClusterSpec` that stores the value as it is, such as `client_api.max_txn_ops`."""
+    stored: bool = False
+    """Later starts keep it. Without a `setting`, `options.in_force` stores it and `settings` prints it."""
+    changeable: bool = False
+    """`etcray config set` changes it in a running cluster."""
+    within: tuple[float, float] | None = None
+    """The lowest and the highest value."""
+    hidden: bool = False
+
+    @property
+    def keyword(self) -> str:
+        """Its parameter of `Cluster.launch`."""
+        return self.name.replace("-", "_")
+
+    @property
+    def full_help(self) -> str:
+        default = self.default and f"as stored, or {self.default}" if self.stored else self.default
+        return f"{self.help} Default: {default}." if default else self.help
+
+    def read(self, value: object) -> Any:
+        """From text, or from a Python value. Raises OptionsError."""
+        try:
+            return self.type.read(value)
+        except OptionsError as error:
+            message = str(error)
+            raise OptionsError(message if message[:2] == "--" else f"--{self.name}: {message}") from error
+
+    def check(self, value: Any) -> None:
+        """Raises OptionsError if a value is out of range."""
+        if self.within is None or value in (None, self.type.reset):
+            return
+        if not self.within[0] <= value <= self.within[1]:
+            least, most = map(self.type.show, self.within)
+            raise OptionsError(f"--{self.name} must be from {least} to {most}, not {value}")
+
+    def show(self, value: Any) -> str:
+        """A value of its `setting`."""
+        return self.type.reset if value in (None, "") else self.type.show(value)
+
+
+def option(type: Type, help: str, default: object = "", *, unset: Any = None, **columns: Any) -> Any:
+    """A dataclass field that is an option. `unset` is its value if the user leaves it out; see `Option`."""
+    columns.setdefault("stored", "setting" in columns or "changeable" in columns)
+    row = {ROW: Option(type=type, help=help, default=str(default or unset or ""), **columns)}
+    if isinstance(unset, dict):
+        return field(default_factory=unset.copy, metadata=row)
+    return field(default=unset, metadata=row)

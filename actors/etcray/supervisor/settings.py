@@ -1,0 +1,108 @@
+"""Changes the settings of a running cluster: stores them, then gives them to the members and the history.
+
+An actor that is created later gets them in its spec. Every actor is also told once after it has opened,
+because it may have been created just before a change, or by an earlier supervisor.
+"""
+
+from __future__ import annotations
+
+import queue
+import threading
+from dataclasses import dataclass, field
+from typing import Final
+
+from etcray.spec import ClusterSpec, HistorySpec, Upkeep, encode_spec
+from etcray.supervisor.book import Book
+from etcray.supervisor.keeper import Keeper, News
+from etcray.supervisor.watched import Watched, WatchedGateway, WatchedHistory
+from etcray_storage.errors import DataDirectoryError
+
+CALL: Final = "configure"
+RETRY_SECONDS: Final = 1.0
+
+Settings = tuple[Upkeep, HistorySpec | None]
+"""The parts of a spec that can change at run time."""
+
+
+def settings_in(spec: ClusterSpec) -> Settings:
+    return spec.upkeep, spec.history
+
+
+@dataclass
+class Request:
+    """A change that a caller waits for."""
+
+    before: Settings
+    after: Settings
+    refusal: str = ""
+    is_stored: bool = False
+    waits_for: list[str] = field(default_factory=list)
+    """Serving actors that do not have it yet."""
+    done: threading.Event = field(default_factory=threading.Event)
+
+
+class SettingsKeeper:
+    """Used by the supervisor's thread alone, except for `submit`."""
+
+    def __init__(self, keeper: Keeper, book: Book) -> None:
+        self._keeper = keeper
+        self._book = book
+        self._submitted: queue.SimpleQueue[Request] = queue.SimpleQueue()
+        """Limited by the supervisor's threads, each of which waits for its request."""
+        self._stored: list[Request] = []
+        self._sent: dict[str, tuple[int, Settings]] = {}
+        """By actor: its generation, and the settings of the call that is under way."""
+        self._taken: dict[str, tuple[int, Settings]] = {}
+        self._retry_at = 0.0
+
+    def submit(self, request: Request) -> None:
+        self._submitted.put(request)
+        self._keeper.wake()
+
+    def turn(self) -> None:
+        while not self._submitted.empty():
+            self._store(self._submitted.get())
+        serving = [one for one in self._keeper.serving() if not isinstance(one, WatchedGateway)]
+        behind = [one for one in serving if self._taken.get(one.name) != self._wanted(one)]
+        for watched in behind if self._keeper.clock() >= self._retry_at else ():
+            self._send(watched)
+        for request in self._stored:
+            request.waits_for = [one.name for one in behind]
+            if not behind:
+                request.done.set()
+        self._stored = [request for request in self._stored if not request.done.is_set()]
+
+    def hear(self, news: News) -> None:
+        if news.call == CALL:
+            sent = self._sent.pop(news.name)
+            if news.error is None:
+                self._taken[news.name] = sent
+            else:
+                self._retry_at = self._keeper.clock() + RETRY_SECONDS
+
+    def _store(self, request: Request) -> None:
+        if settings_in(self._book.spec) not in (request.before, request.after):
+            request.refusal = "the settings were changed by another command meanwhile: try again"
+        else:
+            try:
+                self._book.configure(*request.after)
+            except DataDirectoryError as error:
+                request.refusal = str(error)
+        if request.refusal:
+            request.done.set()
+            return
+        request.is_stored = True
+        self._stored.append(request)
+        for watched in self._keeper.watched.values():
+            if isinstance(watched, WatchedHistory) and self._book.spec.history is not None:
+                watched.spec = self._book.spec.history
+
+    def _wanted(self, watched: Watched) -> tuple[int, Settings]:
+        return self._keeper.supervision.charges[watched.name].generation, settings_in(self._book.spec)
+
+    def _send(self, watched: Watched) -> None:
+        """One call at a time, since Ray keeps no order. An actor of an older version has no such method."""
+        wanted, sent = self._wanted(watched), self._sent.get(watched.name)
+        if (sent is None or sent[0] != wanted[0]) and hasattr(watched.handle, CALL):
+            self._sent[watched.name] = wanted
+            self._keeper.call(watched, CALL, watched.handle.configure, encode_spec(self._book.spec))
