@@ -152,7 +152,7 @@ def test_a_worker_that_is_killed_from_outside_takes_only_its_own_query_with_it(s
         done, others = wait(running.values(), return_when=FIRST_COMPLETED)
         answers = [future.result() for future in done]
         assert [answer.error_code for answer in answers] == ["unavailable"]
-        assert "killed from outside" in answers[0].error_message
+        assert "out-of-memory killer" in answers[0].error_message
         for name in names:
             served.pool.cancel(name)
         assert [future.result().error_code for future in others] == ["cancelled"]
@@ -166,7 +166,7 @@ def test_a_query_that_no_worker_takes_is_told_that_they_are_busy(served: Served)
         running = [threads.submit(served.ask, ENDLESS, name=name, timeout_ms=60_000) for name in names]
         wait_until_busy(served.pool, *names)
         answer = served.ask("SELECT 1", timeout_ms=200)
-        assert (answer.error_code, "all workers" in answer.error_message) == ("busy", True)
+        assert (answer.error_code, "all query workers" in answer.error_message) == ("busy", True)
         for name in names:
             served.pool.cancel(name)
         assert [future.result().error_code for future in running] == ["cancelled"] * 2
@@ -198,7 +198,7 @@ def test_why_a_worker_does_not_start_is_in_the_answer_and_once_in_the_log(
     snapshot = store.snapshot()
     for _ in range(300):
         answer = pool.run(Query("query", "SELECT 1", timeout_ms=100), snapshot, empty_sides())
-        if "ask again" not in answer.error_message:
+        if "retry" not in answer.error_message:
             break
     snapshot.release()
     pool.close()
@@ -212,7 +212,7 @@ def test_while_no_worker_starts_queries_are_told_so(tmp_path: Path) -> None:
     pool = QueryPool(tmp_path / "nowhere", workers=1)
     snapshot = store.snapshot()
     answer = pool.run(Query("query", "SELECT 1", timeout_ms=300), snapshot, empty_sides())
-    assert (answer.error_code, "no worker has started" in answer.error_message) == ("unavailable", True)
+    assert (answer.error_code, "no query worker has started" in answer.error_message) == ("unavailable", True)
     snapshot.release()
     pool.close()
     store.close()
@@ -264,7 +264,7 @@ def test_one_query_too_many_is_told_to_come_back(served: Served) -> None:
         while len(served.pool._jobs) < count:
             time.sleep(0.01)
         answer = served.ask("SELECT 1")
-        assert (answer.error_code, "run or wait already" in answer.error_message) == ("busy", True)
+        assert (answer.error_code, "already running or queued" in answer.error_message) == ("busy", True)
         for name in names:
             served.pool.cancel(name)
         assert {future.result().error_code for future in running} == {"cancelled"}

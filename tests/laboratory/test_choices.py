@@ -66,7 +66,7 @@ def test_values_that_are_compared_are_measured_in_turns() -> None:
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("members", "say VARIABLE=VALUE"),
+        ("members", "expected VARIABLE=VALUE"),
         ("colour=1", "no variable 'colour'"),
         ("members=three", "cannot be 'three'"),
         ("members=-1", "cannot be '-1'"),

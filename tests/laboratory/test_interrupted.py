@@ -88,7 +88,7 @@ def test_an_interrupted_sweep_goes_on_where_it_was(tmp_path: Path, how: signal.S
     again = subprocess.run(arguments(path, data), capture_output=True, text=True, check=False)
     assert again.returncode == 0, again.stderr
     assert (
-        f"goes on with run 1 in {path}, which has {len(before.points)} of {len(SIZES)} points" in again.stderr
+        f"resuming run 1 in {path}, which has {len(before.points)} of {len(SIZES)} points" in again.stderr
     )
     (after,) = read_runs(path)
     assert after.finished_at is not None

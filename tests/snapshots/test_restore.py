@@ -66,7 +66,7 @@ def test_snapshots_and_databases_of_every_release(tmp_path: Path, tool: Tool) ->
         expected = state_of(store)
         store.save(tmp_path / "snapshot.db")
         database = tmp_path / "etcd" / "member0" / "member" / "snap" / "db"
-        with pytest.raises(ForeignFileError, match="an etcd that runs is using it"):
+        with pytest.raises(ForeignFileError, match="a running etcd is using it"):
             restore(database, tmp_path, MEMBERS, 1_000)
     assert len(expected.pairs) < expected.revision, "nothing was compacted"
     for number, file in enumerate((tmp_path / "snapshot.db", database)):

@@ -333,7 +333,7 @@ def test_a_failed_write_ends_the_log(tmp_path: Path) -> None:
         lambda: log.reset(Index(5), Term(1), log.hard_state),
         log.maintain,
     ):
-        with pytest.raises(StorageFatalError, match="start the member again"):
+        with pytest.raises(StorageFatalError, match="restart the member"):
             call()
     log.close()
     again = small(tmp_path / "log")

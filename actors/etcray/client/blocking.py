@@ -34,37 +34,36 @@ from etcray.client.watching import WatchOptions
 
 
 class Client(Caller):
-    """A client for threads. Connects when it is first used; `close` it, or use it in `with`.
+    """A client for threads. It connects on first use; `close` it, or use it in `with`.
 
-    `endpoints` is a list, or a text with commas; they are used in turn, the next one when one fails.
-    `timeout` bounds each call in seconds, its retries included.
+    `endpoints` is a list or a comma-separated string; when one fails, the next is used. `timeout` bounds each
+    call in seconds, including retries.
 
-    `https://` endpoints speak TLS, and so do those without a scheme once any of the following is given, all
-    paths of files in PEM: `ca` has the authorities that are believed (default: the machine's), `cert` and
-    `key` are what this client shows. With `server_cert`, that very certificate is believed, whatever its
-    names, and no other. Raises ValueError for a file that is of no use.
+    `https://` endpoints use TLS, and so do endpoints without a scheme if a TLS argument is given. These are
+    paths of PEM files: `ca` is the CA bundle (default: the system's), `cert` and `key` are the client
+    certificate, and `server_cert` pins one server certificate, whatever its host names. Raises ValueError for
+    an unusable file.
 
-    `user` and `password` are for a cluster with users; a certificate may do as well. The client logs in by
-    itself, also when its token is not good any more. A `token` from elsewhere, such as a JWT, serves in their
-    place.
+    `user` and `password` are for a cluster with authentication. The client logs in automatically, also when
+    its token has expired. Alternatively pass a `token`, such as a JWT, or use a client certificate.
     """
 
     def put(self, key: Data, value: Data, **options: Unpack[PutOptions]) -> results.PutResult:
         return self._call(calls.put(key, value, options))
 
     def get(self, key: Data, *, revision: int = 0, serializable: bool = False) -> results.KeyValue | None:
-        """The pair at a key, or None if there is none."""
+        """Get one key; None if it does not exist."""
         options = RangeOptions(revision=revision, serializable=serializable)
         return calls.first(self._call(calls.range(key, None, options)))
 
     def range(
         self, key: Data, range_end: Data | None = None, **options: Unpack[RangeOptions]
     ) -> results.RangeResult:
-        """The pairs from `key` up to, without, `range_end`; see `RangeOptions` for the rest."""
+        """Get the keys from `key` up to `range_end` (exclusive); see `RangeOptions`."""
         return self._call(calls.range(key, range_end, options))
 
     def get_prefix(self, prefix: Data, **options: Unpack[FilterOptions]) -> results.RangeResult:
-        """The pairs whose keys start with `prefix`."""
+        """Get the keys that start with `prefix`."""
         return self._call(calls.range(prefix, None, RangeOptions(prefix=True, from_key=False, **options)))
 
     def delete(
@@ -73,30 +72,31 @@ class Client(Caller):
         return self._call(calls.delete(key, range_end, options))
 
     def txn(self) -> Txn:
-        """A transaction to be filled in and committed."""
+        """Start building a transaction."""
         return Txn(self)
 
     def compact(self, revision: int, physical: bool = False) -> results.CompactResult:
-        """Forget what is older than `revision`. With `physical`, returns when the space is free."""
+        """Discard revisions older than `revision`. With `physical`, return once the space is freed."""
         return self._call(calls.compact(revision, physical))
 
     def watch(self, key: Data, range_end: Data | None = None, **options: Unpack[WatchOptions]) -> Watch:
-        """The events of a key, or of several, from now on or from a revision; see `WatchOptions`.
+        """Watch a key or a range, from now or from a revision; see `WatchOptions`.
 
-        Nothing that happens after this has returned is missed."""
+        Nothing that happens after this has returned is missed.
+        """
         return Watch(self._watches, self.timeout, key, range_end, **options)
 
     def request_progress(self) -> None:
-        """Ask the server how far it is. The answer is a batch without events for every watch of this
-        client; none comes while one of them is behind."""
+        """Request a progress notification: a batch without events for every watch of this client. None is
+        sent while any of them is catching up."""
         self._watches.request_progress()
 
     def lease(self, ttl: int, id: LeaseOrId = 0) -> GrantedLease:
-        """A new lease of so many seconds; with `id` 0 the server chooses one."""
+        """Grant a lease with a TTL in seconds; with `id` 0 the server chooses the ID."""
         return grant(self, ttl, id_of(id))
 
     def find_lease(self, id: LeaseOrId) -> GrantedLease:
-        """A lease that somebody else was granted. Raises NotFoundError if there is none."""
+        """Look up an existing lease. Raises NotFoundError if there is none."""
         return find(self, id_of(id))
 
     def leases(self) -> tuple[int, ...]:
@@ -110,8 +110,8 @@ class Client(Caller):
     def lock(
         self, name: Data, ttl: int = 10, timeout: float | None = None, session: Session | None = None
     ) -> Lock:
-        """A lock of that name; to be used in `with`, which waits at most `timeout` seconds for it and
-        then raises LockTimeoutError. Without a session it has a lease of `ttl` seconds."""
+        """A distributed lock. `with` waits at most `timeout` seconds for it and then raises
+        LockTimeoutError. Without a session it has its own lease of `ttl` seconds."""
         return Lock(self, name, ttl, timeout, session)
 
     def election(self, name: Data, ttl: int = 10, session: Session | None = None) -> Election:
@@ -171,11 +171,11 @@ class Client(Caller):
         rows_max: int | None = None,
         time_zone: str | None = None,
     ) -> SqlResult:
-        """Ask the history: one SELECT over its tables (`SHOW TABLES` names them). Parameters are for ? (a
-        list) or $name (a mapping). The answer has everything that was committed before the call, unless
-        it may be `stale`. `timeout` bounds the query in seconds (30); the client's own bounds how long
-        the way to the history is looked for. A time without a zone is understood in `time_zone`, which is
-        the one of this process unless it is given. Raises SqlError, UnavailableError."""
+        """Run one SELECT on the history (`SHOW TABLES` lists the tables). `parameters` is a list for ? or a
+        mapping for $name. The result includes everything committed before the call, unless `stale` is set.
+        `timeout` bounds the query in seconds (default 30); the client's own timeout bounds the attempts to
+        reach the history. Timestamps without a zone are in `time_zone`, by default that of this process.
+        Raises SqlError, UnavailableError."""
         call = SqlCall(
             query,
             parameters,
@@ -189,15 +189,15 @@ class Client(Caller):
 
     @property
     def auth(self) -> Auth:
-        """Users, roles, and whether they count."""
+        """Authentication, users and roles."""
         return Auth(self)
 
     def members(self) -> tuple[results.Member, ...]:
         return self._call(calls.members())
 
     def watchers(self, depth: int = 1) -> builtins.dict[str | None, int]:
-        """How many watchers there are below each prefix of so many '/'-separated parts, at all gateways that
-        answer; "" is all keys, and None those that are no text. Only etcray tells."""
+        """Count the watchers per prefix of `depth` '/'-separated parts, over all gateways that respond. The
+        prefix "" is all keys, and None is binary keys. Not supported by etcd."""
         urls = [url for member in self.members() for url in member.client_urls]
         call = WatchersCall(dict.fromkeys((*self.endpoints, *(parse_endpoints(urls) if urls else ()))), depth)
         return self._as_user(lambda token: call.run(self._tls, token))
@@ -207,8 +207,8 @@ class Client(Caller):
         return self._call(calls.status())
 
     def close(self) -> None:
-        """Drop the connections. Calls under way fail, watches end, leases are not kept alive any more;
-        a later call connects again."""
+        """Close the connections. Pending calls fail, watches end and keep-alives stop; a later call
+        reconnects."""
         self._watches.close()
         self._keeper.close()
         self._channels.close()
@@ -221,7 +221,7 @@ class Client(Caller):
 
 
 class Txn(TxnParts):
-    """A transaction of a client; see `TxnParts`."""
+    """A transaction: chain `compare`, `then` and `otherwise`, then call `commit`."""
 
     def __init__(self, client: Client) -> None:
         super().__init__()

@@ -11,7 +11,7 @@ import typer
 from etcray.cli.option_classes import Commands, Options
 
 experiment_app = Commands(
-    help="Questions about real clusters, measured: sweeps, reports, comparisons.",
+    help="Run experiments on real clusters, and report or compare their results.",
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
@@ -23,40 +23,40 @@ experiment_app = Commands(
 class Wishes(Options):
     """How to measure. None: what the experiment says."""
 
-    quick: bool = typer.Option(False, "--quick", help="Few values, short loads: to see that it works.")
+    quick: bool = typer.Option(False, "--quick", help="Use few values and short loads, as a smoke test.")
     results: Path = typer.Option(
         Path("etcray-results.duckdb"),
         metavar="FILE",
-        help="A DuckDB file; made if it is not there, else added to.",
+        help="DuckDB results file; created if missing, otherwise appended to.",
     )
     fresh: bool = typer.Option(
-        False, "--fresh", help="Begin anew, also where a run like this was interrupted."
+        False, "--fresh", help="Start a new run instead of resuming an interrupted one."
     )
-    repetitions: int | None = typer.Option(None, min=1, help="Of each point.", show_default=False)
-    seconds: float | None = typer.Option(
-        None, min=0.1, help="Measured time of each load.", show_default=False
+    repetitions: int | None = typer.Option(None, min=1, help="Repetitions per point.", show_default=False)
+    seconds: float | None = typer.Option(None, min=0.1, help="Measured seconds per load.", show_default=False)
+    warmup_seconds: float | None = typer.Option(
+        None, min=0.0, help="Warm-up seconds per load.", show_default=False
     )
-    warmup_seconds: float | None = typer.Option(None, min=0.0, help="Before it.", show_default=False)
     etcd: str = typer.Option(
         "system", help="The etcd to compare with: system (first on PATH), a version on PATH, or a path."
     )
     data_dir: Path | None = typer.Option(
         None,
         metavar="DIR",
-        help="Where clusters keep their data while they run: the disk that is measured. Default: the "
-        "temporary directory.",
+        help="Data directory for the clusters, on the disk to be measured. Default: the temporary directory.",
         show_default=False,
     )
 
 
 Output = Annotated[
-    Path | None, typer.Option("--output", "-o", metavar="FILE", help="An HTML page.", show_default=False)
+    Path | None,
+    typer.Option("--output", "-o", metavar="FILE", help="Output file (HTML).", show_default=False),
 ]
 
 
 @experiment_app.command(name="list")
 def list_experiments() -> None:
-    """Show all experiments: their questions and their variables."""
+    """List all experiments, with their questions and variables."""
     from etcray_bench.experiments import running
 
     running.show_list()
@@ -68,21 +68,22 @@ def run(
     set_: Annotated[
         list[str] | None,
         typer.Option(
-            "--set", metavar="VARIABLE=VALUE,...", help="Other values for a variable; may be repeated."
+            "--set", metavar="VARIABLE=VALUE,...", help="Override the values of a variable; may be repeated."
         ),
     ] = None,
     address: Annotated[
         str | None,
         typer.Option(
             "--address",
-            help="Of a running Ray, or auto: members, gateways and generators are spread over its nodes.",
+            help="Address of a running Ray cluster, or auto. Members, gateways and generators are spread "
+            "over its nodes.",
             show_default=False,
         ),
     ] = None,
     *,
     wishes: Wishes,
 ) -> None:
-    """Run an experiment on real clusters. Given again after it was interrupted, it goes on where it was."""
+    """Run an experiment on real clusters. Repeat the command to resume an interrupted run."""
     from etcray_bench.experiments import running
 
     running.run(
@@ -97,7 +98,7 @@ Given = Annotated[
     str,
     typer.Option(
         metavar="HOST:PORT,...",
-        help="Load this running cluster in place of a new one. Keys below bench/ are deleted and written.",
+        help="Use this running cluster instead of a new one. Keys under bench/ are deleted and written.",
     ),
 ]
 
@@ -109,7 +110,8 @@ def versus_etcd(
         typer.Option(
             "--load",
             metavar="NAME,...",
-            help="Such as put-64,range-256, or all. Only if asked for: put-256-1M-keys, failover.",
+            help="Loads to run, such as put-64,range-256, or all. put-256-1M-keys and failover run only if "
+            "named.",
             show_default=False,
         ),
     ] = None,
@@ -117,12 +119,15 @@ def versus_etcd(
     etcd_endpoints: Given = "",
     markdown: Annotated[bool, typer.Option("--markdown", help="Print the table as Markdown.")] = False,
     transport: Annotated[
-        str, typer.Option("--transport", help="Of etcray: ray or direct. Default: both.", show_default=False)
+        str,
+        typer.Option(
+            "--transport", help="etcray's transport: ray or direct. Default: both.", show_default=False
+        ),
     ] = "",
     *,
     wishes: Wishes,
 ) -> None:
-    """A three-member etcd and a three-member etcray under the same loads, in turns, and the ratios."""
+    """Compare a three-member etcd and a three-member etcray under the same loads, run alternately."""
     from etcray_bench.experiments import running
 
     endpoints = {"etcray": etcray_endpoints, "etcd": etcd_endpoints}
@@ -134,16 +139,18 @@ def versus_etcd(
 Source = Annotated[
     str,
     typer.Argument(
-        metavar="FILE[#RUN]", help="Of each experiment the newest run, or that one.", show_default=False
+        metavar="FILE[#RUN]",
+        help="Results file. Without #RUN, the latest run of each experiment is used.",
+        show_default=False,
     ),
 ]
 
 
 @experiment_app.command()
 def report(source: Source, output: Output = None) -> None:
-    """Write one HTML page with plots and tables, from a results file alone. Default: beside that file.
+    """Write an HTML report with plots and tables, by default beside the results file.
 
-    If --output ends with .json it has all runs, for etcray's console: there two are seen side by side.
+    If --output ends with .json, all runs are written for the console, which shows two side by side.
     """
     from etcray_bench.experiments import running
 
@@ -152,7 +159,7 @@ def report(source: Source, output: Output = None) -> None:
 
 @experiment_app.command()
 def compare(before: Source, after: Source, output: Output = None) -> None:
-    """Compare what two files, or two runs of a file (FILE#RUN), measured at the same points."""
+    """Compare two results files, or two runs of one file (FILE#RUN), at the points that both measured."""
     from etcray_bench.experiments import running
 
     running.compare(before, after, output)

@@ -52,7 +52,7 @@ def parse_settings(experiment: Experiment, texts: Sequence[str]) -> dict[str, tu
     for text in texts:
         name, mark, values = text.partition("=")
         if not mark:
-            raise LaboratoryError(f"--set {text}: say VARIABLE=VALUE,...")
+            raise LaboratoryError(f"--set {text}: expected VARIABLE=VALUE,...")
         chosen[name] = experiment.variable(name).parse(values)
         if not chosen[name]:
             raise LaboratoryError(f"--set {text}: there is no value")
@@ -66,7 +66,7 @@ def run(name: str, texts: Sequence[str], wishes: Wishes, address: str) -> None:
         raise LaboratoryError(f"{name} has a command of its own: etcray experiment {experiment.command}")
     chosen = parse_settings(experiment, texts)
     _, failed = carry_out(experiment, chosen, wishes, address)
-    print(f"etcray experiment report {wishes.results} makes a page of it", file=sys.stderr)
+    print(f"etcray experiment report {wishes.results} writes a report", file=sys.stderr)
     if failed:
         sys.exit(EXIT_SOME_FAILED)
 
@@ -106,19 +106,15 @@ def carry_out(
         number = f"run {writer.run_id} in {wishes.results}"
         if writer.is_resumed:
             had = sum(canonical(point) in writer.done for point in points)
-            progress.line(
-                f"{experiment.name}: goes on with {number}, which has {had} of {len(points)} points"
-            )
+            progress.line(f"{experiment.name}: resuming {number}, which has {had} of {len(points)} points")
         else:
             progress.line(f"{experiment.name}: {len(points)} points, {number}")
         if writer.left_behind is not None:
-            progress.line(
-                f"run {writer.left_behind} was interrupted, but with another commit: not gone on with"
-            )
+            progress.line(f"run {writer.left_behind} was interrupted at another commit, and is not resumed")
         try:
             measured = sweep(experiment, points, settings, writer, progress)
         except KeyboardInterrupt:
-            progress.line("interrupted; the same command goes on where it was")
+            progress.line("interrupted; run the same command to resume")
             sys.exit(EXIT_INTERRUPTED)
     failed = sum(bool(point.error) for point in measured)
     note = f", {failed} FAILED" if failed else ""

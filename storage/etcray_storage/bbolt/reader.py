@@ -122,7 +122,7 @@ class Database:
             digest.update(piece)
             position += len(piece)
         if digest.digest() != self._read(content_bytes, _SHA256_BYTES):
-            raise ForeignFileError("it is damaged: its content does not have the SHA-256 at its end")
+            raise ForeignFileError("it is damaged: its SHA-256 checksum does not match")
 
     def _read_buckets(self) -> dict[bytes, int | bytes]:
         buckets: dict[bytes, int | bytes] = {}

@@ -128,7 +128,7 @@ def _refuse_in_use(database: Database) -> None:
         fcntl.flock(database.descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError as error:
         raise ForeignFileError(
-            "an etcd that runs is using it: stop that, or take a snapshot with `etcdctl snapshot save`"
+            "a running etcd is using it: stop that etcd, or take a snapshot with `etcdctl snapshot save`"
         ) from error
     except OSError:
         pass  # not every filesystem has locks; then nobody else has one either

@@ -189,17 +189,17 @@ class QueryPool:
         )
         for name, value, most in limits:
             if not 1 <= value <= most:
-                return job.failed(INVALID, f"{name} is {value}: it may be from 1 to {most}")
+                return job.failed(INVALID, f"{name} is {value}: it must be from 1 to {most}")
         with self._mutex:
             if self._closed:
-                return job.failed(UNAVAILABLE, "the history is shutting down: ask again in a moment")
+                return job.failed(UNAVAILABLE, "the history is shutting down: retry in a moment")
             if query.query_id in self._jobs:
                 return job.failed(
-                    INVALID, f"a query with the id {query.query_id} runs already: choose another id"
+                    INVALID, f"a query with the id {query.query_id} is already running: choose another id"
                 )
             if len(self._jobs) >= self._jobs_max:
                 return job.failed(
-                    BUSY, f"{len(self._jobs)} queries run or wait already: ask again in a moment"
+                    BUSY, f"{len(self._jobs)} queries are already running or queued: retry in a moment"
                 )
             self._jobs[query.query_id] = job
         return None
@@ -230,10 +230,10 @@ class QueryPool:
             if job.cancelled:
                 job.answer = job.failed(CANCELLED, "the query was cancelled")
             elif ready:
-                text = f"other queries kept all workers ({ready}) busy: ask again in a moment"
+                text = f"all query workers ({ready}) are busy: retry in a moment"
                 job.answer = job.failed(BUSY, text)
             else:
-                text = f"no worker has started yet: {self._start_problem or 'ask again in a moment'}"
+                text = f"no query worker has started yet: {self._start_problem or 'retry in a moment'}"
                 job.answer = job.failed(UNAVAILABLE, text)
 
     def _stop(self, job: _Job, seconds: float) -> None:
@@ -293,7 +293,7 @@ class QueryPool:
             while True:
                 job = self._queue.get_nowait()
                 if job is not None:
-                    job.finish(job.failed(UNAVAILABLE, "the history is shutting down: ask again in a moment"))
+                    job.finish(job.failed(UNAVAILABLE, "the history is shutting down: retry in a moment"))
 
     def _feed(self, process: WorkerProcess) -> None:
         """Give a ready worker one query after the other, until it ends, is worn, or the pool ends."""
@@ -336,18 +336,18 @@ class QueryPool:
             return job.failed(CANCELLED, "the query was cancelled")
         if job.late:
             return job.failed(
-                TIMEOUT, f"the query was killed after twice its {job.query.timeout_ms} ms: give it less to do"
+                TIMEOUT,
+                f"the query was killed after twice its timeout of {job.query.timeout_ms} ms: simplify it",
             )
         if self._stopped.is_set():
-            return job.failed(UNAVAILABLE, "the history is shutting down: ask again in a moment")
+            return job.failed(UNAVAILABLE, "the history is shutting down: retry in a moment")
         if status == -signal.SIGABRT:  # how C++ ends when memory is refused to it and nothing catches that
-            return job.failed(OUT_OF_MEMORY, "the query's process ran out of memory: give it less to do")
+            return job.failed(OUT_OF_MEMORY, "the query worker ran out of memory: simplify the query")
         if status == -signal.SIGKILL:
             return job.failed(
                 UNAVAILABLE,
-                "the query's process was killed from outside, by hand or by a system that is short of "
-                "memory: ask again",
+                "the query worker was killed, manually or by the out-of-memory killer: retry",
             )
         return job.failed(
-            REFUSED, f"the query ended its process (status {status}): it is not run again, ask in another way"
+            REFUSED, f"the query crashed its worker (status {status}) and was not retried: rewrite the query"
         )

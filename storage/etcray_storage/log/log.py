@@ -490,7 +490,7 @@ class Log:
         assert not self._closed, f"log {self.directory} is closed"
         if self._failure is not None:
             raise StorageFatalError(
-                f"{self.directory}: not usable after a failure; start the member again: {self._failure}"
+                f"{self.directory}: unusable after a failure; restart the member: {self._failure}"
             ) from self._failure
 
     def _check(self, index: Index, lowest: Index) -> None:
