@@ -52,7 +52,9 @@ class Target:
     def ask(self, sql: str, milliseconds: int = MILLISECONDS_OF_OTHERS) -> QueryAnswer:
         """Again if no worker ran it, because the last ones are just being replaced."""
         while (answer := self._ask(sql, milliseconds)).error_code in ("unavailable", "busy"):
-            assert "no query worker has started" in answer.error_message or answer.error_code == "busy", answer
+            assert "no query worker has started" in answer.error_message or answer.error_code == "busy", (
+                answer
+            )
         return answer
 
     def _ask(self, sql: str, milliseconds: int) -> QueryAnswer:

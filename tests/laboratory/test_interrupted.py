@@ -87,9 +87,7 @@ def test_an_interrupted_sweep_goes_on_where_it_was(tmp_path: Path, how: signal.S
 
     again = subprocess.run(arguments(path, data), capture_output=True, text=True, check=False)
     assert again.returncode == 0, again.stderr
-    assert (
-        f"resuming run 1 in {path}, which has {len(before.points)} of {len(SIZES)} points" in again.stderr
-    )
+    assert f"resuming run 1 in {path}, which has {len(before.points)} of {len(SIZES)} points" in again.stderr
     (after,) = read_runs(path)
     assert after.finished_at is not None
     assert after.points[: len(before.points)] == before.points, "what was there is left as it was"

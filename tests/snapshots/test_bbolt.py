@@ -112,9 +112,7 @@ def test_damage_is_named(tmp_path: Path, whole: bytes) -> None:
     assert refusal(path, b"") == "it ends within its first page"
     assert refusal(path, b"PK\x03\x04" * 9_000) == "it does not begin as a bbolt database does"
     assert refusal(path, whole[:-PAGE_BYTES]).startswith("it is cut short: it has ")
-    assert (
-        refusal(path, whole + bytes(32)) == "it is damaged: its SHA-256 checksum does not match"
-    )
+    assert refusal(path, whole + bytes(32)) == "it is damaged: its SHA-256 checksum does not match"
     odd = meta_page(Meta(5_000, 3, 2, 4, 2))
     assert refusal(path, odd + odd) == "its pages would have 5000 bytes"
     both = bytearray(whole)
