@@ -267,6 +267,10 @@ class ClientAuth(msgspec.Struct, frozen=True, kw_only=True):
 DEFAULT_AUTH: Final = ClientAuth()
 
 
+TXN_OPS_MAX: Final = 128
+"""The default for the longest of the compare, success and failure lists of a transaction."""
+
+
 class ClientApi(msgspec.Struct, frozen=True, kw_only=True):
     """Where gateways listen and what they allow, by the names of the options. Empty or None: the default."""
 
@@ -275,7 +279,7 @@ class ClientApi(msgspec.Struct, frozen=True, kw_only=True):
     advertise_client_urls: str = ""
     listen_client_http_urls: str = ""
     listen_metrics_urls: str = ""
-    max_txn_ops: int = 128
+    max_txn_ops: int = TXN_OPS_MAX
     max_request_bytes: int = REQUEST_BYTES_MAX
     watch_progress_seconds: float = 600.0
 
