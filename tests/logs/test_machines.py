@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
+import signal
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from etcray.launching.processes import descendants
 from tests.cluster.hosts import Hosts
 from tests.cluster.writers import wait_for
 
@@ -55,7 +58,8 @@ def test_any_machine_shows_the_logs_of_all(hosts: Hosts) -> None:
         hosts.run(1, "etcray", "move-leader", "--name", "jobs", other)
         assert any(f"{other} leads" in line for line in follower.stdout)
     finally:
-        follower.terminate()
+        for process in descendants(follower.pid):  # nsenter passes no signal on
+            os.kill(process, signal.SIGTERM)
         follower.communicate(timeout=60)
     own = {event["actor"] for event in logs(hosts, 2, "--data-dir", data)}
     assert "gateway-10.99.0.2" in own

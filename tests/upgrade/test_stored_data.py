@@ -57,8 +57,7 @@ def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_p
 
 @pytest.mark.parametrize("archive", WITH_BACKUPS, ids=name_of)
 def test_a_backup_of_a_released_version_is_restored(archive: Path, tmp_path: Path) -> None:
-    old = stored.unpack(archive, tmp_path / "old")
-    expected, compacted = old["backup"], old["compactions"][-1][0]
+    expected = stored.unpack(archive, tmp_path / "old")["backup"]
     backup = BackupMoment(str(tmp_path / "old" / "backups"))
     with Cluster.launch(
         nodes=1, name="restored", data_dir=str(tmp_path / "new"), listen="127.0.0.1:0", from_backup=backup
@@ -66,6 +65,5 @@ def test_a_backup_of_a_released_version_is_restored(archive: Path, tmp_path: Pat
         with cluster.client(30, "root", PASSWORDS["root"]) as kv:
             assert stored.keys_of(kv) == expected["now"]
             assert sorted(kv.leases()) == sorted(expected["leases"])
-            rows = [row for row in stored.rows_of(kv) if row[3] > compacted]
-            assert rows == [row for row in expected["rows"] if row[3] > compacted]
+            assert stored.rows_of(kv) == expected["rows"]
         assert_users_hold(cluster, expected)
