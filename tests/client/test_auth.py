@@ -110,6 +110,14 @@ def test_a_user_may_do_what_the_roles_say(ann: Client, make_client: Maker, guard
         make_client(guarded, user="ann", password="guessed").get("ann/1")
 
 
+@pytest.fixture
+def with_auth_status(guarded: str) -> None:
+    with Client(guarded, user="root", password=PASSWORD) as client:
+        if client.status().version.startswith("3.4."):
+            pytest.skip("etcd 3.4 has no AuthStatus")
+
+
+@pytest.mark.usefixtures("with_auth_status")
 def test_users_and_roles_are_listed_and_changed(root: Client, ann: Client) -> None:
     root.auth.add_role("reader")
     root.auth.grant_permission("reader", "read", "a", "b")
@@ -195,6 +203,7 @@ def test_watches_leases_locks_and_elections_outlive_a_token(root: Client, ann: C
             assert election.leader() is not None
 
 
+@pytest.mark.usefixtures("with_auth_status")
 def test_whoever_changes_his_own_password_goes_on(root: Client, ann: Client) -> None:
     root.auth.change_password("ann", PASSWORD)
     root.auth.change_password("root", "another")
