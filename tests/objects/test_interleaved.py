@@ -89,7 +89,7 @@ def test_a_semaphore_is_bounded_fair_and_misses_no_wakeup(kv, seed):
     def check():
         holding = [pair for pair in world.state.values() if pair.value == b"holding"]
         waiting = [pair for pair in world.state.values() if pair.value == b"waiting"]
-        assert len(holding) <= 2
+        assert len(holding) == sum(b"/holders/" in key for key in world.state) <= 2
         assert all(one.create_revision < other.create_revision for one in holding for other in waiting)
 
     def kill_sometimes():
@@ -168,9 +168,10 @@ def test_each_item_of_a_queue_is_committed_once(kv, seed):
                 size, fate = context.random.choice([1, 2, 6]), context.random.random()
                 some, deliveries = deliveries[:size], deliveries[size:]
                 writes = [Put(b"/done/" + bytes(one.item.value), b"") for one in some]
-                if fate < 0.08:
+                if fate < 0.12:
                     world.expire(holder.lease)
-                elif fate < 0.2:
+                    yield Pause(context.random.choice([0, 2]))  # long enough for a redelivery, or not
+                elif fate < 0.25:
                     writes = [Put(*layout.after_failure(one.key, one.item, "no", None)) for one in some]
                 with suppress(FencedError):
                     if fate < 0.92:
