@@ -15,6 +15,8 @@ from etcray_bench.programs import require, victims
 
 CLIENTS: Final = 10
 WAITER_TTL_SECONDS: Final = 30
+ARRIVALS_AT_ONCE: Final = 100
+"""On a busy machine, all at once can delay the renewals of the first holder beyond its short TTL."""
 HOLD_SECONDS: Final = 0.002
 RUN_SECONDS_MAX: Final = 900.0
 PREFIX: Final = f"/etcray/semaphores/{victims.JOB}/"
@@ -54,6 +56,10 @@ async def _audit(watch: AsyncWatch, grants: int) -> int:
     return most
 
 
+async def _entered(kv: AsyncClient) -> int:
+    return (await kv.get_prefix(PREFIX + "waiters/", count_only=True)).count
+
+
 async def run(endpoints: Sequence[str], waiters: int, permits: int, ttl: int) -> Report:
     """Raises ViolationError, or TimeoutError if a waiter starves."""
     inside: set[int] = set()
@@ -80,13 +86,15 @@ async def run(endpoints: Sequence[str], waiters: int, permits: int, ttl: int) ->
         others = [await semaphores[0].acquire() for _ in range(permits - 1)]
         async with asyncio.TaskGroup() as tasks:
             audit = tasks.create_task(_audit(watch, waiters + permits))
-            for number in range(waiters):
-                tasks.create_task(use(number, semaphores[number % CLIENTS]))
-            while (
-                await clients[0].get_prefix(PREFIX + "waiters/", count_only=True)
-            ).count < waiters + permits:
-                await asyncio.sleep(0.1)
-            require(not served.is_set(), "a waiter got a permit while all were held")
+            for start in range(0, waiters, ARRIVALS_AT_ONCE):
+                end = min(start + ARRIVALS_AT_ONCE, waiters)
+                for number in range(start, end):
+                    tasks.create_task(use(number, semaphores[number % CLIENTS]))
+                while not served.is_set() and await _entered(clients[0]) < end + permits:
+                    await asyncio.sleep(0.02)
+                require(
+                    not served.is_set(), "a waiter was served early: did the first holder lose its lease?"
+                )
             killed_at = time.monotonic()
             await holder.communicate(b"\n")
             await served.wait()
