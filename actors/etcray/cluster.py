@@ -59,10 +59,10 @@ def _warn(step: str) -> None:
 
 
 class Cluster(Membership):
-    """Made by `launch` or `connect`. Safe to share between threads.
+    """A handle on a cluster, from `launch` or `connect`. Thread-safe.
 
-    As a context manager it is stopped at the end if this program launched it, and only let go of if
-    this program connected to it.
+    As a context manager, it stops a cluster that this program launched, and only disconnects from one that it
+    connected to.
     """
 
     def __init__(
@@ -129,8 +129,8 @@ class Cluster(Membership):
         tell: Callable[[str], None] = lambda step: None,
         factories: launching.Factories = launching.FACTORIES,
     ) -> Cluster:
-        """As `launch`, with everything that can be chosen, and without waiting: call `wait_ready`.
-        `tell` hears of each step that takes time."""
+        """Like `launch`, with all options, but without waiting: call `wait_ready`. `tell` is called with each
+        slow step."""
         with nullcontext() if options.is_command else naming_parameters():
             launched = launching.launch(options, tell, factories)
         cluster = cls(options.name, launched.supervisor, launched.session, launched)
@@ -141,12 +141,12 @@ class Cluster(Membership):
 
     @classmethod
     def connect(cls, name: str = "default", address: str | None = None) -> Cluster:
-        """Find a running cluster: in the Ray at `address`; else in the Ray that this program is connected to,
-        as in any Ray task; else where the launcher of that name on this machine says; else in the Ray that
-        `ray start` has this machine take part in.
+        """Find a running cluster by name. It is looked for in the Ray cluster at `address`; otherwise in the
+        one that this program is connected to, as in a Ray task; otherwise through this machine's record of
+        `etcray up`; otherwise in the Ray cluster that this machine joined with `ray start`.
 
-        Raises ClusterNotFoundError, or RayError if Ray cannot be joined. A program is connected to one Ray at
-        a time: for clusters in several ones close the first before the second, or use `Client`.
+        Raises ClusterNotFoundError, or RayError if Ray cannot be joined. A program can be connected to only
+        one Ray cluster at a time: close one handle before connecting to another Ray cluster, or use `Client`.
         """
         for place, token_path in places(name, address):
             session = ray_connection.join(place, token_path)
@@ -171,8 +171,8 @@ class Cluster(Membership):
         return self.status().endpoints
 
     def client(self, timeout: float = 5.0, user: str | None = None, password: str | None = None) -> Client:
-        """A new client of this cluster, by the nearest gateway; when that fails, by others. It may be sent to
-        Ray tasks, as that user."""
+        """A new client that uses the nearest gateway and fails over to the others. It can be passed to Ray
+        tasks, including its credentials."""
         from etcray.client import Client
 
         endpoints, files = self._access()
@@ -203,7 +203,7 @@ class Cluster(Membership):
         rows_max: int | None = None,
         time_zone: str | None = None,
     ) -> SqlResult:
-        """Ask the history, through a gateway, as nobody in particular; see `Client.sql`."""
+        """Run a SQL query without credentials; see `Client.sql`."""
         with self.client(HISTORY_START_SECONDS) as client:
             return client.sql(
                 query, parameters, stale=stale, timeout=timeout, rows_max=rows_max, time_zone=time_zone
@@ -255,7 +255,7 @@ class Cluster(Membership):
             return back_up(self.name, str(directory))
 
     def status(self) -> ClusterStatus:
-        """The state of every part. Raises ClusterNotFoundError if the cluster was stopped."""
+        """The status of all actors. Raises ClusterNotFoundError if the cluster was stopped."""
         self._asked = None
         status = self.look(STATUS_SECONDS)
         if status is None:
@@ -265,8 +265,8 @@ class Cluster(Membership):
         return status
 
     def look(self, seconds: float = LOOK_SECONDS) -> ClusterStatus | None:
-        """As `status`, for whoever looks again and again: None if the supervisor has not answered within so
-        many seconds. The next look waits for the same answer."""
+        """Like `status`, for polling: None if the supervisor has not responded within `seconds`. The next
+        call waits for the same response."""
         with ray_connection.calls(self._session) as ray:
             try:
                 asked = self._asked or self._supervisor.status.remote()
@@ -274,10 +274,10 @@ class Cluster(Membership):
                 self._asked = None if answered else asked
                 return decode_status(ray.get(asked)) if answered else None
             except ray.exceptions.RayError as error:
-                raise ClusterNotFoundError(f"the cluster {self.name!r} does not run any more") from error
+                raise ClusterNotFoundError(f"the cluster {self.name!r} is no longer running") from error
 
     def client_urls(self, status: ClusterStatus) -> Mapping[MemberId, tuple[str, ...]]:
-        """Where clients find each member of that status, as `etcdctl member list` shows it."""
+        """The client URLs of each member in that status, as in `etcdctl member list`."""
         with ray_connection.calls(self._session):
             return client_urls(status)
 
@@ -287,14 +287,15 @@ class Cluster(Membership):
         *,
         watch: Callable[[ClusterStatus | None], None] = lambda status: None,
     ) -> ClusterStatus:
-        """Wait until there is a leader and every gateway serves. (An alarm may refuse puts even then: see
-        `ClusterStatus.alarms`.)
+        """Wait until there is a leader and every gateway serves. An alarm may still block puts: see
+        `ClusterStatus.alarms`.
 
-        `watch` is shown each look at it, None if there was no answer, and may raise to end the waiting.
+        `watch` is called with each polled status, or None if there was no response, and may raise to stop
+        waiting.
 
-        Raises NotReadyError after `timeout` seconds; without one, when nothing has moved for two minutes;
-        and as soon as so many members refuse to open that there cannot be a leader. The message says what
-        is missing."""
+        Raises NotReadyError after `timeout` seconds, or without a timeout after two minutes without progress,
+        or once too many members have failed to open for a quorum. The message says what is missing.
+        """
         # A laptop that slept has not stood still for a night; but who gives a limit means the real time.
         clock = time.monotonic if timeout is not None else TickClock(time.monotonic, 2 * LOOK_SECONDS)
         waiting = Waiting(self.name, clock(), timeout)
@@ -308,7 +309,7 @@ class Cluster(Membership):
             time.sleep(0.05)
 
     def announce(self, status: ClusterStatus) -> None:
-        """Tell the commands of this user where the cluster serves, if this program launched it."""
+        """Record the endpoints for this user's `etcray` commands, if this program launched the cluster."""
         if self._launched is not None and self._launched.record.endpoints != status.endpoints:
             record = msgspec.structs.replace(self._launched.record, endpoints=status.endpoints)
             self._launched.record = record
@@ -328,8 +329,8 @@ class Cluster(Membership):
             return reconfigure(self._supervisor, options, timeout)
 
     def restart(self, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent) -> None:
-        """End and begin every process, one after the other, while clients go on: so a version that was
-        installed meanwhile takes over. Each has `timeout` seconds; see `etcray.launching.restarting`."""
+        """Do a rolling restart of all processes, for example to upgrade. `timeout` applies to each
+        process."""
         with ray_connection.calls(self._session):
             restart(self, timeout, tell)
 
@@ -352,8 +353,8 @@ class Cluster(Membership):
                     ray_connection.leave(self._session)
 
     def close(self) -> None:
-        """Let go of the cluster, which goes on. Idempotent. For a cluster in a Ray of this program's
-        own there is no going on: it is stopped."""
+        """Disconnect and leave the cluster running. Idempotent. A cluster in a Ray instance that this program
+        started is stopped."""
         with self._ending:
             if self._session.is_own:
                 self.stop()

@@ -44,7 +44,7 @@ def test_the_version_is_told() -> None:
 def test_text_in_another_encoding_is_refused_in_a_line() -> None:
     command = [sys.executable, "-m", "etcray.cli", "sql", b"SELECT 'caf\xe9'", "--endpoints=127.0.0.1:1"]
     told = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (told.returncode, told.stderr) == (2, "Error: what was given is no UTF-8 text\n")
+    assert (told.returncode, told.stderr) == (2, "Error: the input is not valid UTF-8\n")
 
 
 def test_output_is_utf8_in_any_locale(tmp_path: Path) -> None:

@@ -157,7 +157,7 @@ def test_without_any_member_nobody_is_shown_what_only_some_may_read(served: Serv
         for credential in ("", token):
             status, answer = asked(served, "FROM history", credential, stale=True)
             assert (status, answer["code"]) == (503, "unavailable")
-            assert "nobody can say what you may read" in str(answer["message"])
+            assert "your permissions cannot be checked" in str(answer["message"])
     finally:
         served.gateway.call(lambda: dispatcher.set_links(channels))
 

@@ -85,7 +85,7 @@ def for_all_commands(
         typer.Option("--version", callback=_tell_version, is_eager=True, help="Show the version and exit."),
     ] = False,
 ) -> None:
-    """What is said before the command."""
+    """Options that come before the command."""
 
 
 @app.command(cls=UpCommand)
@@ -99,7 +99,7 @@ def up(
     *,
     flags: UpFlags,
 ) -> None:
-    """Start a cluster, or start again the one that is stored, and show it until Ctrl-C."""
+    """Start a new or stored cluster, and show its status until Ctrl-C."""
     from etcray.launching.platforms import check_platform
 
     check_platform()
@@ -131,7 +131,7 @@ def down(*, at: Running) -> None:
 
 @app.command()
 def console(endpoints: Endpoints = DEFAULT_ENDPOINTS, *, login: Login) -> None:
-    """Open the console in the browser: keys, their past, SQL, the cluster."""
+    """Open the web console in a browser."""
     from etcray.cli import console as program
 
     program.open_console(endpoints, is_secure=login.is_secure)
@@ -163,7 +163,7 @@ def main() -> NoReturn:
         # Words of the command line and standard input come with bytes that are no text as surrogates.
         if error.reason != "surrogates not allowed":
             raise
-        say("Error: what was given is no UTF-8 text", sys.stderr)
+        say("Error: the input is not valid UTF-8", sys.stderr)
         sys.exit(EXIT_USAGE)
     except Exception as error:
         code = exit_code_of(error)
@@ -175,10 +175,10 @@ def main() -> NoReturn:
 
 
 _ADVICE: Final = {
-    "user name is empty": "Say who asks with --user",
-    "space exceeded": "`etcray status` says what is full, and what to do",
+    "user name is empty": "Authenticate with --user",
+    "space exceeded": "`etcray status` shows what is full, and what to do",
     "root user does not exist": "`etcray user add root` adds it",
-    "the result has more than": "--rows-max allows more rows; `etcray history export` writes all there is",
+    "the result has more than": "Raise --rows-max, or use `etcray history export`",
     "revision has been compacted": "The history may have it: `etcray log KEY`, kv_at() in `etcray sql`",
 }
 """By a part of the error's text."""

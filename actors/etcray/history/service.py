@@ -159,7 +159,7 @@ class HistoryService:
         started = time.monotonic()
         opened = self._opened
         if opened is None:
-            return _error(UNAVAILABLE, "history is being opened: ask again in a moment")
+            return _error(UNAVAILABLE, "the history is starting: retry in a moment")
         cancelled = threading.Event()
         with self._queries_lock:
             if request.query_id in self._cancelled_early:
@@ -167,7 +167,7 @@ class HistoryService:
             if request.query_id in self._queries:
                 return _error(BUSY, f"a query {request.query_id} is running: choose another id")
             if len(self._queries) >= QUERIES_MAX:
-                return _error(BUSY, f"{QUERIES_MAX} queries are running or waiting: ask again later")
+                return _error(BUSY, f"{QUERIES_MAX} queries are running or queued: retry later")
             self._queries[request.query_id] = cancelled
             self._query_count += 1
         try:
@@ -203,7 +203,7 @@ class HistoryService:
         except NoAnswerError as error:
             if cancelled.is_set():
                 return _CANCELLED
-            return QueryAnswer(UNAVAILABLE, f"{error}. A stale query is answered without it", 0)
+            return QueryAnswer(UNAVAILABLE, f"{error}. A stale query does not need it", 0)
         following = opened.following
         if not following.wait_for(present.revision, ready_by, cancelled.is_set):
             return (
@@ -211,7 +211,7 @@ class HistoryService:
             )
         remaining_ms = int((deadline - time.monotonic()) * 1000)
         if remaining_ms <= 0:
-            return QueryAnswer(TIMEOUT, f"{timeout_ms} ms were over before the query could run", 0)
+            return QueryAnswer(TIMEOUT, f"the query timed out after {timeout_ms} ms, before it could run", 0)
         query = Query(
             query_id=request.query_id,
             sql=request.sql,
@@ -280,7 +280,7 @@ class HistoryService:
         """Into a directory of this machine."""
         opened = self._opened
         if opened is None:
-            return BackupReply(problem="the history is being opened: ask again in a moment")
+            return BackupReply(problem="the history is starting: retry in a moment")
         return opened.backups.make(directory)
 
     def prune(self, keep_bytes: int | None) -> PruneReply:
@@ -410,7 +410,7 @@ class _Opened:
 
 
 _NOBODY_KNOWS: Final = (
-    "no member answers, so nobody can say what you may read: ask again when `etcray status` shows a leader"
+    "no member responds, so your permissions cannot be checked: retry when `etcray status` shows a leader"
 )
 _CANCELLED: Final = QueryAnswer(CANCELLED, "the query was cancelled", 0)
 
@@ -427,10 +427,10 @@ def _error(code: str, message: str) -> QueryReply:
 
 
 def _behind(position: int, problem: str, present: Present) -> QueryAnswer:
-    reason = problem or f"it is {present.revision - position} revisions behind and catches up"
+    reason = problem or f"it is {present.revision - position} revisions behind and is catching up"
     return QueryAnswer(
         UNAVAILABLE,
-        f"history holds revision {position}, the query has to see {present.revision}: {reason}. Ask again "
-        "later, or for a stale answer",
+        f"the history is at revision {position}, but the query needs {present.revision}: {reason}. Retry "
+        "later, or run a stale query",
         0,
     )
