@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import itertools
 import json
 import os
 import urllib.error
@@ -75,7 +76,8 @@ def check_start_options(cluster, second, metrics):
 def check_changes(cluster, client, backups):
     done = CliRunner().invoke(app, ["config", "set", "quota-prefix=/small/=1k", f"--name={cluster.name}"])
     assert done.stdout == "--quota-prefix is now /small/=1K; it was not set\n"
-    until(lambda: refuses(client, "/small/a"), "the prefix quota")
+    numbers = itertools.count()  # a quota refuses only growth, and the first put may come before it
+    until(lambda: refuses(client, f"/small/{next(numbers)}"), "the prefix quota")
 
     for number in range(10):
         client.put(f"filler{number}", os.urandom(2 * MIB))
