@@ -156,7 +156,7 @@ def test_a_cluster_without_history_says_so_and_keeps_what_it_had(directory: Path
         connection.close()
         with cluster.client() as client:
             client.put("/jobs/1", "written without history")
-    with launched(directory) as cluster:
+    with launched(directory, history=True) as cluster:
         found = cluster.sql("SELECT value_text FROM kv WHERE key_text = '/jobs/1'")
         assert found.fetchall() == [("written without history",)]
         # The supervisor's report is half a second old: it may be of a history that nobody has asked yet.
