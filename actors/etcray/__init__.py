@@ -23,15 +23,14 @@ Packages
     member        one Ray actor each: `raft` for consensus, the package `etcray_storage` for the disk
     gateway       stateless Ray actors that serve clients
     history       a Ray actor with a copy of the revisions, which runs SQL
-    transport     carries the messages between these actors, which `protocol` defines
     migration     copies a running etcd into a cluster, through the client API
     maps          `Cluster.map`: Ray tasks that resume after a crash
     client, cli   the Python client and the `etcray` command; `sql` converts query results for both
+    transport     carries the messages between the actors, which `protocol` defines
+    runtime       Ray and the machine, for actors and the launcher; `support` has general-purpose modules
 
-`cluster` is the class that programs use, with `cluster_membership` and its `errors`. `spec` describes a
-cluster, `tuning` its tunable values, `status` and `alarm_reports` its state, `event_log`, `log_files` and
-`log_places` its logs. `quantities` parses sizes and durations, `terminal` escapes untrusted text, `tls_files`
-reads certificates, `authority` issues them, `tick_clock` skips process pauses, `process_usage` measures CPU.
+`cluster` is the class that programs use, and `errors` what it raises. `spec`, `status` and `tuning` are
+public import paths of modules in `protocol`.
 
 Without an address, in a program that is not connected to Ray, a launch starts a private Ray instance: on
 loopback, with an authentication token. It ends with its last cluster, or with the program. Otherwise the

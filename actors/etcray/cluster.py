@@ -14,27 +14,28 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar
 
 import msgspec
 
-from etcray.cluster_membership import CHANGE_SECONDS, Membership, Teller, silent
 from etcray.errors import ClusterNotFoundError, NotReadyError, naming_parameters
 from etcray.launching import launch as launching
-from etcray.launching import ray_connection, ray_runtime, run_file
+from etcray.launching import ray_connection
 from etcray.launching.backing_up import back_up
 from etcray.launching.client_tls import files_for_own_clients
+from etcray.launching.cluster_membership import CHANGE_SECONDS, Membership, Teller, silent
 from etcray.launching.finding import advice, client_urls, places
 from etcray.launching.option_table import LaunchOptions, options_from, taking_all_options
 from etcray.launching.ray_connection import RaySession
-from etcray.launching.ray_runtime import STATUS_SECONDS
 from etcray.launching.readiness import Waiting
 from etcray.launching.reconfiguring import reconfigure
 from etcray.launching.restarting import restart
-from etcray.status import ClusterStatus, decode_status, nearest_first
-from etcray.tick_clock import TickClock
+from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
+from etcray.runtime import ray_runtime, run_file
+from etcray.runtime.ray_runtime import STATUS_SECONDS
+from etcray.support.tick_clock import TickClock
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
     from etcray.client import AsyncClient, Client
     from etcray.client.sql import Parameters, SqlResult
-    from etcray.history.api import BackupReply
+    from etcray.protocol.history import BackupReply
 
 __all__ = ["Cluster", "Teller"]
 

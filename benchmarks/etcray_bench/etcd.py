@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import ClassVar, Final, Self
 
 from etcray.client import AccessDeniedError, Client, UnavailableError
-from etcray.launching.processes import stat_fields
+from etcray.support.processes import stat_fields
 
 START_SECONDS_MAX: Final = 30.0
 

@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from etcray.launching.processes import stat_fields
+from etcray.support.processes import stat_fields
 from etcray_bench.etcd import free_ports
 from etcray_bench.processes import cpu_seconds
 

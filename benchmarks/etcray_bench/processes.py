@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from etcray.launching.processes import stat_fields
+from etcray.support.processes import stat_fields
 from etcray_bench.results.records import RoleUse
 
 _TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")

@@ -13,7 +13,7 @@ Layers, from the disk up
 - `backup`: copies of the history's files, and restoring a cluster from them.
 - `bbolt`: etcd's snapshot format.
 - `commands`, `types`, `errors`, `file_errors`, `limits`, `wire`, `proto`: shared definitions. `progress`
-  reports the progress of long jobs, `giving_way` yields the GIL during them, and `histogram` records
+  reports the progress of long jobs, `gil` yields the GIL during them, and `histogram` records
   durations. `versions` says which commands and formats each cluster version has.
 
 `recover` turns one member's directory into a one-member cluster after the loss of a quorum. `compiled` tells

@@ -52,7 +52,7 @@ def directory_bytes(directory: Path) -> int:
     return total
 
 
-def check_room(path: Path, needed_bytes: int) -> None:
+def check_free_space(path: Path, needed_bytes: int) -> None:
     """Look before something is written that can wait: it must not take the last room from the log. Raises
     StorageFullError."""
     free, needed = free_bytes(path), needed_bytes + MAINTENANCE_FREE_BYTES_MIN

@@ -16,7 +16,7 @@ from etcray.cli import backups
 from etcray.cli.main import app
 from etcray.cli.screen import backups_of
 from etcray.errors import CommandFailedError
-from etcray.history.api import BackupReply
+from etcray.protocol.history import BackupReply
 from etcray_storage.backup import Point
 from etcray_storage.backup.files import Checker, Users, find, path_of
 from etcray_storage.errors import DataDirectoryError

@@ -10,12 +10,12 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-from etcray import authority
 from etcray.cli import tables
 from etcray.gateway import own_certificate
-from etcray.launching import restoring, state_file
-from etcray.spec import ClientTls
-from etcray.tls_files import TlsFileError
+from etcray.launching import restoring
+from etcray.protocol.spec import ClientTls
+from etcray.runtime import authority, state_file
+from etcray.support.tls_files import TlsFileError
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments import running
 from etcray_storage.backup import Point, inventory, writing

@@ -9,8 +9,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from etcray.launching import state_file
 from etcray.launching.recovery import Recovery
+from etcray.runtime import state_file
 from tests.history.local_history import rows_from, serving_history
 from tests.member.local_cluster import LocalCluster
 

@@ -11,7 +11,7 @@ import msgspec
 from google.protobuf.message import Message
 
 from etcray.history.service import HistoryService
-from etcray.spec import BackupPlan
+from etcray.protocol.spec import BackupPlan
 from etcray_storage.backup import Point
 from etcray_storage.backup.files import find, read_backups
 from etcray_storage.backup.restoring import restore_backup

@@ -13,11 +13,12 @@ from typer.testing import CliRunner
 
 from etcray.cli.main import app
 from etcray.errors import OptionsError
-from etcray.launching import restoring, state_file
+from etcray.launching import restoring
 from etcray.launching.launch import launch
 from etcray.launching.options import LaunchOptions, check_options
 from etcray.launching.restoring import BackupMoment, RestoreOptions
-from etcray.spec import ClusterSpec, Timing
+from etcray.protocol.spec import ClusterSpec, Timing
+from etcray.runtime import state_file
 from etcray_storage.backup import Point
 from etcray_storage.backup.files import Users, find
 from etcray_storage.backup.restoring import restore_history

@@ -9,7 +9,7 @@ from unittest import mock
 import hpack
 import pytest
 
-from etcray.gateway.http import http2_frames as frames
+from etcray.protocol import http2_frames as frames
 from etcray_bench.load.connection import CREDIT_RENEWED_BYTES, SHORT_MESSAGE_BYTES_MAX, Call, Connection
 
 MESSAGE = b"\0" + SHORT_MESSAGE_BYTES_MAX.to_bytes(4, "big") + bytes(SHORT_MESSAGE_BYTES_MAX)

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcray.errors import OptionsError
-from etcray.gateway.http import http2_frames as frames
+from etcray.protocol import http2_frames as frames
 from etcray_bench.load import messages
 from etcray_bench.load.connection import Connection
 from etcray_bench.load.keys import KeySpace, Values

@@ -15,13 +15,13 @@ from etcray.cli.config_commands import parse_settings
 from etcray.cli.configuration import variable_of
 from etcray.cli.main import app
 from etcray.errors import OptionsError
-from etcray.launching import state_file
 from etcray.launching.launch import checked
 from etcray.launching.option_table import OPTIONS, UNSET, BackupOptions, options_from, value_of
 from etcray.launching.option_types import SWITCH
 from etcray.launching.options import check_options, in_force, notes
 from etcray.launching.reconfiguring import reconfigured
 from etcray.launching.settings import settings_of
+from etcray.runtime import state_file
 from tests.cli.test_configuration import options
 from tests.tls.test_options import parse
 

@@ -10,8 +10,8 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray.cli.main import app
-from etcray.history.api import BackupReply
-from etcray.status import ClusterStatus, HistoryReport, MemberReport, SupervisorReport
+from etcray.protocol.history import BackupReply
+from etcray.protocol.status import ClusterStatus, HistoryReport, MemberReport, SupervisorReport
 from etcray_storage.types import ClusterId, Index, MemberId, Term
 
 COMMON: dict[str, Any] = {

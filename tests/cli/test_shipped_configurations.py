@@ -8,7 +8,7 @@ import pytest
 from etcray.errors import OptionsError
 from etcray.launching import client_tls, gateways
 from etcray.launching.settings import settings_of
-from etcray.spec import GatewayPlan, ListenAddress
+from etcray.protocol.spec import GatewayPlan, ListenAddress
 from tests.cli.test_configuration import options
 from tests.cli.test_option_table import start
 

@@ -25,8 +25,8 @@ from etcray.client import (
     User,
 )
 from etcray.client.identity import METHOD
-from etcray.history.api import QueryReply, decode_query_request, encode
-from etcray.spec import ClientAuth
+from etcray.protocol.history import QueryReply, decode_query_request, encode
+from etcray.protocol.spec import ClientAuth
 from etcray_bench.etcd import EtcdCluster
 from tests.client.conftest import Maker, bare
 from tests.gateway.serving import ServingGateway

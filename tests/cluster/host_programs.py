@@ -10,8 +10,8 @@ import time
 from typing import Any
 
 from etcray import Client, Cluster
-from etcray.launching import ray_runtime
-from etcray.status import as_json
+from etcray.protocol.status import as_json
+from etcray.runtime import ray_runtime
 
 NAME = "jobs"
 

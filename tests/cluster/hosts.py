@@ -18,7 +18,7 @@ from typing import Final
 
 import pytest
 
-from etcray.launching.processes import descendants, wait_until_gone
+from etcray.support.processes import descendants, wait_until_gone
 from tests.cluster.ray_nodes import FAST_HEALTH_CHECKS
 
 NETWORK: Final = "10.99.0"

@@ -12,8 +12,8 @@ import subprocess
 import sys
 from typing import Any
 
-from etcray.launching.processes import descendants, wait_until_gone
 from etcray.launching.ray_settings import _without_helpers
+from etcray.support.processes import descendants, wait_until_gone
 
 FAST_HEALTH_CHECKS = {
     "RAY_health_check_initial_delay_ms": "0",

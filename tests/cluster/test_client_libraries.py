@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import pytest
 
 from etcray import Client, Cluster
-from etcray.spec import ClientAuth, ClientTls
+from etcray.protocol.spec import ClientAuth, ClientTls
 from tests.gateway.serving import ServingGateway
 from tests.tls.authority import Authority
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from etcray import AsyncClient, Client, Cluster
-from etcray.launching.processes import wait_until_gone
-from etcray.status import ClusterStatus
+from etcray.protocol.status import ClusterStatus
+from etcray.support.processes import wait_until_gone
 from etcray_storage.limits import REQUEST_BYTES_MAX
 from tests.cluster.writers import kill, leader_of, wait_for
 

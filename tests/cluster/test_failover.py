@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from etcray import Client, Cluster
-from etcray.launching.processes import descendants
+from etcray.support.processes import descendants
 from tests.cluster.writers import (
     Writers,
     is_gone,

@@ -6,18 +6,12 @@ import socket
 
 import pytest
 
-from etcray.launching.gateways import (
-    GATEWAYS_MAX,
-    compose_gateways,
-    gateways_on,
-    parse_client_urls,
-    parse_listen,
-    plan_gateways,
-)
-from etcray.launching.own_address import outer_address
-from etcray.launching.placement import choose_node
-from etcray.spec import NodePin, client_urls
-from etcray.status import ClusterStatus, GatewayReport, SupervisorReport, nearest_first
+from etcray.launching.gateways import compose_gateways, parse_client_urls, parse_listen, plan_gateways
+from etcray.protocol.spec import NodePin, client_urls
+from etcray.protocol.status import ClusterStatus, GatewayReport, SupervisorReport, nearest_first
+from etcray.supervisor.gateway_plan import GATEWAYS_MAX, gateways_on
+from etcray.supervisor.placement import choose_node
+from etcray.support.own_address import outer_address
 from etcray_storage.types import ClusterId, MemberId
 
 A, B, C = (NodePin(hostname=name, address=f"10.0.0.{n}") for n, name in enumerate("abc", 1))
@@ -101,7 +95,7 @@ def test_clients_are_told_what_a_person_chose() -> None:
 
 
 def test_to_advertise_its_own_address_is_no_other_way_to_a_gateway() -> None:
-    """Then members that share it may have ports of their own; see `gateway.doors`."""
+    """Then members that share it may have ports of their own; see `gateway.member_ports`."""
     (own,), _ = plan_gateways(1, "localhost", 2379, parse_client_urls("http://localhost:2379"), None, ())
     assert (own.advertised, own.endpoint) == ("", "localhost:2379")
     (forwarded,), _ = plan_gateways(1, "localhost", 2379, parse_client_urls("http://localhost:80"), None, ())

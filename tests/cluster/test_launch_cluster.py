@@ -16,7 +16,7 @@ import pytest
 
 from etcray import Cluster
 from etcray.client import Client
-from etcray.launching.processes import process_lives, wait_until_gone
+from etcray.support.processes import process_lives, wait_until_gone
 
 pytestmark = [pytest.mark.cluster, pytest.mark.filterwarnings("default")]
 

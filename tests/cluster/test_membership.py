@@ -14,7 +14,7 @@ import pytest
 from etcray import Cluster
 from etcray.cluster import Teller
 from etcray.errors import MembershipError
-from etcray.status import ClusterStatus, MemberReport
+from etcray.protocol.status import ClusterStatus, MemberReport
 from tests.cluster.test_cli_sql import run
 from tests.cluster.writers import Writers, kill, leader_of, wait_for
 from tests.etcd_tools import Etcdctl, require_release

@@ -17,9 +17,10 @@ from ray.exceptions import ActorDiedError, RayTaskError
 
 from etcray import Cluster
 from etcray.errors import RayError
-from etcray.launching import idle_agent, ray_connection, ray_runtime
-from etcray.launching.processes import descendants
+from etcray.launching import idle_agent, ray_connection
 from etcray.launching.ray_connection import RaySession
+from etcray.runtime import ray_runtime
+from etcray.support.processes import descendants
 
 
 class SlowRay:

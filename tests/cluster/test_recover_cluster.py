@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from etcray import Cluster
-from etcray.launching import state_file
+from etcray.runtime import state_file
 from tests.cluster.writers import wait_for
 from tests.member.local_cluster import LocalCluster
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcray import Cluster
-from etcray.status import ClusterStatus
+from etcray.protocol.status import ClusterStatus
 
 pytestmark = pytest.mark.cluster
 

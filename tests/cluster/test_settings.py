@@ -16,8 +16,8 @@ from etcray import Client, Cluster
 from etcray.cli.main import app
 from etcray.client import EtcrayError
 from etcray.errors import OptionsError
-from etcray.launching import state_file
 from etcray.launching.gateways import free_ports
+from etcray.runtime import state_file
 from tests.history.test_cluster_history import until
 
 pytestmark = pytest.mark.cluster

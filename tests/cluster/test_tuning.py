@@ -10,11 +10,10 @@ import pytest
 
 from etcray.cli.screen import deviations
 from etcray.errors import OptionsError
-from etcray.launching import state_file
 from etcray.launching.option_table import OPTIONS
 from etcray.launching.options import LaunchOptions, check_options, timed
-from etcray.spec import ClusterSpec, Timing, compose_members, derive_cluster_id
-from etcray.tuning import (
+from etcray.protocol.spec import ClusterSpec, Timing, compose_members, derive_cluster_id
+from etcray.protocol.tuning import (
     DEFAULT_TUNING,
     KNOBS,
     WRITTEN_WARNING,
@@ -24,6 +23,7 @@ from etcray.tuning import (
     tuned,
     unused_choices,
 )
+from etcray.runtime import state_file
 from etcray_storage.errors import DataDirectoryError
 
 

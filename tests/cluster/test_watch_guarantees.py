@@ -15,7 +15,7 @@ import pytest
 
 from etcray import Cluster
 from etcray.client import AsyncClient, AsyncWatch, NotAnsweredError, UnavailableError
-from etcray.status import ActorReport
+from etcray.protocol.status import ActorReport
 from etcray_bench.etcd import stands_still
 from etcray_storage.proto.kv_pb2 import Event
 from etcray_storage.proto.rpc_pb2 import WatchCreateRequest

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from etcray import Cluster
-from etcray.status import as_json
-from etcray.tuning import Durability
+from etcray.protocol.status import as_json
+from etcray.protocol.tuning import Durability
 from tests.cluster.writers import Writers, kill, kill_all, leader_of, wait_for
 
 pytestmark = pytest.mark.cluster

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from etcray import Client, Cluster
 from etcray.client import NotAnsweredError, UnavailableError
-from etcray.status import ActorReport, ClusterStatus, MemberReport
+from etcray.protocol.status import ActorReport, ClusterStatus, MemberReport
 
 WAIT_SECONDS = 60.0
 PAUSE_SECONDS = 0.01

@@ -28,9 +28,9 @@ import msgspec
 from etcray import Cluster
 from etcray.launching.launch import history_class
 from etcray.launching.options import LaunchOptions
-from etcray.member import api
-from etcray.member.waiters import run
-from etcray.spec import RAY_NAMESPACE, member_actor_name
+from etcray.protocol import member as api
+from etcray.protocol.spec import RAY_NAMESPACE, member_actor_name
+from etcray.support.waiters import run
 from etcray_bench.systems.hosted import answer_lines, own_stdout, say
 from etcray_storage.commands import ReadKind
 from etcray_storage.proto import rpc_pb2 as rpc

@@ -23,7 +23,7 @@ import msgspec
 from etcray.gateway.actor import GatewayActor
 from etcray.member import opened
 from etcray.member.actor import MemberActor
-from etcray.spec import ClusterSpec
+from etcray.protocol.spec import ClusterSpec
 from tests.consistency.fault_files import (
     ENTRIES_KEPT,
     FAULTS_VARIABLE,

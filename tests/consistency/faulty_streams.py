@@ -11,9 +11,10 @@ from pathlib import Path
 from typing import Any
 
 from etcray.member.peer_links import PeerLinks, PeerSender
+from etcray.protocol.methods import Kind
 from etcray.transport.calls import AsyncCallLink
-from etcray.transport.gateway_stream import AsyncDirectLink
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.transport.direct.async_link import AsyncDirectLink
+from etcray.transport.link import MemberUnreachableError
 from tests.consistency.fault_files import (
     cut_file,
     gateway_place,

@@ -11,7 +11,7 @@ import pytest
 
 import etcray.gateway.console
 from etcray import Client
-from etcray.spec import ClientTls
+from etcray.protocol.spec import ClientTls
 from tests.console.browser import Browser
 from tests.gateway.serving import ServingGateway
 from tests.metrics.served_cluster import ServedCluster

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import msgspec
 
-from etcray.spec import Timing
+from etcray.protocol.spec import Timing
 from tests.crash_images.check import Broken, Promised, open_and_judge, write_image
 from tests.crash_images.disk import Disk, Image
 from tests.crash_images.journal import Operation, build_recorder, read_journal

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from etcray.member.recovery import recover
-from etcray.spec import ClusterSpec
+from etcray.protocol.spec import ClusterSpec
 from etcray_storage.data_directory import DataDirectory
 from etcray_storage.errors import OperatingError
 from etcray_storage.types import Index

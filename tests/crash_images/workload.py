@@ -15,12 +15,12 @@ from typing import Any, Final
 
 import msgspec
 
-from etcray.member.envelope import decode_envelope
 from etcray.member.member import Member
+from etcray.protocol.envelope import decode_envelope
+from etcray.protocol.methods import Kind
+from etcray.protocol.spec import Upkeep
 from etcray.raft.messages import AppendResponse, VoteRequest, VoteResponse
-from etcray.spec import Upkeep
 from etcray.transport.calls import envelope_in_reply, envelope_in_request
-from etcray.transport.link import Kind
 from etcray_storage.commands import Batch, CommandKind, ReadKind
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.proto.rpc_pb2 import (

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar
 
-from etcray.spec import TXN_OPS_MAX
+from etcray.protocol.spec import TXN_OPS_MAX
 from etcray_storage.limits import GRPC_RECEIVE_BYTES_MAX, REQUEST_BYTES_MAX
 from etcray_storage.proto.rpc_pb2 import (
     CompactionRequest,

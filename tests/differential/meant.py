@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Final
 
-from etcray.spec import TXN_OPS_MAX
+from etcray.protocol.spec import TXN_OPS_MAX
 from etcray_storage import errors
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.mvcc.key_index import UNBOUNDED

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from etcray import Cluster
-from etcray.spec import ClientAuth
+from etcray.protocol.spec import ClientAuth
 from etcray_bench.etcd import EtcdCluster
 from tests.differential.calls import Side
 from tests.etcd_tools import etcd_program

@@ -7,14 +7,14 @@ import threading
 import time
 from collections.abc import Awaitable, Sequence
 
-from etcray.member import api
 from etcray.member.event_ring import NO_EVENTS, EventRing, columns_of
 from etcray.member.history import read_history
 from etcray.member.reconfiguration import LeaderView, objection
 from etcray.member.renewals import renewal_errors
 from etcray.member.token_table import TokenTable
-from etcray.member.waiters import run
-from etcray.transport.link import Kind
+from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
+from etcray.support.waiters import run
 from etcray_storage import commands
 from etcray_storage.commands import ReadKind
 from etcray_storage.engine import Engine

@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from etcray.gateway.server import GatewayServer
-from etcray.spec import ClientTls
+from etcray.protocol.spec import ClientTls
 from etcray_storage.types import ClusterId
 from tests.gateway.local_member import CLUSTER_ID, MEMBER_ID, LocalMember
 from tests.loop_thread import LoopThread

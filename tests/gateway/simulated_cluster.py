@@ -13,7 +13,7 @@ from collections.abc import Callable
 from etcray.gateway.dispatch.delivery import Delivery, Lane, Send
 from etcray.gateway.dispatch.proposals import Proposals, Settled
 from etcray.gateway.dispatch.reads import Reads
-from etcray.member import api
+from etcray.protocol import member as api
 from etcray_storage.commands import BatchAnswer, CommandKind, ReadKind
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.types import NOBODY, MemberId, Term

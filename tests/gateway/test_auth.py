@@ -15,7 +15,7 @@ import grpc
 import pytest
 
 from etcray.gateway.auth import limits
-from etcray.spec import ClientAuth
+from etcray.protocol.spec import ClientAuth
 from etcray_storage.proto import auth_pb2
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.gateway.grpc_calls import KV, call, refusal

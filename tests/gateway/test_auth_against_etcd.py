@@ -16,7 +16,7 @@ import grpc
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
-from etcray.spec import ClientAuth
+from etcray.protocol.spec import ClientAuth
 from etcray_bench.etcd import EtcdCluster
 from etcray_storage.proto import auth_pb2
 from etcray_storage.proto import rpc_pb2 as rpc

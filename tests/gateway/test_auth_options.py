@@ -12,7 +12,7 @@ from etcray.cli.main import app
 from etcray.cli.up_options import launch_options
 from etcray.errors import OptionsError
 from etcray.launching.client_auth import ClientAuthOptions, chosen, notes, settings
-from etcray.spec import DEFAULT_AUTH, ClientAuth, ClusterSpec
+from etcray.protocol.spec import DEFAULT_AUTH, ClientAuth, ClusterSpec
 from etcray_storage.types import ClusterId
 
 

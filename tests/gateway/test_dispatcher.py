@@ -12,7 +12,7 @@ import pytest
 import uvloop
 
 from etcray.gateway.dispatch.dispatcher import Dispatcher
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.errors import EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc

@@ -10,7 +10,7 @@ import socket
 import pytest
 
 from etcray.gateway.http.listener import HttpServer
-from etcray.member import api
+from etcray.protocol import member as api
 from etcray_storage import limits
 from etcray_storage.errors import ListenError
 from etcray_storage.proto import rpc_pb2 as rpc

@@ -10,7 +10,8 @@ from httpunk._httpunk import H2FrameGoAway, H2FrameHeaders, H2FrameRstStream, H2
 
 from etcray.gateway.http.header_compression import LIST_BYTES_MAX
 from etcray.gateway.http.http2 import BLOCK_BYTES_MAX, BLOCK_FRAMES_MAX, WINDOW_CHANGES_MAX
-from etcray.gateway.http.http2_frames import (
+from etcray.gateway.http.http2_streams import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES
+from etcray.protocol.http2_frames import (
     COMPRESSION_ERROR,
     ENHANCE_YOUR_CALM,
     FLOW_CONTROL_ERROR,
@@ -19,7 +20,6 @@ from etcray.gateway.http.http2_frames import (
     PROTOCOL_ERROR,
     STREAM_CLOSED,
 )
-from etcray.gateway.http.http2_streams import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES
 from etcray_storage import limits
 from etcray_storage.errors import Code
 from etcray_storage.proto import rpc_pb2 as rpc

@@ -10,7 +10,6 @@ from typing import NamedTuple
 import hpack
 import pytest
 
-from etcray.gateway.http import http2_frames as frames
 from etcray.gateway.http.http2 import WINDOW_CHANGES_MAX, Application, Http2
 from etcray.gateway.http.http2_streams import (
     CONNECTION_WINDOW_BYTES,
@@ -20,6 +19,7 @@ from etcray.gateway.http.http2_streams import (
     Stream,
 )
 from etcray.gateway.http.peer import Peer
+from etcray.protocol import http2_frames as frames
 from tests.gateway.raw_http2 import header_block
 from tests.gateway.test_http2 import HEAD, setting
 

@@ -11,7 +11,7 @@ from etcray.gateway.dispatch.keep_alives import (
     KEEP_ALIVES_PENDING_MAX,
     KeepAlives,
 )
-from etcray.member import api
+from etcray.protocol import member as api
 from etcray_storage.errors import EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.types import NOBODY, MemberId, Term

@@ -12,7 +12,7 @@ from typing import Any
 import grpc
 import pytest
 
-from etcray.gateway.services.waiting_line import LOCK_LEASE_SECONDS
+from etcray.gateway.services.lock_queue import LOCK_LEASE_SECONDS
 from etcray_storage.proto import kv_pb2 as kv
 from etcray_storage.proto import lock_pb2 as lock
 from etcray_storage.proto import rpc_pb2 as rpc

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from etcray.gateway.services.client_urls import deal, front_of
-from etcray.member import api
+from etcray.protocol import member as api
 from etcray_storage.commands import CommandKind, MemberPublish, encode_member_command
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.types import NOBODY, MemberId

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from etcray.gateway.dispatch.delivery import REQUEST_SECONDS, RESEND_SECONDS, SILENCE_SECONDS, Lane
 from etcray.gateway.dispatch.gathering import FURTHER_COMMANDS_MIN
-from etcray.tuning import BATCH_BYTES_MAX, BATCHES_IN_FLIGHT_MAX
+from etcray.protocol.tuning import BATCH_BYTES_MAX, BATCHES_IN_FLIGHT_MAX
 from etcray_storage import commands, limits
 from etcray_storage.commands import CommandKind
 from etcray_storage.errors import Code, EtcdError

@@ -18,7 +18,7 @@ from etcray.gateway.dispatch.delivery import (
 )
 from etcray.gateway.dispatch.gathering import HOLD_SECONDS_MAX
 from etcray.gateway.dispatch.reads import ANSWER_BYTES, Reads
-from etcray.member import api
+from etcray.protocol import member as api
 from etcray_storage import limits
 from etcray_storage.commands import ReadKind
 from etcray_storage.errors import EtcdError

@@ -14,7 +14,7 @@ from httpunk._httpunk import H2FrameRstStream
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.direct_stream import Conversation, Responses
 from etcray.gateway.grpc.unary_call import Responder
-from etcray.gateway.http.http2_frames import FLOW_CONTROL_ERROR, WINDOW_UPDATE
+from etcray.protocol.http2_frames import FLOW_CONTROL_ERROR, WINDOW_UPDATE
 from etcray_storage import limits
 from etcray_storage.errors import Code, EtcdError
 from tests.gateway.grpc_calls import refusal

@@ -18,7 +18,7 @@ import pytest
 from etcray.errors import OptionsError
 from etcray.gateway.auth.json_web_tokens import JsonWebTokens, web_tokens
 from etcray.gateway.auth.simple_tokens import Claim, make_token, read_token
-from etcray.spec import ClientAuth
+from etcray.protocol.spec import ClientAuth
 from etcray_bench.etcd import EtcdCluster
 from tests.etcd_tools import require_etcd
 from tests.gateway.json_calls import post

@@ -14,14 +14,20 @@ import msgspec
 import pyarrow as pa
 
 from etcray.gateway.sql import HistoryUnreachableError
-from etcray.history.api import QueryReply, QueryRequest, decode_query_request, decode_requests_note, encode
 from etcray.history.following import Following
 from etcray.history.links import MemberLinks
 from etcray.history.service import HistoryService
-from etcray.member import api
 from etcray.member.member import Member
-from etcray.spec import BackupPlan, HistorySpec
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.protocol import member as api
+from etcray.protocol.history import (
+    QueryReply,
+    QueryRequest,
+    decode_query_request,
+    decode_requests_note,
+    encode,
+)
+from etcray.protocol.spec import BackupPlan, HistorySpec
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.errors import EtcdError
 from etcray_storage.history.retention import Retention

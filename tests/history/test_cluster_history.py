@@ -18,7 +18,7 @@ import pytest
 from etcray import Client, Cluster
 from etcray.client.errors import UnavailableError
 from etcray.launching.options import LaunchOptions
-from etcray.status import HistoryReport
+from etcray.protocol.status import HistoryReport
 
 pytestmark = pytest.mark.cluster
 

@@ -7,10 +7,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from etcray.member import api
 from etcray.member.member import Member
 from etcray.member.row_feed import CopyProgress
-from etcray.spec import HistorySpec, Timing
+from etcray.protocol import member as api
+from etcray.protocol.spec import HistorySpec, Timing
 from etcray_storage.limits import HISTORY_UNREAD_SECONDS_MAX
 from etcray_storage.mvcc.space import NOTHING_UNREAD
 from etcray_storage.types import MemberId

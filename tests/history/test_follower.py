@@ -11,7 +11,7 @@ from etcray.history.follower import (
     Follower,
     Step,
 )
-from etcray.member.api import HistoryRowsReply, Outcome
+from etcray.protocol.member import HistoryRowsReply, Outcome
 from etcray_storage.types import NOBODY, MemberId, Term
 
 A, B, C = MemberId(1), MemberId(2), MemberId(3)

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from etcray.history import following as module
-from etcray.spec import ClusterSpec, HistorySpec, Timing
+from etcray.protocol.spec import ClusterSpec, HistorySpec, Timing
 from etcray_storage.errors import StorageFullError
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore

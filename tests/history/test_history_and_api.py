@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from etcray.history.service import HistoryService
-from etcray.member.api import Outcome, ReadReply, ReadRequest, encode
+from etcray.protocol.member import Outcome, ReadReply, ReadRequest, encode
 from etcray_storage.commands import Batch, CommandKind, ReadKind
 from etcray_storage.errors import COMPACTED
 from etcray_storage.proto.rpc_pb2 import (

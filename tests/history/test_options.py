@@ -8,10 +8,11 @@ import msgspec
 import pytest
 
 from etcray.errors import OptionsError
-from etcray.launching import state_file
 from etcray.launching.history_options import compose_history, with_history
 from etcray.launching.options import LaunchOptions
-from etcray.quantities import (
+from etcray.protocol.spec import ClusterSpec, HistorySpec, compose_members, derive_cluster_id
+from etcray.runtime import state_file
+from etcray.support.quantities import (
     OFF,
     Limit,
     parse_bytes,
@@ -21,7 +22,6 @@ from etcray.quantities import (
     show_bytes,
     show_seconds,
 )
-from etcray.spec import ClusterSpec, HistorySpec, compose_members, derive_cluster_id
 
 
 def spec_in(directory: Path) -> ClusterSpec:

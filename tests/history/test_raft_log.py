@@ -12,8 +12,9 @@ import pytest
 from etcray.history import member_logs
 from etcray.history.member_logs import LogFetch
 from etcray.member.log_reads import log_entries
-from etcray.spec import Upkeep
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.protocol.methods import Kind
+from etcray.protocol.spec import Upkeep
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.history.messages import LogRange
 from etcray_storage.log import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS, table
 from etcray_storage.log.columns import entry_row

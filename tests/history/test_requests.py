@@ -13,8 +13,8 @@ from etcray.client import Client
 from etcray.gateway import request_notes
 from etcray.gateway.audit import Answered
 from etcray.gateway.request_notes import KEY_BYTES_MAX, RequestNotes
-from etcray.history.api import RequestsNote
 from etcray.history.service import HistoryService
+from etcray.protocol.history import RequestsNote
 from etcray_storage.errors import Code
 from etcray_storage.history.requests import REQUESTS, RequestLog
 from etcray_storage.history.rows import REQUESTS_SCHEMA

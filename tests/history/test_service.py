@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from etcray.history.api import QueryReply, QueryRequest
 from etcray.history.service import HistoryService
+from etcray.protocol.history import QueryReply, QueryRequest
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.history.pool import QueryPool
 from tests.history.endless import ENDLESS

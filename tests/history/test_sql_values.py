@@ -25,7 +25,7 @@ from pyarrow import parquet
 from etcray.cli import tables
 from etcray.cli.sql import summary
 from etcray.client.sql import SqlResult
-from etcray.history.api import QueryReply
+from etcray.protocol.history import QueryReply
 from etcray.sql.json_answers import json_answer
 from etcray.sql.values import text_of, unique_names
 from etcray_storage.history.store import HistoryStore

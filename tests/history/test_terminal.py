@@ -12,7 +12,7 @@ import pyarrow as pa
 import pytest
 
 from etcray.cli import output, tables
-from etcray.terminal import harmless, say
+from etcray.support.terminal import harmless, say
 
 HOSTILE = "\x1b]0;title\x07\x1b[2J\x9b1mé\r"
 

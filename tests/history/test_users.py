@@ -16,7 +16,7 @@ from etcray.client import Client
 from etcray.client.errors import EtcrayError
 from etcray.gateway.audit import Answered
 from etcray.history.service import HistoryService
-from etcray.spec import ClientAuth
+from etcray.protocol.spec import ClientAuth
 from etcray.transport.calls import AsyncCallLink
 from etcray.transport.memory import MemoryAddress
 from etcray_storage.errors import Code

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcray.launching.processes import descendants
+from etcray.support.processes import descendants
 from etcray_bench.experiments.measuring import measure_load
 from etcray_bench.systems.etcray_system import EtcraySystem
 from etcray_bench.systems.spec import SystemSpec

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from etcray import event_log
-from etcray.event_log import EventLog, beside
-from etcray.log_files import parse
+from etcray.support import event_log
+from etcray.support.event_log import EventLog, beside
+from etcray.support.log_files import parse
 
 
 def written(path: Path) -> list[dict[str, object]]:

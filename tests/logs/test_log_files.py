@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcray import event_log
-from etcray.event_log import EventLog
-from etcray.log_files import EventLogReader, Places, in_order, parse
+from etcray.support import event_log
+from etcray.support.event_log import EventLog
+from etcray.support.log_files import EventLogReader, Places, in_order, parse
 
 
 @pytest.fixture(autouse=True)

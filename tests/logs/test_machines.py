@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from etcray.launching.processes import descendants
+from etcray.support.processes import descendants
 from tests.cluster.hosts import Hosts
 from tests.cluster.writers import wait_for
 

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from etcray.log_files import Event, EventLogReader, in_order
-from etcray.member.api import SLOW_CALL_SECONDS
 from etcray.member.event_notes import EventNotes
-from etcray.spec import Timing
+from etcray.protocol.member import SLOW_CALL_SECONDS
+from etcray.protocol.spec import Timing
+from etcray.support.log_files import Event, EventLogReader, in_order
 from etcray_storage.limits import DISK_FREE_LOW_BYTES
 from etcray_storage.proto.rpc_pb2 import NOSPACE
 from tests.member.local_cluster import LocalCluster, wait_for

@@ -16,7 +16,7 @@ from etcray.gateway.http import listener
 from etcray.gateway.http.listener import HttpServer, Traffic
 from etcray.gateway.http.tls import NOT_TLS
 from etcray.gateway.refusals import REFUSALS_SECONDS, Refusals
-from etcray.spec import ClientTls
+from etcray.protocol.spec import ClientTls
 from etcray_storage.errors import Code
 from tests.gateway.serving import ServingGateway
 from tests.tls.authority import Authority

@@ -11,7 +11,7 @@ import pytest
 
 from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.gateway.dispatch.slow_requests import SLOW_REQUEST_SECONDS, Oldest, look
-from etcray.member import api
+from etcray.protocol import member as api
 from etcray_storage.commands import OWN, CommandKind, ReadKind, command_by, read_by
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest
 from tests.gateway.local_member import MEMBER_ID, LocalMember

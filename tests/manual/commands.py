@@ -13,7 +13,7 @@ from etcray.cli import etcd_flags
 from etcray.cli.configuration import CONFIG_FILE, PREFIXES, variable_of
 from etcray.cli.main import app
 from etcray.launching.option_table import OPTIONS
-from etcray.tuning import DEFAULT_TUNING, KNOBS
+from etcray.protocol.tuning import DEFAULT_TUNING, KNOBS
 from tests.manual.markdown import anchor, code, line, table
 
 COMMON_COMMANDS_MIN = 8

@@ -19,9 +19,9 @@ from etcray.gateway.metrics.of_member import add_member
 from etcray.gateway.metrics.text import Page
 from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.server import GatewayServer
-from etcray.gateway.status import GatewayCounters
-from etcray.history.api import HistoryStatus
-from etcray.member.api import MemberStatus
+from etcray.protocol.gateway import GatewayCounters
+from etcray.protocol.history import HistoryStatus
+from etcray.protocol.member import MemberStatus
 from tests.manual.markdown import code, line, table
 from tests.metrics.reading import read_page
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from etcray.member.api import KeepAliveReply, ReadReply, WatchEvents
 from etcray.member.member import Member
-from etcray.member.waiters import run
+from etcray.protocol.member import KeepAliveReply, ReadReply, WatchEvents
+from etcray.support.waiters import run
 
 
 class BlockingMember(Member):

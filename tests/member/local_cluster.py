@@ -10,9 +10,9 @@ from typing import TypeVar
 
 import msgspec
 
-from etcray.member.api import Outcome, ProposeReply, ReadReply, ReadRequest, encode
 from etcray.member.opened import OpenMember
-from etcray.spec import (
+from etcray.protocol.member import Outcome, ProposeReply, ReadReply, ReadRequest, encode
+from etcray.protocol.spec import (
     NO_UPKEEP,
     ClusterSpec,
     Founder,
@@ -134,7 +134,7 @@ class LocalCluster:
 
     def start(self, member_id: MemberId) -> None:
         name = next(member.name for member in self.spec.members if member.id == member_id)
-        member = BlockingMember(self.spec, name, measure_room=lambda _: self.room.get(member_id, 1 << 40))
+        member = BlockingMember(self.spec, name, measure_free=lambda _: self.room.get(member_id, 1 << 40))
         member.open()
         self.board.members[member_id] = member
         self.introduce()

@@ -18,9 +18,12 @@ from socket import gethostname
 
 import msgspec
 
-from etcray.member import api, opened
-from etcray.spec import ClusterSpec, MemberSpec, decode_spec, encode_spec
-from etcray.transport.addresses import MemberUnreachableError, StreamAddress, socket_path
+from etcray.member import opened
+from etcray.protocol import member as api
+from etcray.protocol.member import StreamAddress
+from etcray.protocol.spec import ClusterSpec, MemberSpec, decode_spec, encode_spec
+from etcray.transport.direct.sockets import socket_path
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import OperatingError
 from tests.member.called import BlockingMember
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcray.member.opened import OpenMember
-from etcray.spec import Upkeep
+from etcray.protocol.spec import Upkeep
 from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.errors import CORRUPT as CORRUPT_ERROR
 from etcray_storage.errors import NO_SPACE

@@ -9,7 +9,7 @@ import pytest
 
 from etcray.member import applier as applier_module
 from etcray.member.applier import EVENTS_FIRST_MAX, Applier
-from etcray.member.waiters import Waiter
+from etcray.support.waiters import Waiter
 from etcray_storage.commands import Batch, Payload, encode_batch, encode_payload
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.types import Entry, EntryKind, Index, Term

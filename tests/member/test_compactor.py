@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from etcray.member.compactor import Compactor
-from etcray.spec import Upkeep
+from etcray.protocol.spec import Upkeep
 from tests.member.local_cluster import LocalCluster, wait_for
 
 HOUR = 3600.0

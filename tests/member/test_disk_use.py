@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 
 from etcray.member.disk_use import measure
-from etcray.spec import BackupPlan, HistorySpec, Timing
+from etcray.protocol.spec import BackupPlan, HistorySpec, Timing
 from etcray_storage.limits import MIB
 from tests.member.local_cluster import make_spec
 from tests.storage.small_disk import small_disk

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from etcray.member.applier import Applier
 from etcray.member.driver import Driver
-from etcray.member.fence import Fence, Wellbeing
+from etcray.member.fence import Fence, SelfReport
 from etcray.member.peers import Peer, Peers
 from etcray.raft.config import RaftConfig
 from etcray.raft.messages import AppendRequest, AppendResponse, Message, VoteRequest, VoteResponse
@@ -113,7 +113,7 @@ class Bench:
             lambda *_: None,
             streams.mutex,
         )
-        fence = Fence(ClusterId(1), ME, Incarnation(1), lambda _: False, lambda: Wellbeing(Index(0), 0, 0))
+        fence = Fence(ClusterId(1), ME, Incarnation(1), lambda _: False, lambda: SelfReport(Index(0), 0, 0))
         self.peers = Peers(fence, lambda _: None, lambda _: None, no_failure, streams)
         self.peers.connect(OTHER)
         self.driver.begin(self.peers)

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from etcray.member import api
-from etcray.member.api import Outcome
-from etcray.spec import Timing
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.protocol import member as api
+from etcray.protocol.member import Outcome
+from etcray.protocol.spec import Timing
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import Batch, encode_batch
 from etcray_storage.disk_space import MAINTENANCE_FREE_BYTES_MIN
 from etcray_storage.errors import NO_SPACE

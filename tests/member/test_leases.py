@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from etcray.member.actor import calm_collector
-from etcray.member.api import KeepAliveReply, KeepAliveRequest, Outcome, ReadReply, ReadRequest, encode
 from etcray.member.leases import LEASE_ROUND_SECONDS
 from etcray.member.lessor import LEASE_CHECKPOINT_SECONDS_MIN
 from etcray.member.member import Member
 from etcray.member.opened import OpenMember
+from etcray.protocol.member import KeepAliveReply, KeepAliveRequest, Outcome, ReadReply, ReadRequest, encode
+from etcray.protocol.spec import Timing
 from etcray.raft.errors import NotLeaderError
-from etcray.spec import Timing
 from etcray_storage.commands import Batch, CommandKind, ReadKind
 from etcray_storage.proto.rpc_pb2 import (
     LeaseGrantRequest,

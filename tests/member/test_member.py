@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from etcray.member.api import Outcome, ProposeReply, ReadReply, ReadRequest, decode_read_reply, encode
-from etcray.spec import Timing
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.protocol.member import Outcome, ProposeReply, ReadReply, ReadRequest, decode_read_reply, encode
+from etcray.protocol.methods import Kind
+from etcray.protocol.spec import Timing
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage import limits
 from etcray_storage.commands import ReadKind, encode_batch
 from etcray_storage.proto.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse

@@ -13,8 +13,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from etcray.member.api import Outcome, TransferRequest, encode
-from etcray.spec import Timing
+from etcray.protocol.member import Outcome, TransferRequest, encode
+from etcray.protocol.spec import Timing
 from etcray_storage.commands import CommandKind, MemberAdd, MemberPromote, MemberRemove, encode_batch
 from etcray_storage.errors import (
     BAD_LEADER_TRANSFEREE,

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from etcray.member.opened import EXIT_FATAL
-from etcray.spec import Timing
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.protocol.spec import Timing
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import Batch, encode_batch
 from etcray_storage.errors import QuarantinedError, StorageBusyError
 from tests.member.local_cluster import LocalCluster, make_spec, put_batch

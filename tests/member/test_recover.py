@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from etcray.errors import ClusterRunningError, OptionsError
-from etcray.launching import state_file
 from etcray.launching.recovery import Recovery
-from etcray.spec import ClusterSpec
+from etcray.protocol.spec import ClusterSpec
+from etcray.runtime import state_file
 from etcray_storage import data_directory, recover
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.types import MemberId

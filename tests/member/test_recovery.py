@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from etcray.spec import Timing
+from etcray.protocol.spec import Timing
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.log import Log, Record
 from etcray_storage.types import NOBODY, Entry, EntryKind, HardState, Index

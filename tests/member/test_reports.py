@@ -8,8 +8,8 @@ from typing import NamedTuple
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from etcray.member.envelope import NO_HASH
 from etcray.member.reports import STATE_HASHES_MAX, STATE_REPORTS_MAX, PeerReports, StateHashes
+from etcray.protocol.envelope import NO_HASH
 from etcray_storage.types import NOBODY, Index, MemberId
 
 LEADER, SECOND, THIRD, FOURTH, FIFTH = (MemberId(number) for number in range(1, 6))
@@ -86,8 +86,8 @@ def test_what_is_not_known_is_never_compared() -> None:
 def test_what_a_member_says_of_its_room_is_its_newest_word_and_counts_for_a_while() -> None:
     _, reports = leader_at(1)
     assert reports.free_bytes(SECOND, since=0.0) is None
-    reports.heard_room(SECOND, 7, now=10.0)
-    reports.heard_room(SECOND, 5, now=11.0)
+    reports.heard_free_bytes(SECOND, 7, now=10.0)
+    reports.heard_free_bytes(SECOND, 5, now=11.0)
     assert reports.free_bytes(SECOND, since=11.0) == 5
     assert reports.free_bytes(SECOND, since=11.5) is None
     reports.forget(SECOND)

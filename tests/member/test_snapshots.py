@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from etcray.member.envelope import SnapshotChunk, decode_snapshot_chunk_reply, encode
 from etcray.member.opened import OpenMember
 from etcray.member.snapshots import REFUSED
+from etcray.protocol.envelope import SnapshotChunk, decode_snapshot_chunk_reply, encode
 from etcray_storage.commands import Payload, encode_batch, encode_payload
 from etcray_storage.types import MemberId, SnapshotMeta
 from tests.member.local_cluster import WAIT_SECONDS, LocalCluster, put_batch, wait_for

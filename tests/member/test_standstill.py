@@ -18,7 +18,7 @@ from etcray.member.lessor import Lessor
 from etcray.raft.ready import Role
 from etcray.supervisor.membership import SILENT_SECONDS
 from etcray.supervisor.supervision import Supervision
-from etcray.tick_clock import TickClock
+from etcray.support.tick_clock import TickClock
 from tests.raft.cluster import ELECTION_S, HEARTBEAT_S, Cluster
 
 TICK = 0.1

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from etcray.member.api import Outcome, ReadReply, ReadRequest, encode
+from etcray.protocol.member import Outcome, ReadReply, ReadRequest, encode
 from etcray_storage.commands import (
     AuthEnable,
     Batch,

@@ -15,8 +15,8 @@ import pytest
 
 from etcray.gateway.watch.hub import WatchHub
 from etcray.gateway.watch.stream import WatchStream
-from etcray.member import api
 from etcray.member.member import Member
+from etcray.protocol import member as api
 from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.proto.kv_pb2 import Event
 from etcray_storage.proto.rpc_pb2 import CompactionRequest, WatchCreateRequest, WatchResponse

@@ -14,12 +14,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from etcray.member.api import Outcome
-from etcray.member.envelope import Envelope
-from etcray.member.fence import Fence, Wellbeing
+from etcray.member.fence import Fence, SelfReport
 from etcray.member.opened import EXIT_FATAL
-from etcray.spec import ClusterSpec, Timing
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.protocol.envelope import Envelope
+from etcray.protocol.member import Outcome
+from etcray.protocol.spec import ClusterSpec, Timing
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import (
     Batch,
     CommandKind,
@@ -163,7 +163,7 @@ def test_a_process_whose_directory_was_replaced_ends_without_an_answer(tmp_path:
 
 def test_an_earlier_incarnation_is_not_heard_once_a_later_one_has_spoken() -> None:
     cluster, here, there = ClusterId(1), MemberId(2), MemberId(3)
-    fence = Fence(cluster, here, Incarnation(1), lambda _: False, lambda: Wellbeing(Index(0), 0, 0))
+    fence = Fence(cluster, here, Incarnation(1), lambda _: False, lambda: SelfReport(Index(0), 0, 0))
 
     def letter(incarnation: int) -> Envelope:
         return Envelope(cluster, there, Incarnation(incarnation), here, [])
@@ -178,7 +178,7 @@ def test_an_earlier_incarnation_is_not_heard_once_a_later_one_has_spoken() -> No
 def test_only_letters_of_this_cluster_to_this_member_from_who_was_not_removed_are_heard() -> None:
     cluster, here, there, removed = ClusterId(1), MemberId(2), MemberId(3), MemberId(4)
     fence = Fence(
-        cluster, here, Incarnation(1), lambda member: member == removed, lambda: Wellbeing(Index(0), 0, 0)
+        cluster, here, Incarnation(1), lambda member: member == removed, lambda: SelfReport(Index(0), 0, 0)
     )
 
     def is_heard(cluster: ClusterId, sender: MemberId, recipient: MemberId) -> bool:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from etcray.gateway.server import GatewayServer
-from etcray.spec import ClientTls
+from etcray.protocol.spec import ClientTls
 from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Links
 from etcray_storage.types import MemberId

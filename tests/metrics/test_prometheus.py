@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from etcray.client import Client, EtcrayError
-from etcray.spec import ClientTls
+from etcray.protocol.spec import ClientTls
 from etcray_storage.limits import DISK_FREE_LOW_BYTES, KIB
 from tests.member.local_cluster import wait_for
 from tests.metrics.monitoring import Prometheus

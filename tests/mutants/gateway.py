@@ -304,7 +304,7 @@ MUTANTS = (
         "G4",
         (
             Edit(
-                "WaitingLine.wait_for_turn",
+                "LockQueue.wait_for_turn",
                 "            before = _by_age(prefix, rpc.RangeRequest.DESCEND)\n"
                 "            before.max_create_revision = place.revision - 1\n"
                 "            while (answer",
@@ -320,7 +320,7 @@ MUTANTS = (
         "L3",
         (
             Edit(
-                "WaitingLine.wait_for_turn",
+                "LockQueue.wait_for_turn",
                 "        return own.header if there else None\n",
                 "        return own.header\n",
             ),
@@ -332,7 +332,7 @@ MUTANTS = (
         "G10",
         (
             Edit(
-                "WaitingLine.wait_for_turn",
+                "LockQueue.wait_for_turn",
                 "            self._leave_later(place, call)\n            raise\n        there",
                 "            raise\n        there",
             ),

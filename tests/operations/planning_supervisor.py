@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from etcray.gateway.operations.feed import SupervisorUnreachableError
-from etcray.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport, encode_status
+from etcray.protocol.goals import Goal, decode_goal, encode_forecast
+from etcray.protocol.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport, encode_status
 from etcray.supervisor.forecast import foresee
-from etcray.supervisor.goals import Goal, decode_goal, encode_forecast
 from etcray.supervisor.reconciler import Facts, Seen
 from etcray_storage.types import NOBODY
 from tests.metrics.served_cluster import ServedCluster

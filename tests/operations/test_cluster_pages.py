@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from etcray.client import Client
-from etcray.event_log import EventLog
 from etcray.gateway.operations.pages import CHANGES_MAX
-from etcray.log_places import Here
-from etcray.supervisor.goals import Replace
+from etcray.protocol.goals import Replace
+from etcray.runtime.log_places import Here
+from etcray.support.event_log import EventLog
 from tests.gateway.serving import until
 from tests.metrics.served_cluster import ServedCluster
 from tests.operations.planning_supervisor import PlanningSupervisor

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from etcray import Client
-from etcray.event_log import EventLog
-from etcray.log_places import Here
-from etcray.supervisor.goals import Add, Replace
+from etcray.protocol.goals import Add, Replace
+from etcray.runtime.log_places import Here
+from etcray.support.event_log import EventLog
 from tests.console.browser import Browser, Page
 from tests.metrics.served_cluster import ServedCluster
 from tests.operations.planning_supervisor import PlanningSupervisor

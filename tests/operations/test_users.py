@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from etcray.client import Client
-from etcray.log_places import Here
+from etcray.runtime.log_places import Here
 from tests.console.browser import Browser
 from tests.metrics.served_cluster import ServedCluster
 from tests.operations.planning_supervisor import PlanningSupervisor

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from etcray import Client
-from etcray.launching import run_file
-from etcray.launching.processes import descendants, wait_until_gone
+from etcray.runtime import run_file
+from etcray.support.processes import descendants, wait_until_gone
 
 pytestmark = pytest.mark.cluster
 

@@ -7,11 +7,12 @@ import msgspec
 import pytest
 
 from etcray.errors import ClusterNotFoundError, OptionsError
-from etcray.launching import finding, ray_connection, run_file, state_file
+from etcray.launching import finding, ray_connection
 from etcray.launching.launch import checked
 from etcray.launching.options import LaunchOptions
-from etcray.launching.processes import process_started
-from etcray.spec import GatewaySpec
+from etcray.protocol.spec import GatewaySpec
+from etcray.runtime import run_file, state_file
+from etcray.support.processes import process_started
 
 
 @pytest.fixture

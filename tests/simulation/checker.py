@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from etcray.member.envelope import decode_envelope
+from etcray.protocol.envelope import decode_envelope
 from etcray.raft.config import RaftConfig
 from etcray.raft.log import LogReader
 from etcray.raft.messages import AppendResponse, VoteRequest, VoteResponse

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from etcray.gateway.dispatch.proposals import Settled
-from etcray.member import api
-from etcray.spec import MemberSpec, derive_member_id, peer_url
+from etcray.protocol import member as api
+from etcray.protocol.spec import MemberSpec, derive_member_id, peer_url
 from etcray_storage.commands import (
     BatchAnswer,
     CommandKind,

@@ -14,7 +14,7 @@ from etcray.gateway.dispatch.delivery import Delivery, Lane, Send
 from etcray.gateway.dispatch.keep_alives import KeepAlives
 from etcray.gateway.dispatch.proposals import Proposals, Settled
 from etcray.gateway.dispatch.reads import Reads
-from etcray.member import api
+from etcray.protocol import member as api
 from etcray_storage.commands import OWN, BatchAnswer, CommandKind, ReadKind, command_by, read_by
 from tests.simulation.hosts import Hosts, open_member
 

@@ -15,9 +15,17 @@ from typing import Any
 
 import msgspec
 
-from etcray.spec import ClusterSpec, MemberSpec, Timing, Transport, derive_cluster_id, derive_member_id
+from etcray.protocol.methods import Kind
+from etcray.protocol.spec import (
+    ClusterSpec,
+    MemberSpec,
+    Timing,
+    Transport,
+    derive_cluster_id,
+    derive_member_id,
+)
 from etcray.transport.calls import envelope_in_reply, envelope_in_request
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import OperatingError, StorageCorruptError, StorageFatalError, StorageFullError
 from etcray_storage.types import MemberId
 from tests.member.called import BlockingMember
@@ -151,7 +159,7 @@ class Hosts:
         process.spawn(lambda: self._open(host, process), "open")
 
     def _open(self, host: Host, process: MemberProcess) -> None:
-        member = BlockingMember(self.spec_for(host), host.name, measure_room=files.free_bytes)
+        member = BlockingMember(self.spec_for(host), host.name, measure_free=files.free_bytes)
         try:
             member.open()
         except StorageCorruptError:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from etcray.tick_clock import TickClock
+from etcray.support.tick_clock import TickClock
 from etcray.transport.link import MemberUnreachableError
 from tests.simulation.primitives import the
 from tests.simulation.scheduler import Process, Task, World

@@ -14,8 +14,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from etcray.protocol.spec import Timing
 from etcray.raft.ready import Role
-from etcray.spec import Timing
 from etcray_storage.mvcc.change import Change
 from etcray_storage.proto.kv_pb2 import KeyValue
 from tests.consistency.history import Delete, DeleteAnswer, Event, Operation, Txn, TxnAnswer

@@ -19,12 +19,12 @@ from typing import Any
 
 import etcray.member.member  # so that every module of a member is loaded
 import etcray_storage.log.writer
-from etcray.event_log import EventLog
 from etcray.member import disk_use
 from etcray.member.leader_log import LeaderLog
 from etcray.raft.config import RaftConfig
 from etcray.raft.raft import Raft
-from etcray.tick_clock import wall_ms
+from etcray.support.event_log import EventLog
+from etcray.support.tick_clock import wall_ms
 from etcray_storage.data_directory import DataDirectory
 from etcray_storage.disk_space import Ballast
 from etcray_storage.log import Log

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from etcray.member import api
 from etcray.member.event_ring import columns_of
-from etcray.transport.addresses import MemberUnreachableError
+from etcray.protocol import member as api
+from etcray.transport.link import MemberUnreachableError
 from tests.simulation.checker import Checker
 from tests.simulation.hosts import Hosts, MemberProcess, open_member
 from tests.simulation.scheduler import Process, World

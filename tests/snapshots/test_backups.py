@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from etcray.member import backups
-from etcray.member.api import BackupPiece, BackupRequest, Outcome, encode
 from etcray.member.member import Member
+from etcray.protocol.member import BackupPiece, BackupRequest, Outcome, encode
 from etcray_storage import disk_space
 from etcray_storage.bbolt import buckets
 from etcray_storage.bbolt.reader import Database

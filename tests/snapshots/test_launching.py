@@ -9,11 +9,12 @@ import msgspec
 import pytest
 
 from etcray.errors import OptionsError
-from etcray.launching import restoring, state_file
+from etcray.launching import restoring
 from etcray.launching.launch import launch
 from etcray.launching.options import LaunchOptions
 from etcray.launching.restoring import BackupMoment
-from etcray.spec import ClusterSpec, NodePin, Timing
+from etcray.protocol.spec import ClusterSpec, NodePin, Timing
+from etcray.runtime import state_file
 from etcray_storage.data_directory import DataDirectory
 from etcray_storage.errors import DataDirectoryError, QuarantinedError
 from tests.cluster.test_launch_checks import make_spec

@@ -10,7 +10,7 @@ import random
 
 import pytest
 
-from etcray.spec import TXN_OPS_MAX
+from etcray.protocol.spec import TXN_OPS_MAX
 from etcray_storage.commands import Batch, CommandKind, ReadKind
 from etcray_storage.machine import plain, validate
 from etcray_storage.mvcc.key_index import AHEAD

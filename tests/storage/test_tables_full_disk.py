@@ -74,7 +74,7 @@ def test_a_disk_that_fills_up_in_the_middle_ends_nothing(
     """There seemed to be room. DuckDB gives up the file when a checkpoint meets the end of it."""
     monkeypatch.setattr(tables_module, "TABLES_WAL_BYTES", 1)
     for module in (generations, table_file, tables_module):
-        monkeypatch.setattr(module, "check_room", lambda path, needed_bytes: None)
+        monkeypatch.setattr(module, "check_free_space", lambda path, needed_bytes: None)
     fill(disk, leave=2 * MIB)
     with pytest.raises(StorageFullError):
         tables.maintain(force=work == "rewrite")
@@ -87,7 +87,7 @@ def test_reads_go_on_while_a_checkpoint_finds_no_room(
     tables: Tables, disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tables_module, "TABLES_WAL_BYTES", 1)
-    monkeypatch.setattr(table_file, "check_room", lambda path, needed_bytes: None)
+    monkeypatch.setattr(table_file, "check_free_space", lambda path, needed_bytes: None)
     fill(disk, leave=2 * MIB)
     ended = threading.Event()
     hashes, failures = set(), []

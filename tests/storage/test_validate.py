@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from etcray.spec import TXN_OPS_MAX
+from etcray.protocol.spec import TXN_OPS_MAX
 from etcray_storage import errors
 from etcray_storage.errors import EtcdError
 from etcray_storage.machine import validate

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from etcray.spec import derive_member_id
-from etcray.supervisor.goals import Goal, HandOver, Propose, StartActor, StopActor
+from etcray.protocol.goals import Goal, HandOver, Propose, StartActor, StopActor
+from etcray.protocol.spec import derive_member_id
 from etcray.supervisor.reconciler import Facts, Plan, Seen, plan
 from etcray_storage.commands import MemberAdd, MemberPromote, MemberPublish, MemberRemove, MemberUpdate
 from etcray_storage.types import NOBODY, MemberId

@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from etcray.alarm_reports import report_alarms, warn_of_history, warn_of_space
 from etcray.cli.screen import changes, describe, headline
-from etcray.history.api import HistoryStatus
-from etcray.member.api import MemberStatus
-from etcray.status import AlarmReport, ClusterStatus, SupervisorReport, as_json
+from etcray.protocol.alarm_reports import report_alarms, warn_of_history, warn_of_space
+from etcray.protocol.history import HistoryStatus
+from etcray.protocol.member import MemberStatus
+from etcray.protocol.status import AlarmReport, ClusterStatus, SupervisorReport, as_json
 from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, MIB
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE

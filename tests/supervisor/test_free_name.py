@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from etcray.cluster_membership import free_name
 from etcray.errors import MembershipError
-from etcray.status import ClusterStatus, SupervisorReport
+from etcray.launching.cluster_membership import free_name
+from etcray.protocol.status import ClusterStatus, SupervisorReport
 from etcray_storage.types import ClusterId, MemberId
 
 

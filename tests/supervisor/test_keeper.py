@@ -12,9 +12,9 @@ import msgspec
 import pytest
 from ray.exceptions import ActorDiedError, ActorUnavailableError
 
-from etcray.member.api import encode
 from etcray.member.member import Member
-from etcray.spec import HistorySpec, Timing
+from etcray.protocol.member import encode
+from etcray.protocol.spec import HistorySpec, Timing
 from etcray.supervisor import keeper as keeping
 from etcray.supervisor.keeper import Keeper
 from etcray.supervisor.report import make_report

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from etcray.launching.processes import Process, ProcessWatch, process_lives, process_started
+from etcray.support.processes import Process, ProcessWatch, process_lives, process_started
 
 LONG_SECONDS = 60.0
 """No test waits so long, unless it fails."""

@@ -10,7 +10,7 @@ import pytest
 from etcray.cli import screen
 from etcray.errors import NotReadyError
 from etcray.launching.readiness import STILL_SECONDS, Waiting, describe_missing
-from etcray.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport
+from etcray.protocol.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport
 from etcray_storage.progress import Progress
 from etcray_storage.types import NOBODY, ClusterId, Index, MemberId, Term
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from etcray.supervisor.goals import (
+from etcray.protocol.goals import (
     Add,
     Goal,
     HandOver,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcray.supervisor.goals import Goal, Lead, Promote, Remove, Resize
+from etcray.protocol.goals import Goal, Lead, Promote, Remove, Resize
 from tests.supervisor.model import DEADLINE, Model
 
 EVENTS = st.lists(

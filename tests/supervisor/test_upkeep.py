@@ -6,8 +6,8 @@ import pytest
 
 from etcray.errors import OptionsError
 from etcray.launching.upkeep import OF_NEW_CLUSTER, chosen
-from etcray.quantities import OFF
-from etcray.spec import NO_UPKEEP, Upkeep
+from etcray.protocol.spec import NO_UPKEEP, Upkeep
+from etcray.support.quantities import OFF
 
 GIB = 1 << 30
 

@@ -22,7 +22,6 @@ PRODUCT = [
     path for path in SOURCES if any(path.is_relative_to(ROOT / top) for top in ("actors/etcray", "storage"))
 ]
 
-KNOWN_CYCLES = Path(__file__).with_name("known_import_cycles.txt")
 
 RELATIVE = "."
 """Stands for what a relative import names."""
@@ -170,12 +169,36 @@ def imports_in_cycles(imports: Mapping[str, Set[str]]) -> set[str]:
     }
 
 
-def test_there_is_no_import_cycle_but_the_known_ones() -> None:
+def test_there_is_no_import_cycle() -> None:
     """Imports inside functions and under TYPE_CHECKING count."""
-    found = imports_in_cycles({module: source_of(path).imports for module, path in MODULES.items()})
-    known = {line for line in KNOWN_CYCLES.read_text().splitlines() if not line.startswith("#")}
-    assert sorted(found - known) == [], "a new import cycle"
-    assert sorted(known - found) == [], f"no longer in a cycle: remove them from {KNOWN_CYCLES.name}"
+    assert imports_in_cycles({module: source_of(path).imports for module, path in MODULES.items()}) == set()
+
+
+LAYERS = (
+    "cli",
+    "cluster spec status tuning",
+    "launching maps migration",
+    "supervisor",
+    "client",
+    "gateway history member",
+    "sql transport",
+    "runtime",
+    "protocol",
+    "raft",
+    "support",
+    "errors",
+)
+
+
+def test_packages_import_only_from_lower_layers() -> None:
+    layer = {name: number for number, names in enumerate(LAYERS) for name in names.split()}
+    imports = {
+        (module.split(".")[1], other.split(".")[1], module)
+        for module, path in MODULES.items()
+        for other in source_of(path).imports
+        if module.startswith("etcray.") and other.startswith("etcray.")
+    }
+    assert not [(module, to) for home, to, module in imports if home != to and layer[home] >= layer[to]]
 
 
 def test_no_import_cycle_runs_at_start() -> None:

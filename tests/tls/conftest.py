@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from etcray.spec import ClientTls
+from etcray.protocol.spec import ClientTls
 from tests.gateway.serving import ServingGateway
 from tests.tls.authority import Authority, Identity
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from etcray import Client, Cluster
-from etcray.authority import found
 from etcray.client import UnavailableError
-from etcray.launching import run_file
 from etcray.launching.client_tls import ClientTlsOptions
 from etcray.launching.ray_directory import OPEN_DIRECTORY
+from etcray.runtime import run_file
+from etcray.runtime.authority import found
 from tests.etcd_tools import distributions, run_etcdctl
 
 

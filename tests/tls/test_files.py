@@ -10,8 +10,8 @@ import pytest
 
 from etcray.client import Client, UnavailableError
 from etcray.gateway.http.tls_context import server_context
-from etcray.spec import ClientTls
-from etcray.tls_files import TlsFileError
+from etcray.protocol.spec import ClientTls
+from etcray.support.tls_files import TlsFileError
 from tests.gateway.serving import ServingGateway
 from tests.tls.authority import Authority, Identity, openssl
 

@@ -25,7 +25,7 @@ from etcray.launching.client_tls import (
 )
 from etcray.launching.gateways import compose_gateways
 from etcray.launching.ray_connection import RaySession
-from etcray.spec import ClientTls, ClusterSpec, MemberSpec, NodePin, client_urls
+from etcray.protocol.spec import ClientTls, ClusterSpec, MemberSpec, NodePin, client_urls
 from etcray_storage.types import ClusterId, MemberId
 from tests.gateway.serving import ServingGateway
 from tests.tls.authority import Identity
@@ -145,7 +145,7 @@ def test_a_person_hears_what_a_joined_ray_leaves_open(monkeypatch: pytest.Monkey
         assert not [*ray_protection.notes(reached_by_nobody)]
     monkeypatch.setenv("RAY_USE_TLS", "1")
     assert not [*ray_protection.notes(elsewhere)]
-    assert "no token" in ray_protection.open_doors(asks_for_token=False, is_encrypted=True)
+    assert "no token" in ray_protection.exposure(asks_for_token=False, is_encrypted=True)
 
 
 def test_a_cluster_with_tls_has_one_authority_for_ever(

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from etcray.client import AsyncClient, Client, UnavailableError
-from etcray.spec import ClientTls
+from etcray.protocol.spec import ClientTls
 from tests.gateway.local_member import MEMBER_ID
 from tests.gateway.serving import ServingGateway
 from tests.servers import gateway
@@ -61,7 +61,7 @@ def test_a_revoked_certificate(server: Identity, tmp_path: Path, form: str) -> N
         files = {"server_cert": server.cert, "cert": bad.cert, "key": bad.key}
         assert "was revoked" in refusal(gateway.address, **files)
         # The ports of single members are closed as well.
-        port = gateway.run(gateway.server.doors.port_of(MEMBER_ID))
+        port = gateway.run(gateway.server.member_ports.port_of(MEMBER_ID))
         assert "was revoked" in refusal(f"{gateway.host}:{port}", **files)
 
 

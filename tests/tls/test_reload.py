@@ -16,7 +16,7 @@ from etcray.client.tls import Tls, TlsOptions
 from etcray.gateway.http import tls_reload, tls_validity
 from etcray.gateway.http.tls_reload import ServerTls
 from etcray.launching.client_tls import notes
-from etcray.spec import ClientTls, ClusterSpec
+from etcray.protocol.spec import ClientTls, ClusterSpec
 from etcray_storage.types import ClusterId
 from tests.gateway.local_member import MEMBER_ID
 from tests.gateway.serving import ServingGateway
@@ -75,7 +75,7 @@ def test_a_half_finished_renewal_is_logged_and_holds_back_nothing_else(site: Sit
     assert f"{site.server.key} does not match the certificate {site.server.cert}; still using" in warning
     assert site.logged("tls_warning", "reason") == []
     site.put(site.client)
-    port = site.gateway.run(site.gateway.server.doors.port_of(MEMBER_ID))
+    port = site.gateway.run(site.gateway.server.member_ports.port_of(MEMBER_ID))
     assert port is not None, "a port that opens meanwhile has the previous certificate, too"
     site.put(site.client, port)
 
@@ -124,7 +124,7 @@ def test_a_renewal_counts_while_the_revocation_list_is_damaged(site: Site) -> No
 def test_large_bundles_load_without_shared_memory(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.tls_files.IN_MEMORY", str(tmp_path / "missing"))
+    monkeypatch.setattr("etcray.support.tls_files.IN_MEMORY", str(tmp_path / "missing"))
     other = Authority(tmp_path, "other")
     joined(Path(site.trusted), *[site.ca.cert] * 200, other.cert)
     joined(Path(site.crl), *[site.crl] * 300, other.revoke())

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
-from etcray.spec import ClientTls
+from etcray.protocol.spec import ClientTls
 from etcray_bench.etcd import EtcdCluster
 from tests.etcd_tools import require_etcd
 from tests.gateway.serving import ServingGateway, until

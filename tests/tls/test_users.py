@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import grpc
 import pytest
 
-from etcray.spec import ClientAuth, ClientTls
+from etcray.protocol.spec import ClientAuth, ClientTls
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.gateway.serving import ServingGateway
 from tests.tls.authority import Authority, Identity

@@ -7,11 +7,12 @@ from pathlib import Path
 
 import msgspec
 
-from etcray.authority import found
-from etcray.spec import ClientTls, ClusterSpec, Timing, Transport
-from etcray.transport.addresses import StreamAddress, socket_path
-from etcray.transport.handshake import credentials_of
-from etcray.transport.member_calls import MemberCalls
+from etcray.protocol.member import StreamAddress
+from etcray.protocol.spec import ClientTls, ClusterSpec, Timing, Transport
+from etcray.runtime.authority import found
+from etcray.transport.direct.handshake import credentials_of
+from etcray.transport.direct.member_calls import MemberCalls
+from etcray.transport.direct.sockets import socket_path
 from etcray_storage.types import MemberId
 from tests.member.local_cluster import LocalCluster, make_spec
 
@@ -63,5 +64,5 @@ class SpreadCluster(StreamCluster):
         server = self.board.members[member]._server
         if server is None:
             return None
-        server.listen_beyond("127.0.0.1")
+        server.listen_on_tcp("127.0.0.1")
         return msgspec.structs.replace(server.address, hostname="elsewhere")

@@ -9,12 +9,13 @@ from contextlib import closing
 
 import pytest
 
-from etcray.member.envelope import decode_envelope
+from etcray.protocol.envelope import decode_envelope
+from etcray.protocol.methods import Kind
+from etcray.protocol.spec import Timing
 from etcray.raft.messages import AppendResponse
-from etcray.spec import Timing
 from etcray.transport import calls
 from etcray.transport.calls import CallCarrier, envelope_in_reply, envelope_in_request
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.transport.link import MemberUnreachableError
 from etcray.transport.ray import ABANDONED_CALLS_MAX, PIECE_BYTES, RayAddress, joined
 from tests.member import local_cluster
 from tests.member.local_cluster import LocalCluster, wait_for

@@ -11,7 +11,7 @@ from etcray.errors import OptionsError
 from etcray.launching import transports
 from etcray.launching.launch import checked
 from etcray.launching.options import LaunchOptions, in_force
-from etcray.spec import ClientTls, ClusterSpec, Transport
+from etcray.protocol.spec import ClientTls, ClusterSpec, Transport
 from tests.transport.stream_cluster import make_stream_spec
 
 TLS = ClientTls(cert_file="cert", key_file="key")

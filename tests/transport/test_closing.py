@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from etcray.transport import gateway_stream
-from etcray.transport.handshake import credentials_of
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.protocol.methods import Kind
+from etcray.transport.direct import async_link as gateway_stream
+from etcray.transport.direct.handshake import credentials_of
+from etcray.transport.link import MemberUnreachableError
 from tests.member.local_cluster import range_request
 
 from .stream_cluster import StreamCluster, address_of

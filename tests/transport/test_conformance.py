@@ -9,11 +9,12 @@ from contextlib import closing
 import pytest
 
 from etcray import Cluster
-from etcray.launching import ray_runtime, state_file
-from etcray.member import api
-from etcray.spec import member_actor_name
+from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
+from etcray.protocol.spec import member_actor_name
+from etcray.runtime import ray_runtime, state_file
 from etcray.transport.carriers import carrier_of
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.transport.link import MemberUnreachableError
 from etcray.transport.memory import MemoryAddress
 from etcray.transport.ray import PIECE_BYTES, RayAddress
 from etcray_storage.commands import Batch, encode_batch

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcray.transport.frames import HEADER_BYTES, NUMBER_MAX, Frame, FrameDecoder, FrameError, Kind, header
+from etcray.protocol.methods import Kind
+from etcray.transport.direct.frames import HEADER_BYTES, NUMBER_MAX, Frame, FrameDecoder, FrameError, header
 
 FRAMES = st.lists(
     st.builds(

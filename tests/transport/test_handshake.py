@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from etcray.spec import ClusterSpec, compose_members, derive_cluster_id
-from etcray.transport.handshake import (
+from etcray.protocol.spec import ClusterSpec, compose_members, derive_cluster_id
+from etcray.transport.direct.handshake import (
     NONCE_BYTES,
     Claim,
     Credentials,
-    StrangerError,
+    HandshakeError,
     admit,
     challenge,
     check_welcome,
@@ -54,33 +54,33 @@ def test_two_that_know_the_token_are_sure_of_each_other() -> None:
 
 @pytest.mark.parametrize("strangers", [make_credentials("other"), make_credentials(epoch=1)])
 def test_another_token_and_another_epoch_are_refused(strangers: Credentials) -> None:
-    with pytest.raises(StrangerError, match="token"):
+    with pytest.raises(HandshakeError, match="token"):
         admit(OURS, MEMBER, NONCE, prove(strangers, challenge(NONCE), make_claim()))
     claim = make_claim(strangers.cluster)
-    with pytest.raises(StrangerError, match="token"):
+    with pytest.raises(HandshakeError, match="token"):
         admit(OURS, MEMBER, NONCE, prove(strangers, challenge(NONCE), claim))
 
 
 def test_whoever_means_another_member_or_cluster_is_refused() -> None:
-    with pytest.raises(StrangerError, match="the member 8 was meant"):
+    with pytest.raises(HandshakeError, match="the member 8 was meant"):
         admit(OURS, MEMBER, NONCE, prove(OURS, challenge(NONCE), make_claim(recipient=MemberId(8))))
-    with pytest.raises(StrangerError, match="the cluster 1 was meant"):
+    with pytest.raises(HandshakeError, match="the cluster 1 was meant"):
         admit(OURS, MEMBER, NONCE, prove(OURS, challenge(NONCE), make_claim(cluster=ClusterId(1))))
 
 
 def test_a_proof_is_of_no_use_for_another_challenge_or_another_claim() -> None:
     proof = prove(OURS, challenge(NONCE), make_claim())
-    with pytest.raises(StrangerError):
+    with pytest.raises(HandshakeError):
         admit(OURS, MEMBER, OTHER_NONCE, proof)
     _, mac = msgspec.msgpack.decode(proof)
     changed = msgspec.msgpack.encode([make_claim(nonce=NONCE), mac])
-    with pytest.raises(StrangerError):
+    with pytest.raises(HandshakeError):
         admit(OURS, MEMBER, NONCE, changed)
 
 
 @pytest.mark.parametrize("proof", [b"", b"\xc1", b"GET / HTTP/1.1\r\n", msgspec.msgpack.encode([1, 2])])
 def test_what_is_no_proof_is_refused(proof: bytes) -> None:
-    with pytest.raises(StrangerError, match="no proof"):
+    with pytest.raises(HandshakeError, match="no proof"):
         admit(OURS, MEMBER, NONCE, proof)
 
 
@@ -88,12 +88,12 @@ def test_a_dialler_says_nothing_to_what_does_not_know_the_token() -> None:
     claim, challenged = make_claim(), challenge(NONCE)
     _, welcome = admit(OURS, MEMBER, NONCE, prove(OURS, challenged, claim))
     for wrong in (b"", welcome[:-1], bytes(len(welcome))):
-        with pytest.raises(StrangerError, match="does not know the token"):
+        with pytest.raises(HandshakeError, match="does not know the token"):
             check_welcome(OURS, challenged, claim, wrong)
     _, mac = msgspec.msgpack.decode(prove(OURS, challenged, claim))
-    with pytest.raises(StrangerError):  # our own proof, sent back
+    with pytest.raises(HandshakeError):  # our own proof, sent back
         check_welcome(OURS, challenged, claim, mac)
-    with pytest.raises(StrangerError, match="another version"):
+    with pytest.raises(HandshakeError, match="another version"):
         prove(OURS, b"etcray stream 2\n" + NONCE, claim)
 
 

@@ -14,10 +14,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from etcray.member import api
-from etcray.transport.addresses import MemberUnreachableError, dial, listen_unix, socket_path
-from etcray.transport.frames import Kind, header
-from etcray.transport.handshake import Credentials, credentials_of
+from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
+from etcray.transport.direct.frames import header
+from etcray.transport.direct.handshake import Credentials, credentials_of
+from etcray.transport.direct.sockets import dial, listen_unix, socket_path
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import Batch, CommandKind, encode_batch
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.proto.rpc_pb2 import LeaseGrantRequest
@@ -93,7 +95,7 @@ def _log_base(cluster: LocalCluster, member: MemberId) -> int:
 
 @pytest.mark.parametrize(("seconds_max", "thread"), [(math.inf, "stream-read"), (1e-9, "log-writer")])
 def test_a_gateways_thread_writes_its_batch_only_to_a_quick_disk(tmp_path, monkeypatch, seconds_max, thread):
-    monkeypatch.setattr("etcray.transport.server.GATEWAY_WRITE_SECONDS_MAX", seconds_max)
+    monkeypatch.setattr("etcray.transport.direct.server.GATEWAY_WRITE_SECONDS_MAX", seconds_max)
     with StreamCluster(tmp_path, nodes=1) as cluster:
         cluster.open_session(1)
         member = cluster.leader()
@@ -190,7 +192,7 @@ def test_strangers_and_whoever_means_somebody_else_are_refused(tmp_path: Path) -
 
 
 def test_whoever_says_nothing_or_nonsense_is_cut_off(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("etcray.transport.server.STREAM_HANDSHAKE_SECONDS", 0.2)
+    monkeypatch.setattr("etcray.transport.direct.server.STREAM_HANDSHAKE_SECONDS", 0.2)
     with StreamCluster(tmp_path, nodes=1) as cluster:
         (member,) = cluster.board.members
         path = address_of(cluster.spec, member).unix_path
@@ -220,7 +222,7 @@ def _receive(connection: socket.socket) -> bytes:
 
 
 def test_connections_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("etcray.transport.server.STREAM_CONNECTIONS_MAX", 3)
+    monkeypatch.setattr("etcray.transport.direct.server.STREAM_CONNECTIONS_MAX", 3)
     with StreamCluster(tmp_path, nodes=1) as cluster:
         (member,) = cluster.board.members
         credentials, address = credentials_of(cluster.spec), address_of(cluster.spec, member)
@@ -243,7 +245,7 @@ def _dial_once(cluster: LocalCluster, member: MemberId) -> socket.socket | None:
 def test_more_calls_than_a_connection_may_have_cut_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.transport.server.STREAM_CALLS_MAX", 3)
+    monkeypatch.setattr("etcray.transport.direct.server.STREAM_CALLS_MAX", 3)
     with StreamCluster(tmp_path, nodes=1) as cluster:
         cluster.leader()
         (member,) = cluster.board.members
@@ -316,10 +318,10 @@ def test_members_on_other_hosts_are_reached_by_tcp(tmp_path: Path) -> None:
         server = cluster.board.members[member]._server
         assert server is not None
         assert not server.address.port
-        server.listen_beyond("127.0.0.1")
+        server.listen_on_tcp("127.0.0.1")
         elsewhere = msgspec.structs.replace(server.address, hostname="elsewhere")
         assert (elsewhere.host, elsewhere.port > 0) == ("127.0.0.1", True)
-        server.listen_beyond("127.0.0.1")
+        server.listen_on_tcp("127.0.0.1")
         assert server.address.port == elsewhere.port
         connection = dial(elsewhere, credentials_of(cluster.spec), member, "member", 30.0)
         assert connection.family == socket.AF_INET

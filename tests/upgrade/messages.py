@@ -11,14 +11,13 @@ from typing import Any, Final
 
 import msgspec
 
-from etcray import spec, status
-from etcray.gateway import status as gateway_status
-from etcray.history import api as history_api
-from etcray.member import api as member_api
-from etcray.member import envelope
+from etcray.protocol import envelope, goals, spec, status
+from etcray.protocol import gateway as gateway_status
+from etcray.protocol import history as history_api
+from etcray.protocol import member as member_api
 from etcray.raft import messages as raft
-from etcray.supervisor import goals
-from etcray.transport import addresses, handshake
+from etcray.transport.direct import handshake
+from etcray.transport.direct import sockets as addresses
 from etcray_storage import commands, types
 
 SPEAKERS: Final[tuple[ModuleType, ...]] = (

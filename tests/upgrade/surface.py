@@ -22,7 +22,7 @@ from etcray.gateway.json.routes import ROUTES
 from etcray.gateway.metrics.of_member import add_member
 from etcray.gateway.metrics.text import Page
 from etcray.gateway.routes import HttpRoutes
-from etcray.history.api import BackupStatus, HistoryStatus
+from etcray.protocol.history import BackupStatus, HistoryStatus
 from etcray_bench.bench_command import app as bench_app
 from etcray_bench.experiments.commands import experiment_app
 from etcray_bench.experiments.registry import ANSWERED, experiments

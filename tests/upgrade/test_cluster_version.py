@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from etcray.member import cluster_version
-from etcray.member.envelope import decode_envelope, encode
 from etcray.member.fence import Fence
-from etcray.spec import Upkeep
+from etcray.protocol.envelope import decode_envelope, encode
+from etcray.protocol.spec import Upkeep
 from etcray_storage import versions
 from etcray_storage.commands import OWN, Batch, CommandKind, command_by, decode_batch, decode_payload
 from etcray_storage.errors import NOT_CAPABLE, DataDirectoryError

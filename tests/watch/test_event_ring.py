@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcray.member.event_ring import EventRing, RingAnswer
-from etcray.member.waiters import run
+from etcray.support.waiters import run
 from etcray_storage.mvcc.change import Change, Changes
 
 from .truth import fields, packed

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from etcray.member.api import HistoryRequest
 from etcray.member.history import History, read_history
+from etcray.protocol.member import HistoryRequest
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.change import Change
 from etcray_storage.mvcc.events import in_range

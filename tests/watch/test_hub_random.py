@@ -15,7 +15,7 @@ from etcray.gateway.watch import stream as watch_stream
 from etcray.gateway.watch.catch_up import CatchUp
 from etcray.gateway.watch.hub import WatchHub
 from etcray.gateway.watch.stream import WatchStream
-from etcray.member import api
+from etcray.protocol import member as api
 from etcray_storage.proto.rpc_pb2 import WatchCreateRequest, WatchResponse
 from etcray_storage.types import MemberId
 from tests.watch.truth import TrueMember, TrueStore

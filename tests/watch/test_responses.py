@@ -6,7 +6,7 @@ import pytest
 
 from etcray.gateway.watch.responses import WATCH_RESPONSE_BYTES_MAX, Identity, Piece
 from etcray.gateway.watch.stream import Watcher, WatchStream
-from etcray.member.api import Outcome, WatchEvents
+from etcray.protocol.member import Outcome, WatchEvents
 from etcray_storage import wire
 from etcray_storage.proto.rpc_pb2 import WatchResponse
 from etcray_storage.types import MemberId, Term

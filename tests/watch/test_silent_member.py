@@ -6,7 +6,7 @@ from itertools import islice
 import pytest
 
 from etcray import Client
-from etcray.transport.link import Kind
+from etcray.protocol.methods import Kind
 from tests.metrics.served_cluster import ServedCluster
 
 VALUES = [bytes([number]) * 600_000 for number in range(6)]

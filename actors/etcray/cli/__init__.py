@@ -11,7 +11,7 @@ Guarantees
   exit with 0. `lock` with a command exits with the command's code, and stops the command if the lock is lost.
   A watch that the server ends exits with 1. etcdctl's codes 5 and 128 are not used.
 - Without `--json`, the commands for keys, leases, locks and elections print exactly what etcdctl prints, so
-  scripts can use either. Control characters are escaped only on a terminal (`etcray.terminal`). `get
+  scripts can use either. Control characters are escaped only on a terminal (`etcray.support.terminal`). `get
   --count-only` prints the count, where etcdctl needs `-w fields`.
 - These commands are plain etcd clients: they need endpoints, not Ray, and also work with a real etcd.
 

@@ -9,8 +9,8 @@ import msgspec
 
 from etcray.cli.options import Answering, Running
 from etcray.errors import CommandFailedError
-from etcray.quantities import show_size, show_time
-from etcray.terminal import say
+from etcray.support.quantities import show_size, show_time
+from etcray.support.terminal import say
 
 
 def make(directory: str, at: Running) -> None:

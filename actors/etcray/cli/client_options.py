@@ -137,7 +137,7 @@ class PatientAt(At):
 def client_of(endpoints: str, option: str, timeout: float, others: dict[str, Any]) -> Client:
     """`option`: which gave the endpoints. Raises OptionsError if they, or files, are of no use."""
     from etcray.client import Client
-    from etcray.tls_files import TlsFileError
+    from etcray.support.tls_files import TlsFileError
 
     try:
         return Client(endpoints, timeout=timeout, **others)

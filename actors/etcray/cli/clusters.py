@@ -12,9 +12,9 @@ import typer
 from etcray.cli.options import Running
 from etcray.cli.screen import describe
 from etcray.errors import NotReadyError
-from etcray.launching import run_file
-from etcray.launching.run_file import RunRecord
-from etcray.status import as_json
+from etcray.protocol.status import as_json
+from etcray.runtime import run_file
+from etcray.runtime.run_file import RunRecord
 
 DOWN_SECONDS: Final = 90.0
 EXIT_NOT_SERVING: Final = 3

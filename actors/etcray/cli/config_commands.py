@@ -40,7 +40,7 @@ def show(
     from rich.table import Table
 
     from etcray.cli.output import print_json
-    from etcray.launching import state_file
+    from etcray.runtime import state_file
 
     root = context.find_root()
     chosen = {
@@ -111,8 +111,8 @@ def parse_settings(words: Iterable[str]) -> LaunchOptions:
 
 def in_force(up: typer.Context) -> dict[str, Setting]:
     """By option, for that call of `up`. Raises DataDirectoryError."""
-    from etcray.launching import state_file
     from etcray.launching.settings import settings_of
+    from etcray.runtime import state_file
 
     name, data_dir = up.params["name"] or UNSET.name, up.params["data_dir"] or UNSET.data_dir
     directory = Path(data_dir).expanduser().absolute() / name

@@ -21,7 +21,7 @@ from etcray.cli.etcd_flags import EXPERIMENTAL
 from etcray.errors import OptionsError
 from etcray.launching.option_table import OPTIONS
 from etcray.launching.option_types import SWITCH
-from etcray.terminal import say
+from etcray.support.terminal import say
 
 CONFIG_FILE: Final = "config-file"
 CLIENT_SECTION: Final = "client-transport-security"

@@ -10,7 +10,7 @@ from typing import Final
 
 from etcray.client.retry import parse_endpoints
 from etcray.errors import ClusterError, OptionsError
-from etcray.terminal import say
+from etcray.support.terminal import say
 
 CONNECT_SECONDS_MAX: Final = 3.0
 

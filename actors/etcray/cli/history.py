@@ -14,7 +14,7 @@ from etcray.cli.sql import Asked, ask, warn_of_gaps
 from etcray.client.values import FROM_KEY_END, prefix_end
 from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
-from etcray.terminal import say
+from etcray.support.terminal import say
 
 ROWS_MAX: Final = 1_000_000
 VALUE_CHARACTERS: Final = 60

@@ -23,7 +23,7 @@ from etcray.cli.sql import Asked, ask
 from etcray.client import Client
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.frames import parquet_table
-from etcray.terminal import say
+from etcray.support.terminal import say
 
 ROWS_PER_FILE_MAX: Final = 1_000_000
 

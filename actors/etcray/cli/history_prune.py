@@ -9,10 +9,10 @@ import msgspec
 
 from etcray.cli.options import Running
 from etcray.errors import ClusterNotFoundError, CommandFailedError, OptionsError
-from etcray.history.api import PruneReply, decode_prune_reply
-from etcray.launching import ray_runtime, state_file
-from etcray.quantities import parse_bytes, show_size
-from etcray.spec import HISTORY_NAME, history_actor_name
+from etcray.protocol.history import PruneReply, decode_prune_reply
+from etcray.protocol.spec import HISTORY_NAME, history_actor_name
+from etcray.runtime import ray_runtime, state_file
+from etcray.support.quantities import parse_bytes, show_size
 
 
 def prune(keep: str | None, everything: bool, data_dir: str, at: Running) -> None:

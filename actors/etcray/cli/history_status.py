@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from etcray.cli.options import Running
 from etcray.cli.screen import backups_of, history_cells, retention_of, state_of
 from etcray.errors import CommandFailedError
-from etcray.status import HistoryReport, as_json
+from etcray.protocol.status import HistoryReport, as_json
 
 
 def status(at: Running) -> None:

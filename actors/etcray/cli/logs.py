@@ -13,10 +13,10 @@ import msgspec
 
 from etcray.cli.interrupts import until_interrupted
 from etcray.errors import ClusterError, OptionsError
-from etcray.launching import run_file
-from etcray.log_files import Event, in_order
-from etcray.log_places import Here
-from etcray.terminal import harmless, harmless_json, say
+from etcray.runtime import run_file
+from etcray.runtime.log_places import Here
+from etcray.support.log_files import Event, in_order
+from etcray.support.terminal import harmless, harmless_json, say
 
 ROUND_SECONDS: Final = 0.3
 """Between two looks of `--follow`."""
@@ -109,7 +109,7 @@ def _lines_of(place: Place, until_done: ExitStack) -> Lines:
 def _everywhere(place: Place, until_done: ExitStack) -> Lines:
     """Raises ClusterError if it does not run."""
     from etcray.cluster import Cluster
-    from etcray.log_places import Everywhere
+    from etcray.runtime.log_places import Everywhere
 
     cluster = Cluster.connect(place.name, place.address)
     until_done.callback(cluster.close)

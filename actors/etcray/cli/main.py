@@ -29,7 +29,7 @@ from etcray.cli.option_classes import Commands
 from etcray.cli.options import ConfigFile, Json, Running
 from etcray.cli.up_options import UpFlags, launch_options
 from etcray.errors import ClusterError, OptionsError
-from etcray.terminal import say
+from etcray.support.terminal import say
 
 EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2

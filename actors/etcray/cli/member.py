@@ -15,7 +15,7 @@ from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
     from etcray.cluster import Cluster, Teller
-    from etcray.status import ClusterStatus, MemberReport
+    from etcray.protocol.status import ClusterStatus, MemberReport
 
 TITLES: Final = ("id", "status", "name", "peer URLs", "client URLs", "is learner", "is leader")
 

@@ -10,7 +10,7 @@ from etcray.cli.output import print_json
 from etcray.client import Client
 from etcray.migration import REVISION_GAP_MAX
 from etcray.migration.migrator import Migration, Status, Verified
-from etcray.terminal import say
+from etcray.support.terminal import say
 
 _HOW_TO_MOVE: Final = """to move the clients:
   1. stop the clients of the source

@@ -13,7 +13,7 @@ import typer
 
 from etcray.cli.option_classes import Options
 from etcray.errors import OptionsError
-from etcray.quantities import parse_duration
+from etcray.support.quantities import parse_duration
 
 if TYPE_CHECKING:
     from etcray.cluster import Cluster

@@ -17,7 +17,7 @@ from etcray.client.results import (
     RangeResult,
     TxnResult,
 )
-from etcray.terminal import harmless, harmless_json
+from etcray.support.terminal import harmless, harmless_json
 
 
 def print_json(content: Any) -> None:

@@ -53,7 +53,7 @@ def recover(
 
 
 def _next_steps(prospect: Prospect, of_name: str, of_directory: str) -> list[str]:
-    from etcray.spec import VOTERS
+    from etcray.protocol.spec import VOTERS
 
     voters = len([member for member in prospect.chosen.members if not member.is_learner])
     size = min(count for count in VOTERS if count >= min(voters, max(VOTERS)))

@@ -10,9 +10,8 @@ import msgspec
 
 from etcray.cli.output import columns
 from etcray.launching.readiness import describe_missing
-from etcray.quantities import show_bytes, show_seconds, show_size, show_time
-from etcray.spec import ClientTls
-from etcray.status import (
+from etcray.protocol.spec import ClientTls
+from etcray.protocol.status import (
     ActorReport,
     AlarmReport,
     ClusterStatus,
@@ -21,7 +20,8 @@ from etcray.status import (
     SupervisorReport,
     as_json,
 )
-from etcray.tuning import DEFAULT_TUNING, WRITTEN_WARNING, Durability, Tuning
+from etcray.protocol.tuning import DEFAULT_TUNING, WRITTEN_WARNING, Durability, Tuning
+from etcray.support.quantities import show_bytes, show_seconds, show_size, show_time
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -12,7 +12,7 @@ from etcray.cli.interrupts import until_interrupted
 from etcray.client import Client
 from etcray.client.sql import SqlResult
 from etcray.errors import OptionsError
-from etcray.terminal import say
+from etcray.support.terminal import say
 
 _NAMED = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
 _NUMBER = re.compile(r"[-+]?(\d+|\d*\.\d+([eE][-+]?\d+)?)")

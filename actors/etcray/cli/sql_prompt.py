@@ -21,7 +21,7 @@ from etcray.cli.client_options import At
 from etcray.cli.sql import Asked, ask, summary, warn_of_gaps
 from etcray.client import Client, EtcrayError
 from etcray.errors import OptionsError
-from etcray.terminal import say
+from etcray.support.terminal import say
 
 HELP: Final = (
     "End a query with ; or an empty line. Ctrl-C cancels it, Ctrl-D exits.\n  .tables           list the "

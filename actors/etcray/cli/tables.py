@@ -16,7 +16,7 @@ import pyarrow as pa
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.files import WRITERS, rows_of
 from etcray.sql.values import text_of
-from etcray.terminal import harmless, harmless_json
+from etcray.support.terminal import harmless, harmless_json
 
 TABLE_ROWS_MAX: Final = 500
 """A table on the screen shows so many; the other formats give all."""

@@ -21,8 +21,8 @@ from etcray.cli.output import print_json
 from etcray.client import Client
 from etcray.client.errors import EtcrayError
 from etcray.errors import OptionsError
-from etcray.quantities import show_size
-from etcray.terminal import harmless
+from etcray.support.quantities import show_size
+from etcray.support.terminal import harmless
 
 if TYPE_CHECKING:
     from rich.table import Table

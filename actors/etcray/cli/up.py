@@ -29,13 +29,13 @@ from etcray.cli.output import print_json
 from etcray.cli.screen import Screen, headline, open_screen
 from etcray.cluster import Cluster
 from etcray.errors import ClusterNotFoundError, NotReadyError, OptionsError
-from etcray.launching import run_file, state_file
 from etcray.launching.option_table import OPTIONS, RESTORING, UNSET, LaunchOptions, value_of, with_value
 from etcray.launching.options import check_options
 from etcray.launching.platforms import check_platform
 from etcray.launching.ray_connection import RayDiedError
 from etcray.launching.systemd import Notifier
-from etcray.status import ClusterStatus
+from etcray.protocol.status import ClusterStatus
+from etcray.runtime import run_file, state_file
 from etcray_storage.compiled import is_compiled
 
 LOG_NAME: Final = "up.log"

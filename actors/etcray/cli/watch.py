@@ -23,7 +23,7 @@ from etcray.client import (
     WatchOptions,
 )
 from etcray.errors import CommandFailedError, OptionsError
-from etcray.terminal import say
+from etcray.support.terminal import say
 
 _GO_ESCAPES: Final = {
     **{ord(char): f"\\{name}" for char, name in zip("\a\b\f\n\r\t\v", "abfnrtv", strict=True)},

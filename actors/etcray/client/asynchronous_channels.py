@@ -23,7 +23,7 @@ from etcray.client.sockets import (
     scheme,
 )
 from etcray.client.tls import Tls, explain, reach_after, server_name
-from etcray.gateway.http.http2_frames import Fault
+from etcray.protocol.http2_frames import Fault
 from etcray_storage.errors import Code
 
 

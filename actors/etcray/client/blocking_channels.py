@@ -30,7 +30,7 @@ from etcray.client.sockets import (
     scheme,
 )
 from etcray.client.tls import NOT_NOW, Tls, explain, reach_after, server_name
-from etcray.gateway.http.http2_frames import Fault
+from etcray.protocol.http2_frames import Fault
 from etcray_storage.errors import Code
 from etcray_storage.limits import KIB
 

@@ -18,8 +18,8 @@ from urllib.parse import unquote
 import hpack
 
 from etcray.client.errors import CallError, Reach
-from etcray.gateway.http import http2_frames as frames
-from etcray.gateway.http.http2_frames import Fault
+from etcray.protocol import http2_frames as frames
+from etcray.protocol.http2_frames import Fault
 from etcray_storage.errors import Code
 from etcray_storage.limits import KIB, MIB
 

@@ -27,7 +27,7 @@ from etcray.client.retry import EndpointRound, pause_seconds
 from etcray.client.sockets import authority
 from etcray.client.time_zone import local_time_zone
 from etcray.client.tls import Tls, explain
-from etcray.terminal import harmless
+from etcray.support.terminal import harmless
 from etcray_storage.errors import Code
 
 if TYPE_CHECKING:

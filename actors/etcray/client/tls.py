@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from etcray.client.errors import Reach
 from etcray.client.sockets import host_and_port, is_secure
-from etcray.tls_files import Renewed, TlsFileError, check_readable, load_authorities, load_identity
+from etcray.support.tls_files import Renewed, TlsFileError, check_readable, load_authorities, load_identity
 
 BEGIN: Final = "-----BEGIN CERTIFICATE-----"
 NOT_NOW: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)

@@ -19,10 +19,10 @@ The path of a request
    until a member responds.
 
 `watch` serves all watchers from one event stream from the leader. `server` assembles everything; `actor` is
-the Ray shell. `status` is the gateway's own status, `metrics` the Prometheus metrics, `refusals` logs
-rejected clients, `audit` records requests, and `request_notes` sends those records to the history. `doors`
-opens the per-member ports, and `own_certificate` generates the certificate for `--auto-tls`. `request_limits`
-holds the configured limits on requests.
+the Ray shell. `metrics` has the Prometheus metrics, `refusals` logs
+rejected clients, `audit` records requests, and `request_notes` sends those records to the history.
+`member_ports` opens the per-member ports, and `own_certificate` generates the certificate for `--auto-tls`.
+`request_limits` holds the configured limits on requests.
 
 Puts, ranges, transactions, watches and keep-alives have no asyncio task: each is one object that is answered
 from callbacks. Their path is compiled, and compiled code is fast only if it allocates little and calls only

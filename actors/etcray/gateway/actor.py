@@ -19,16 +19,13 @@ import msgspec
 from ray.exceptions import RayError
 
 from etcray.errors import OptionsError
-from etcray.event_log import EventLog, beside, own_output
 from etcray.gateway.operations.feed import SupervisorUnreachableError
 from etcray.gateway.own_certificate import ensure, hosts_of
 from etcray.gateway.request_limits import LIMITS
 from etcray.gateway.request_notes import RequestNotes
 from etcray.gateway.sql import HistoryUnreachableError
-from etcray.gateway.status import GatewayStatus
-from etcray.launching import ray_runtime
-from etcray.log_places import Everywhere
-from etcray.spec import (
+from etcray.protocol.gateway import GatewayStatus
+from etcray.protocol.spec import (
     ClusterSpec,
     GatewaySpec,
     client_urls,
@@ -36,7 +33,10 @@ from etcray.spec import (
     decode_spec,
     supervisor_actor_name,
 )
-from etcray.tls_files import TlsFileError
+from etcray.runtime import ray_runtime
+from etcray.runtime.log_places import Everywhere
+from etcray.support.event_log import EventLog, beside, own_output
+from etcray.support.tls_files import TlsFileError
 from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Address, Links
 from etcray_storage.errors import ListenError
@@ -174,7 +174,7 @@ class GatewayActor:
         self._watch = asyncio.get_running_loop().create_task(self._end_with(server))
         self._endpoint = own.endpoint
         # Where a person chose what clients are told, it is not for us to tell them of other ports.
-        server.doors.host = "" if own.advertised else own.reached or own.host
+        server.member_ports.host = "" if own.advertised else own.reached or own.host
         self._log.start(server.tell(self._log.note).look)
         self._log.note("opened", process=os.getpid(), endpoint=own.endpoint, output=own_output())
         self._calm_collector()

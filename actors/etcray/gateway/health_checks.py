@@ -10,11 +10,11 @@ from functools import partial
 from typing import Final
 from urllib.parse import parse_qs, urlsplit
 
-from etcray.alarm_reports import report_alarms
 from etcray.gateway.dispatch.dispatcher import OWN_PARTS
 from etcray.gateway.http.messages import HttpRequest, HttpResponse, json_response, text_response
 from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.services.context import CLUSTER_VERSION, SERVER_VERSION, STORAGE_VERSION, ServiceContext
+from etcray.protocol.alarm_reports import report_alarms
 from etcray_storage.commands import ReadKind
 from etcray_storage.errors import EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc

@@ -14,9 +14,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from etcray.authority import issue
-from etcray.spec import Authority, ClientTls, ClusterSpec, GatewaySpec
-from etcray.tls_files import TlsFileError
+from etcray.protocol.spec import Authority, ClientTls, ClusterSpec, GatewaySpec
+from etcray.runtime.authority import issue
+from etcray.support.tls_files import TlsFileError
 
 NAMES: Final = "names"
 """A file beside the certificate: for which hosts it is, and from whom."""

@@ -7,10 +7,10 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from etcray.event_log import Note
 from etcray.gateway.grpc.tally import Tally
 from etcray.gateway.http.listener import Traffic
 from etcray.gateway.http.tls_reload import ServerTls
+from etcray.support.event_log import Note
 from etcray_storage.errors import Code
 
 REFUSALS_SECONDS: Final = 10.0

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from etcray.spec import ClientApi
+from etcray.protocol.spec import ClientApi
 from etcray_storage.limits import GRPC_RECEIVE_BYTES_MAX, HTTP_BODY_BYTES_MAX, REQUEST_BYTES_MAX
 
 

@@ -14,10 +14,10 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from etcray.event_log import Note
 from etcray.gateway.audit import Answered
 from etcray.gateway.sql import HistoryChannel, HistoryUnreachableError
-from etcray.history.api import Asked, RequestsNote, encode
+from etcray.protocol.history import Asked, RequestsNote, encode
+from etcray.support.event_log import Note
 from etcray_storage.errors import Code
 
 NOTES_WAITING_MAX: Final = 200_000

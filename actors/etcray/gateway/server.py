@@ -7,19 +7,18 @@ import random
 from collections.abc import Mapping
 from contextlib import suppress
 
-from etcray.event_log import Note
 from etcray.gateway.audit import Listener, heard, telling
 from etcray.gateway.auth.callers import Callers
 from etcray.gateway.auth.json_web_tokens import web_tokens
 from etcray.gateway.auth.passwords import Passwords
 from etcray.gateway.dispatch.dispatcher import Dispatcher
-from etcray.gateway.doors import Doors
 from etcray.gateway.grpc.router import PlainHandler, Router
 from etcray.gateway.health_checks import HealthChecks, add_health, tell_version
 from etcray.gateway.http.listener import HttpServer, Traffic
 from etcray.gateway.http.origins import Origins
 from etcray.gateway.http.tls_reload import ServerTls
 from etcray.gateway.json.gateway import JsonGateway
+from etcray.gateway.member_ports import MemberPorts
 from etcray.gateway.metrics.pages import MetricsPages
 from etcray.gateway.operations.feed import Feed
 from etcray.gateway.operations.pages import ClusterPages
@@ -33,19 +32,20 @@ from etcray.gateway.services.health import HealthService
 from etcray.gateway.services.kv import KvService
 from etcray.gateway.services.lease import LeaseService
 from etcray.gateway.services.lock import LockService
+from etcray.gateway.services.lock_queue import LockQueue
 from etcray.gateway.services.maintenance import MaintenanceService
 from etcray.gateway.services.range_stream import RangeStreamService
-from etcray.gateway.services.waiting_line import WaitingLine
 from etcray.gateway.services.watch import WatchService
 from etcray.gateway.sql import SqlApi
-from etcray.gateway.status import GatewayCounters
 from etcray.gateway.tree import TreeApi
 from etcray.gateway.watch.feed import WatchFeed
 from etcray.gateway.watch.hub import PROGRESS_SECONDS
 from etcray.gateway.watchers import WatchersApi
-from etcray.spec import DEFAULT_AUTH, DEFAULT_TIMING, ClientAuth, ClientTls, ListenAddress, Timing
+from etcray.protocol.gateway import GatewayCounters
+from etcray.protocol.spec import DEFAULT_AUTH, DEFAULT_TIMING, ClientAuth, ClientTls, ListenAddress, Timing
+from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
+from etcray.support.event_log import Note
 from etcray.transport.link import AsyncLink
-from etcray.tuning import DEFAULT_TUNING, Tuning
 from etcray_storage.errors import ListenError
 from etcray_storage.types import ClusterId, MemberId
 
@@ -90,7 +90,7 @@ class GatewayServer:
         self.watches = WatchFeed(cluster_id, self.dispatcher, rng, progress_seconds)
         watches = WatchService(self.context, self.watches)
         watches.register(self._router)
-        line = WaitingLine(
+        line = LockQueue(
             self.dispatcher,
             read=kv.range,
             txn=kv.txn,
@@ -113,8 +113,8 @@ class GatewayServer:
         routes.add("GET", "/watchers", WatchersApi(self.context, self.watches.hub).handle)
         routes.add("GET", "/cluster", cluster.show)
         routes.add("POST", "/cluster/changes", cluster.change)
-        self.doors = Doors(self._router, self.context, self.metrics, traffic, self._tls)
-        self.members = ClusterService(self.context, self.doors)
+        self.member_ports = MemberPorts(self._router, self.context, self.metrics, traffic, self._tls)
+        self.members = ClusterService(self.context, self.member_ports)
         self.members.register(self._router)
         MaintenanceService(self.context).register(self._router)
         HealthService().register(self._router)
@@ -131,7 +131,7 @@ class GatewayServer:
 
     async def open(self, host: str, port: int) -> int:
         """Bind and serve. Returns the port; raises `ListenError`."""
-        self.doors.host = host
+        self.member_ports.host = host
         return await self._http.listen(host, port)
 
     async def open_also(self, host: str, port: int) -> None:
@@ -162,7 +162,8 @@ class GatewayServer:
         """Let running requests finish within the grace time, then end the rest."""
         self.watches.stop()
         others = asyncio.gather(
-            self.doors.close_others((), grace_seconds), *(one.stop(grace_seconds) for one in self._others)
+            self.member_ports.close_others((), grace_seconds),
+            *(one.stop(grace_seconds) for one in self._others),
         )
         await self._http.stop(grace_seconds)  # at once: clients hear of it before their watches do
         await others
@@ -171,7 +172,7 @@ class GatewayServer:
 
     def counters(self) -> GatewayCounters:
         proposals, reads = self.dispatcher.proposals, self.dispatcher.reads.values()
-        servers = (self._http, *self._others, *self.doors.servers)
+        servers = (self._http, *self._others, *self.member_ports.servers)
         return GatewayCounters(
             connections=sum(len(server.connections) for server in servers),
             calls=self._router.call_count,

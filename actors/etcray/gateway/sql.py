@@ -20,7 +20,7 @@ import msgspec
 
 from etcray.gateway.http.messages import JSON, HttpRequest, HttpResponse, error_response
 from etcray.gateway.services.context import ANYBODY, ServiceContext
-from etcray.history.api import QueryReply, QueryRequest, Scalar, decode_query_reply, encode
+from etcray.protocol.history import QueryReply, QueryRequest, Scalar, decode_query_reply, encode
 from etcray_storage.commands import By, ReadKind, decode_readable
 from etcray_storage.limits import KIB, MIB
 

@@ -45,6 +45,6 @@ Leases and members have no history. Their tables show the leader's state when th
 Modules: `follower` decides what to request from which member, `following` is the thread that does it,
 `links` connects to the members, `cluster_reads` gets the read index, leases and members, `member_logs` gets
 entries for `raft_log()`, `backups` makes backups, and `pruning` frees disk space on request. `service`
-combines them with the store and the pool of `etcray_storage.history`, `api` has the messages, and `actor` is
+combines them with the store and the pool of `etcray_storage.history`, and `actor` is
 the Ray shell.
 """

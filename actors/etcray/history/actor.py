@@ -9,8 +9,8 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from etcray.history import api
-from etcray.spec import decode_spec
+from etcray.protocol import history as api
+from etcray.protocol.spec import decode_spec
 from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Address, Links
 from etcray_storage.types import MemberId

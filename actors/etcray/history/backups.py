@@ -13,11 +13,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from etcray.history.api import BackupReply, BackupStatus
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError
 from etcray.history.following import Following
-from etcray.spec import BackupPlan
-from etcray.tick_clock import wall_ms
+from etcray.protocol.history import BackupReply, BackupStatus
+from etcray.protocol.spec import BackupPlan
+from etcray.support.tick_clock import wall_ms
 from etcray_storage.backup.files import Lease, read_backups
 from etcray_storage.backup.writing import Origin, write_backup
 from etcray_storage.errors import DataDirectoryError, OperatingError, StorageCorruptError, StorageFullError

@@ -22,7 +22,7 @@ from collections.abc import Iterable
 from enum import Enum, auto
 from typing import Final
 
-from etcray.member.api import HistoryRowsReply, HistoryRowsRequest
+from etcray.protocol.member import HistoryRowsReply, HistoryRowsRequest
 from etcray_storage.limits import HISTORY_FEED_BYTES, WATCH_POLL_SECONDS
 from etcray_storage.types import NOBODY, MemberId
 

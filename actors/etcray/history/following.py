@@ -26,9 +26,10 @@ import pyarrow as pa
 
 from etcray.history.follower import Follower, Step
 from etcray.history.links import MemberLinks
-from etcray.member.api import HistoryRowsReply, Outcome, decode_history_rows_reply, encode
-from etcray.tick_clock import wall_ms
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.protocol.member import HistoryRowsReply, Outcome, decode_history_rows_reply, encode
+from etcray.protocol.methods import Kind
+from etcray.support.tick_clock import wall_ms
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.history.base import BaseBuilder
 from etcray_storage.history.rows import Compaction, HistoryBatch

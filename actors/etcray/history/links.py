@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from etcray.transport.link import Kind, Link, MemberUnreachableError
+from etcray.protocol.methods import Kind
+from etcray.transport.link import Link, MemberUnreachableError
 from etcray_storage.types import MemberId
 
 

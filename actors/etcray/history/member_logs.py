@@ -10,9 +10,10 @@ import msgspec
 import pyarrow as pa
 
 from etcray.history.links import MemberLinks
-from etcray.member.api import encode
-from etcray.member.log_reads import LogEntriesRequest, decode_reply
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.protocol.log_entries import LogEntriesRequest, decode_reply
+from etcray.protocol.member import encode
+from etcray.protocol.methods import Kind
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.history.messages import (
     CANCELLED,
     INVALID,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from etcray.history.api import PruneReply
-from etcray.tick_clock import wall_ms
+from etcray.protocol.history import PruneReply
+from etcray.support.tick_clock import wall_ms
 from etcray_storage.disk_space import directory_bytes, free_bytes
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.history.pruning import make_reserve, prune

@@ -25,8 +25,13 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray.event_log import FILE_NAME, EventLog, own_output
-from etcray.history.api import (
+from etcray.history.backups import Backups
+from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
+from etcray.history.following import Following
+from etcray.history.links import MemberLinks
+from etcray.history.member_logs import LogFetch
+from etcray.history.pruning import prune_store
+from etcray.protocol.history import (
     EVERYTHING,
     BackupReply,
     HistoryStatus,
@@ -35,14 +40,9 @@ from etcray.history.api import (
     QueryRequest,
     RequestsNote,
 )
-from etcray.history.backups import Backups
-from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
-from etcray.history.following import Following
-from etcray.history.links import MemberLinks
-from etcray.history.member_logs import LogFetch
-from etcray.history.pruning import prune_store
-from etcray.spec import HISTORY_NAME, ClusterSpec
-from etcray.tick_clock import wall_ms
+from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
+from etcray.support.event_log import FILE_NAME, EventLog, own_output
+from etcray.support.tick_clock import wall_ms
 from etcray.transport.link import Link
 from etcray_storage.backup.writing import Origin
 from etcray_storage.disk_space import directory_bytes, free_bytes

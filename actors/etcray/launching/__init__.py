@@ -5,18 +5,16 @@
 - Options: `option_table` declares each once, with `option_types`. `options` checks them, alone and against
   the stored cluster, and `reconfiguring` applies them to a running one. `upkeep` handles
   quota and compaction, `history_options` the history and its backups, `client_tls` certificates,
-  `client_auth` passwords and tokens, `transports` the transport; `settings` describes stored settings.
-  `platforms` refuses systems other than Linux, `existing_data` an empty cluster in place of a stored one.
+  `client_auth` passwords and tokens, `transports` the transport, `placement_options` the nodes; `settings`
+  describes stored settings. `platforms` refuses systems other than Linux, `existing_data` an empty cluster in
+  place of a stored one.
 - Life cycle: `readiness` decides how long to wait for a start, and `systemd` reports it. `finding` locates a
-  running cluster. `restarting` is the rolling restart, `restoring` creates a cluster from a snapshot or a
-  backup, `backing_up` asks the history for a backup, and `recovery` continues from one member after the loss
-  of a majority.
+  running cluster, and `cluster_membership` changes its members. `restarting` is the rolling restart,
+  `restoring` creates a cluster from a snapshot or a backup, `backing_up` asks the history for a backup, and
+  `recovery` continues from one member after the loss of a majority.
 - Ray: `ray_connection` joins a Ray or starts one, with `ray_settings` that are restored afterwards, its files
-  in `ray_directory`, and an `idle_agent` in place of Ray's unused agents. `ray_runtime` wraps nodes, actors,
-  tasks and their errors. `placement` chooses nodes. `ray_protection` warns about an unsecured joined Ray.
-- Addresses: `gateways` decides where gateways listen and what they advertise; `own_address` finds this
-  machine's address.
-- Files: `state_file` is the cluster's `cluster.json` and its launch lock. `run_file` is the record by which a
-  user's commands find a running cluster. `periodic` runs the repairs that keep such files in place.
-- `processes`: whether a process is alive, and waiting for it to end.
+  in `ray_directory`, and an `idle_agent` in place of Ray's unused agents. `ray_protection` warns about an
+  unsecured joined Ray.
+- `gateways` decides where gateways listen and what they advertise. `periodic` runs the repairs that keep run
+  records and the files of Ray in place.
 """

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from etcray.errors import CommandFailedError
-from etcray.history.api import BackupReply, decode_backup_reply
-from etcray.launching import ray_runtime
-from etcray.spec import history_actor_name
+from etcray.protocol.history import BackupReply, decode_backup_reply
+from etcray.protocol.spec import history_actor_name
+from etcray.runtime import ray_runtime
 
 
 def back_up(cluster: str, directory: str) -> BackupReply:

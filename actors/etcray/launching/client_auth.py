@@ -10,8 +10,8 @@ from etcray.errors import OptionsError
 from etcray.gateway.auth.json_web_tokens import ignored_options, web_tokens
 from etcray.gateway.http.origins import is_origin
 from etcray.launching.option_table import ClientAuthOptions
-from etcray.quantities import settled
-from etcray.spec import ClientAuth, ClusterSpec
+from etcray.protocol.spec import ClientAuth, ClusterSpec
+from etcray.support.quantities import settled
 
 BCRYPT_COSTS: Final = range(4, 32)
 

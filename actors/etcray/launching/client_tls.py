@@ -11,7 +11,6 @@ from typing import Any, Final
 
 import msgspec
 
-from etcray import authority
 from etcray.errors import OptionsError
 from etcray.gateway.http.tls_context import (
     SUITES,
@@ -22,10 +21,11 @@ from etcray.gateway.http.tls_context import (
     server_context,
 )
 from etcray.launching.option_table import ClientTlsOptions
-from etcray.quantities import OFF, settled
-from etcray.spec import Authority, ClientTls, ClusterSpec, GatewayPlan, GatewaySpec
-from etcray.status import ClusterStatus
-from etcray.tls_files import TlsFileError
+from etcray.protocol.spec import Authority, ClientTls, ClusterSpec, GatewayPlan, GatewaySpec
+from etcray.protocol.status import ClusterStatus
+from etcray.runtime import authority
+from etcray.support.quantities import OFF, settled
+from etcray.support.tls_files import TlsFileError
 
 MADE: Final = (".tls/cert.pem", ".tls/key.pem")
 """What `--auto-tls` makes, below the cluster's directory on each machine: no member can have such a name."""

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from etcray.errors import OptionsError
-from etcray.launching import run_file, state_file
 from etcray.launching.gateways import parse_listen
 from etcray.launching.option_table import LaunchOptions
+from etcray.runtime import run_file, state_file
 from etcray_storage.errors import DataDirectoryError
 
 

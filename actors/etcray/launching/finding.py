@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from etcray.errors import ClusterNotFoundError
-from etcray.launching import ray_connection, ray_runtime, run_file
-from etcray.spec import gateway_actor_name
-from etcray.status import ClusterStatus
+from etcray.launching import ray_connection
+from etcray.protocol.spec import gateway_actor_name
+from etcray.protocol.status import ClusterStatus
+from etcray.runtime import ray_runtime, run_file
 from etcray_storage.types import MemberId
 
 GATEWAY_SECONDS: Final = 2.0

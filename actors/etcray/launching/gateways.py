@@ -14,16 +14,14 @@ import errno
 import re
 import socket
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import Final
 
 import msgspec
 
 from etcray.errors import OptionsError, PortInUseError
 from etcray.launching.option_types import AUTO
-from etcray.launching.own_address import outer_address
-from etcray.launching.ray_connection import is_loopback
-from etcray.spec import (
+from etcray.protocol.spec import (
     ClientApi,
     ClusterSpec,
     GatewayPlan,
@@ -33,13 +31,17 @@ from etcray.spec import (
     client_urls,
     endpoint_of,
 )
+from etcray.supervisor.gateway_plan import (
+    EVERY_IPV4,
+    GATEWAYS_MAX,
+    LOOPBACK,
+    compose_gateway,
+    gateways_on,
+    is_every_address,
+)
+from etcray.support.own_address import is_loopback
 
-LOOPBACK: Final = "127.0.0.1"
-EVERY_IPV4: Final = "0.0.0.0"
 PORT_DEFAULT: Final = 2379
-GATEWAYS_MAX: Final = 64
-"""Each asks every member for events, and the supervisor asks each how it is. A Ray of more machines has them
-on so many."""
 
 
 # --- options ----------------------------------------------------------------------------------
@@ -135,15 +137,6 @@ def notes(spec: ClusterSpec) -> Iterator[str]:
             yield f"warning: clients cannot reach {url} of --advertise-client-urls; advertising {instead}"
 
 
-def is_every_address(host: str) -> bool:
-    """Whether it means all addresses of a machine, in whichever spelling."""
-    with suppress(OSError):
-        return not any(socket.inet_pton(socket.AF_INET6, host))
-    with suppress(OSError):
-        return not any(socket.inet_aton(host))
-    return False
-
-
 # --- what there will be -----------------------------------------------------------------------
 
 
@@ -173,41 +166,7 @@ def compose_gateways(
     """Gateways on consecutive ports, or each on one that the system chooses. It is chosen here, not
     by the gateway: one that is created again must come back where its clients look for it."""
     ports = range(port, port + count) if port else free_ports(count, host)
-    return tuple(_compose(index, host, port, pin, urls) for index, port in enumerate(ports))
-
-
-def gateways_on(
-    plan: GatewayPlan, nodes: Iterable[NodePin], present: Sequence[GatewaySpec]
-) -> tuple[GatewaySpec, ...]:
-    """One for each machine, as far as the limit goes. Those that are there stay while their machine does."""
-    machines = {
-        node.address: NodePin(hostname=node.hostname, address=node.address, is_exact=True) for node in nodes
-    }
-    gateways = [one for one in present if one.pin is not None and one.pin.address in machines]
-    served = {one.reached for one in gateways}
-    numbers = (number for number in range(GATEWAYS_MAX) if number not in {one.index for one in gateways})
-    for address, pin in machines.items():
-        if len(gateways) < plan.limit and address not in served:
-            host = plan.host or address
-            one = _compose(next(numbers), host, plan.port, pin, plan.client_urls)
-            gateways.append(msgspec.structs.replace(one, is_secure=plan.is_secure))
-    return tuple(gateways)
-
-
-def _compose(index: int, host: str, port: int, pin: NodePin | None, urls: Sequence[str]) -> GatewaySpec:
-    reached, also = host, ""
-    if is_every_address(host):
-        is_ipv6 = ":" in host
-        reached = pin.address if pin is not None else outer_address(is_ipv6=is_ipv6)
-        also = EVERY_IPV4 if is_ipv6 else ""
-    elif pin is not None and pin.is_exact and not is_loopback(host):
-        also = LOOPBACK
-    told = urls[index % len(urls)] if urls else ""
-    if told.removeprefix("https://") == endpoint_of(reached, port):
-        told = ""  # etcd's configurations name it always; it is no other way to the gateway
-    return GatewaySpec(
-        index=index, host=host, also=also, port=port, pin=pin, reached=reached, advertised=told
-    )
+    return tuple(compose_gateway(index, host, port, pin, urls) for index, port in enumerate(ports))
 
 
 # --- ports ------------------------------------------------------------------------------------

@@ -9,8 +9,8 @@ import msgspec
 
 from etcray.errors import OptionsError
 from etcray.launching.option_table import BackupOptions, LaunchOptions
-from etcray.quantities import OFF, settled, show_bytes
-from etcray.spec import HISTORY_NAME, BackupPlan, ClusterSpec, HistorySpec
+from etcray.protocol.spec import HISTORY_NAME, BackupPlan, ClusterSpec, HistorySpec
+from etcray.support.quantities import OFF, settled, show_bytes
 
 AUDIT_BYTES_MIN: Final = 1 << 20
 EVERY_SECONDS_MIN: Final = 10

@@ -31,10 +31,7 @@ from etcray.launching import (
     ray_connection,
     ray_directory,
     ray_protection,
-    ray_runtime,
     restoring,
-    run_file,
-    state_file,
     transports,
 )
 from etcray.launching.gateways import (
@@ -55,14 +52,12 @@ from etcray.launching.options import (
     restore_source,
 )
 from etcray.launching.periodic import Periodic
-from etcray.launching.placement import chosen, pin_of, place_members, suited
+from etcray.launching.placement_options import chosen
 from etcray.launching.platforms import check_platform
-from etcray.launching.processes import boot_id, process_started
 from etcray.launching.ray_connection import RaySession
-from etcray.launching.run_file import RunRecord
 from etcray.launching.settings import changes
 from etcray.launching.upkeep import OF_NEW_CLUSTER
-from etcray.spec import (
+from etcray.protocol.spec import (
     ClusterSpec,
     NodePin,
     compose_members,
@@ -70,7 +65,11 @@ from etcray.spec import (
     encode_spec,
     supervisor_actor_name,
 )
-from etcray.tuning import WRITTEN_WARNING, Durability
+from etcray.protocol.tuning import WRITTEN_WARNING, Durability
+from etcray.runtime import ray_runtime, run_file, state_file
+from etcray.runtime.run_file import RunRecord
+from etcray.supervisor.placement import pin_of, place_members, suited
+from etcray.support.processes import boot_id, process_started
 
 SUPERVISOR_CONCURRENCY: Final = 16
 COPIES_SECONDS: Final = 30.0

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from etcray.launching import option_types as types
 from etcray.launching.option_types import AUTO, SWITCH, Option, integer, option, text
-from etcray.quantities import OFF, Limit, show_bytes, show_seconds
-from etcray.spec import DEFAULT_AUTH, DEFAULT_TIMING, ClusterSpec, Placement
-from etcray.tuning import KNOBS
+from etcray.protocol.spec import DEFAULT_AUTH, DEFAULT_TIMING, ClusterSpec, Placement
+from etcray.protocol.tuning import KNOBS
+from etcray.support.quantities import OFF, Limit, show_bytes, show_seconds
 from etcray_storage import versions
 from etcray_storage.limits import HISTORY_UNREAD_BYTES_MAX, HISTORY_UNREAD_SECONDS_MAX, KIB, MIB
 from etcray_storage.types import ClusterId

@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from etcray.errors import OptionsError
-from etcray.quantities import (
+from etcray.protocol.tuning import parse_numbers
+from etcray.support.quantities import (
     OFF,
     parse_bytes,
     parse_count,
@@ -18,7 +19,6 @@ from etcray.quantities import (
     show_duration,
     show_seconds,
 )
-from etcray.tuning import parse_numbers
 
 AUTO: Final = "auto"
 """Resets a stored option whose default depends on the Ray cluster."""

@@ -11,14 +11,15 @@ from typing import Any, Final
 import msgspec
 
 from etcray.errors import OptionsError
-from etcray.launching import client_auth, client_tls, history_options, placement, transports, upkeep
-from etcray.launching.gateways import GATEWAYS_MAX, extra_addresses, parse_client_urls, parse_listen
+from etcray.launching import client_auth, client_tls, history_options, placement_options, transports, upkeep
+from etcray.launching.gateways import extra_addresses, parse_client_urls, parse_listen
 from etcray.launching.option_table import OPTIONS, value_of
 from etcray.launching.option_table import LaunchOptions as LaunchOptions
 from etcray.launching.restoring import BackupMoment, RestoreOptions
-from etcray.quantities import OFF, settled
-from etcray.spec import DEFAULT_TIMING, NAME, VOTERS, ClusterSpec, Timing, Transport, Upkeep
-from etcray.tuning import DEFAULT_TUNING, tuned, unused_choices
+from etcray.protocol.spec import DEFAULT_TIMING, NAME, VOTERS, ClusterSpec, Timing, Transport, Upkeep
+from etcray.protocol.tuning import DEFAULT_TUNING, tuned, unused_choices
+from etcray.supervisor.gateway_plan import GATEWAYS_MAX
+from etcray.support.quantities import OFF, settled
 from etcray_storage.machine.members import REPLICAS_MAX
 
 HEARTBEAT_MS_MIN: Final = 10
@@ -89,7 +90,7 @@ def in_force(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> Clus
     return msgspec.structs.replace(
         history_options.with_history(spec, options, directory),
         extra_addresses=extra_addresses(spec.client_api),
-        placement=placement.chosen(spec.placement, options),
+        placement=placement_options.chosen(spec.placement, options),
         client_tls=tls,
         client_auth=client_auth.chosen(spec.client_auth, options.client_auth),
         transport=transports.chosen(spec.transport, options.transport),

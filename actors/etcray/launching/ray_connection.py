@@ -28,8 +28,9 @@ from weakref import WeakSet
 
 from etcray.errors import ClusterNotFoundError, RayError
 from etcray.launching import ray_directory, ray_settings
-from etcray.launching.processes import descendants, process_lives, wait_until_gone
-from etcray.spec import RAY_NAMESPACE
+from etcray.protocol.spec import RAY_NAMESPACE
+from etcray.support.own_address import is_loopback
+from etcray.support.processes import descendants, process_lives, wait_until_gone
 
 RAY_OLDEST: Final = (2, 52)
 """The first that asks for tokens; `pyproject.toml` has it, too."""
@@ -363,11 +364,6 @@ def _initialize(
         ray.shutdown()
         ray_settings.put_back()
         raise
-
-
-def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach it."""
-    return host in ("localhost", "::1") or host.startswith("127.")
 
 
 def _check_version() -> None:

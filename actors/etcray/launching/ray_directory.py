@@ -22,7 +22,7 @@ from typing import Final
 
 from etcray.errors import RayError
 from etcray.launching.periodic import Periodic
-from etcray.launching.processes import descendants, wait_until_gone
+from etcray.support.processes import descendants, wait_until_gone
 
 PREFIX: Final = "etcray-ray-"
 OPEN_DIRECTORY: Final = "r"

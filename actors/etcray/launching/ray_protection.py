@@ -6,7 +6,8 @@ import os
 from collections.abc import Iterator
 
 from etcray.launching import ray_settings
-from etcray.launching.ray_connection import RaySession, is_loopback
+from etcray.launching.ray_connection import RaySession
+from etcray.support.own_address import is_loopback
 
 
 def notes(session: RaySession) -> Iterator[str]:
@@ -14,11 +15,11 @@ def notes(session: RaySession) -> Iterator[str]:
     with its own security settings, so this process's settings are Ray's."""
     if session.is_own or is_loopback(session.address.rpartition(":")[0].strip("[]")):
         return
-    if found := open_doors(asks_for_token=ray_settings.ask_for_token(), is_encrypted=_is_encrypted()):
+    if found := exposure(asks_for_token=ray_settings.ask_for_token(), is_encrypted=_is_encrypted()):
         yield f"warning: {found}"
 
 
-def open_doors(*, asks_for_token: bool, is_encrypted: bool) -> str:
+def exposure(*, asks_for_token: bool, is_encrypted: bool) -> str:
     """What is unsecured, or nothing."""
     unencrypted = "SQL queries, their results and the cluster's keys are sent unencrypted"
     if not asks_for_token:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from etcray.errors import NotReadyError
-from etcray.status import ActorReport, ClusterStatus, MemberReport
+from etcray.protocol.status import ActorReport, ClusterStatus, MemberReport
 from etcray.supervisor.supervision import Phase
 
 STILL_SECONDS: Final = 120.0

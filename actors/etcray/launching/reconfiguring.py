@@ -8,11 +8,12 @@ from typing import Any
 import msgspec
 
 from etcray.errors import CommandFailedError, NotReadyError, OptionsError
-from etcray.launching import history_options, ray_runtime
+from etcray.launching import history_options
 from etcray.launching.option_table import OPTIONS, UNSET, LaunchOptions, value_of, with_value
 from etcray.launching.options import check_cluster_version, upkeep_of
 from etcray.launching.settings import changes, settings_of
-from etcray.spec import ClusterSpec, cluster_directory, decode_spec, encode_spec
+from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec, encode_spec
+from etcray.runtime import ray_runtime
 
 
 def check_changeable(options: LaunchOptions) -> None:

@@ -15,9 +15,9 @@ from pathlib import Path
 import msgspec
 
 from etcray.errors import OptionsError
-from etcray.launching import state_file
 from etcray.member.recovery import founders_of
-from etcray.spec import HISTORY_NAME, ClusterSpec, MemberSpec, NodePin, derive_cluster_id
+from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, MemberSpec, NodePin, derive_cluster_id
+from etcray.runtime import state_file
 from etcray_storage import recover
 from etcray_storage.backup.restoring import copy_history
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, OperatingError

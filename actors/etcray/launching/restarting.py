@@ -13,9 +13,14 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from etcray.errors import ClusterError, NotReadyError
-from etcray.launching import ray_runtime
-from etcray.spec import gateway_actor_name, history_actor_name, member_actor_name, supervisor_actor_name
-from etcray.status import ActorReport, ClusterStatus, MemberReport
+from etcray.protocol.spec import (
+    gateway_actor_name,
+    history_actor_name,
+    member_actor_name,
+    supervisor_actor_name,
+)
+from etcray.protocol.status import ActorReport, ClusterStatus, MemberReport
+from etcray.runtime import ray_runtime
 
 LOOK_SECONDS: Final = 0.2
 STOP_SECONDS: Final = 15.0

@@ -24,10 +24,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from etcray.errors import OptionsError
-from etcray.launching import state_file
-from etcray.quantities import show_time
-from etcray.spec import HISTORY_NAME, ClusterSpec, Founder, MemberSpec, peer_url
-from etcray.tick_clock import wall_ms
+from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, Founder, MemberSpec, peer_url
+from etcray.runtime import state_file
+from etcray.support.quantities import show_time
+from etcray.support.tick_clock import wall_ms
 from etcray_storage.backup import Point
 from etcray_storage.data_directory import DataDirectory
 from etcray_storage.errors import DataDirectoryError, ForeignFileError, StorageCorruptError, StorageFullError

@@ -9,11 +9,11 @@ import msgspec
 
 from etcray.launching import client_auth, client_tls
 from etcray.launching.option_table import OPTIONS
-from etcray.launching.placement import ANY
 from etcray.launching.upkeep import PERIODIC, REVISION
-from etcray.quantities import OFF, show_bytes, show_seconds
-from etcray.spec import BackupPlan, ClusterSpec, HistorySpec
-from etcray.tuning import DEFAULT_TUNING
+from etcray.protocol.spec import BackupPlan, ClusterSpec, HistorySpec
+from etcray.protocol.tuning import DEFAULT_TUNING
+from etcray.supervisor.placement import ANY
+from etcray.support.quantities import OFF, show_bytes, show_seconds
 
 
 def settings_of(spec: ClusterSpec) -> dict[str, str]:

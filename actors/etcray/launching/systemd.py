@@ -7,7 +7,7 @@ import socket
 import sys
 from typing import Final
 
-from etcray.terminal import say
+from etcray.support.terminal import say
 
 SEND_SECONDS: Final = 5.0
 

@@ -9,9 +9,10 @@ from typing import Final
 import msgspec
 
 from etcray.errors import OptionsError
-from etcray.launching import ray_runtime
-from etcray.launching.ray_connection import RaySession, is_loopback
-from etcray.spec import ClusterSpec, Transport
+from etcray.launching.ray_connection import RaySession
+from etcray.protocol.spec import ClusterSpec, Transport
+from etcray.runtime import ray_runtime
+from etcray.support.own_address import is_loopback
 
 OF_NEW_CLUSTER: Final = Transport.RAY
 

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from etcray.errors import OptionsError
-from etcray.quantities import OFF, Limit, parse_bytes, parse_count, parse_duration, settled
-from etcray.spec import Upkeep
+from etcray.protocol.spec import Upkeep
+from etcray.support.quantities import OFF, Limit, parse_bytes, parse_count, parse_duration, settled
 from etcray_storage import versions
 from etcray_storage.limits import MIB
 

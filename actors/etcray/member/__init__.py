@@ -26,17 +26,18 @@ interleave with the first. Besides those that deliver messages there are the log
 work not done inline), the Raft timer, the lease keeper, the flusher (short periodic jobs: free space, alarms,
 logs, table flushes), and the maintainer (checkpoints, snapshots, scrubbing).
 
-Timeouts use `etcray.tick_clock`, which counts a pause of the whole machine as one tick, so a pause causes no
-election. Safety never depends on it. `leader_log` records leader changes, and `event_notes` other events.
+Timeouts use `etcray.support.tick_clock`, which counts a pause of the whole machine as one tick, so a pause
+causes no election. Safety never depends on it. `leader_log` records leader changes, and `event_notes` other
+events.
 
 Modules (placing members is the supervisor's job, and authenticating callers the transport's):
-- Structure: `member` is the interface, `opened` owns files and threads (`owner` is its interface to its
+- Structure: `member` has the member methods, `opened` owns files and threads (`owner` is its interface to its
   parts), `replica` is the part without either, which the simulation runs. `recovery` opens the disk, `actor`
-  is the Ray shell, `serving` its method table.
-- Consensus: `driver` performs the core's effects; `peers`, `peer_links`, `envelope` and `exchange` carry
+  is the Ray shell.
+- Consensus: `driver` performs the core's effects; `peers`, `peer_links` and `exchange` carry
   messages, and `fence` drops stale ones. `reconfiguration` checks membership changes, `snapshots` catches up
   a lagging member, and `applier` applies entries.
-- Requests: `api` defines them, `calls` serves them, `waiters` blocks them. `lessor` and `leases` expire
+- Requests: `calls` serves proposals and reads. `lessor` and `leases` expire
   leases, `renewals` authorizes keep-alives, `token_table` tracks auth tokens in use. `event_ring`, `history`
   and `watching` feed watchers, `row_feed` the history actor, `log_reads` serves `raft_log()`, and `backups`
   writes etcd snapshots.

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import ray
 
-from etcray.member import api
-from etcray.spec import ClusterSpec
+from etcray.protocol import member as api
+from etcray.protocol.spec import ClusterSpec
 from etcray.transport.link import Address
 from etcray.transport.ray import joined
 from etcray_storage.types import MemberId

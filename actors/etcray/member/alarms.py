@@ -20,10 +20,10 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from etcray.member.api import QUOTA_ENOUGH_PERCENT
 from etcray.member.applier import Applier
 from etcray.member.own_commands import OwnCommands
 from etcray.member.reports import PeerReports
+from etcray.protocol.member import QUOTA_ENOUGH_PERCENT
 from etcray_storage.commands import CommandKind, SpaceReport, encode_member_command
 from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest

@@ -27,7 +27,7 @@ from contextlib import suppress
 from typing import Final, final
 
 from etcray.member.event_ring import EventRing
-from etcray.member.waiters import Waiter
+from etcray.support.waiters import Waiter
 from etcray_storage.commands import Answer, BatchAnswer
 from etcray_storage.errors import EtcdError
 from etcray_storage.machine.machine import StateMachine

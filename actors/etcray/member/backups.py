@@ -23,11 +23,11 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from etcray.member.api import BackupPiece, BackupRequest, Outcome
 from etcray.member.driver import Driver
 from etcray.member.owner import Owner
+from etcray.protocol.member import BackupPiece, BackupRequest, Outcome
 from etcray_storage.bbolt.saving import DATABASE, SaveFailedError, Saving
-from etcray_storage.disk_space import check_room
+from etcray_storage.disk_space import check_free_space
 from etcray_storage.errors import StorageFullError
 from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.machine.members import ListedMember
@@ -127,7 +127,7 @@ class Backups:
         tables = self._owner.tables
         try:
             # A backup must not be what raises the alarm of a full disk.
-            check_room(self._directory.parent, 2 * tables.size_in_use_bytes + DISK_FREE_LOW_BYTES)
+            check_free_space(self._directory.parent, 2 * tables.size_in_use_bytes + DISK_FREE_LOW_BYTES)
             snapshot = tables.export_snapshot(self._directory)
             descriptor = self._save(snapshot.path)
         finally:

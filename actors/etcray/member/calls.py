@@ -22,7 +22,13 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from etcray.member import cluster_version
-from etcray.member.api import (
+from etcray.member.applier import Applier, BatchId
+from etcray.member.driver import Driver
+from etcray.member.leases import LeaseKeeper, Renewed
+from etcray.member.reconfiguration import LeaderView, objection, unwrap
+from etcray.member.renewals import renewal_errors
+from etcray.member.token_table import TokenTable
+from etcray.protocol.member import (
     SLOW_CALL_SECONDS,
     KeepAliveReply,
     Outcome,
@@ -35,15 +41,9 @@ from etcray.member.api import (
     decode_read_request,
     decode_transfer_request,
 )
-from etcray.member.applier import Applier, BatchId
-from etcray.member.driver import Driver, ReadWaiter
-from etcray.member.leases import LeaseKeeper, Renewed
-from etcray.member.reconfiguration import LeaderView, objection, unwrap
-from etcray.member.renewals import renewal_errors
-from etcray.member.token_table import TokenTable
-from etcray.member.waiters import Steps, Wait
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.ready import Role
+from etcray.support.waiters import ReadWaiter, Steps, Wait
 from etcray_storage import errors
 from etcray_storage.commands import (
     Answer,

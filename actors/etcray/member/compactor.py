@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from etcray.spec import Upkeep
+from etcray.protocol.spec import Upkeep
 
 REVISIONS_INTERVAL_SECONDS: Final = 300.0
 TIME_INTERVAL_SECONDS_MAX: Final = 3600.0

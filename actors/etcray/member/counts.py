@@ -6,8 +6,8 @@ from typing import Protocol
 
 from etcray.member.owner import Owner
 from etcray.member.row_feed import RowFeed
-from etcray.process_usage import own_usage
 from etcray.protocol.counts import MemberCounts, PeerCounts, durations
+from etcray.support.process_usage import own_usage
 from etcray_storage.histogram import Histogram
 from etcray_storage.log import LogWriter
 

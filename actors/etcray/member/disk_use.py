@@ -12,13 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from etcray.spec import HISTORY_NAME, ClusterSpec
+from etcray.protocol.member import BACKUPS, HISTORY, MEMBERS, OTHER
+from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
 from etcray_storage.disk_space import directory_bytes, is_nearly_full
-
-HISTORY: Final = "history"
-MEMBERS: Final = "members"
-BACKUPS: Final = "backups"
-OTHER: Final = "other"
 
 MEASURE_SECONDS: Final = 5.0
 """Between two measurements."""

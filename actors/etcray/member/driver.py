@@ -49,11 +49,11 @@ from typing import Final, Protocol
 
 from etcray.member.applier import Applier
 from etcray.member.peers import Peers
-from etcray.member.waiters import Waiter
 from etcray.raft.errors import NotLeaderError
 from etcray.raft.messages import Message
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Cause, Ready, ReadyRecord, Role, SnapshotWanted, SoftState, Status
+from etcray.support.waiters import ReadWaiter, Waiter
 from etcray_storage.log import Record
 from etcray_storage.types import (
     NOBODY,
@@ -89,10 +89,6 @@ class RecordWriter(Protocol):
 
     def write(self, seconds_max: float) -> None:
         """Write it on this thread, if that has been so quick. Not under the mutex, which callbacks take."""
-
-
-class ReadWaiter(Waiter[bool]):
-    """A read that waits for ReadIndex, then for the index to be applied."""
 
 
 class Driver:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from etcray.event_log import FILE_NAME, EventLog, own_output
+from etcray.support.event_log import FILE_NAME, EventLog, own_output
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 from mypy_extensions import i64
 
-from etcray.member.waiters import Steps, Wait, Waiter
+from etcray.support.waiters import Steps, Wait, Waiter
 from etcray_storage import wire
 from etcray_storage.limits import MIB
 from etcray_storage.mvcc.change import Change, Changes

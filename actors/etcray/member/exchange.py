@@ -7,8 +7,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 
 from etcray.member.driver import Driver
-from etcray.member.envelope import Envelope, decode_envelope
 from etcray.member.fence import Fence
+from etcray.protocol.envelope import Envelope, decode_envelope
 from etcray.raft.messages import InstallSnapshotRequest, Message
 from etcray_storage.types import MemberId
 

@@ -12,13 +12,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from etcray.member.envelope import Envelope, SnapshotChunk, encode
+from etcray.protocol.envelope import Envelope, SnapshotChunk, encode
 from etcray.raft.messages import Message
 from etcray_storage import versions
 from etcray_storage.types import ClusterId, Incarnation, Index, MemberId
 
 
-class Wellbeing(NamedTuple):
+class SelfReport(NamedTuple):
     """What a member says about itself in every envelope."""
 
     applied: Index
@@ -41,13 +41,13 @@ class Fence:
         member: MemberId,
         incarnation: Incarnation,
         is_removed: Callable[[MemberId], bool],
-        wellbeing: Callable[[], Wellbeing],
+        self_report: Callable[[], SelfReport],
     ) -> None:
         self.cluster = cluster
         self.member = member
         self.incarnation = incarnation
         self.is_removed = is_removed
-        self._wellbeing = wellbeing
+        self._self_report = self_report
         self._heard: dict[MemberId, Incarnation] = {}
         """Grows with the members that ever were; ids that never were are not entered, because only the
         members' own processes know this cluster's id."""
@@ -71,7 +71,7 @@ class Fence:
                 self.incarnation,
                 recipient,
                 messages,
-                *self._wellbeing(),
+                *self._self_report(),
                 removed,
                 versions.NEWEST,
             )

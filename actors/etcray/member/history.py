@@ -19,8 +19,8 @@ from __future__ import annotations
 import threading
 from typing import NamedTuple, Protocol, TypeVar
 
-from etcray.member.api import HistoryRequest
 from etcray.member.event_ring import NO_EVENTS, Columns
+from etcray.protocol.member import HistoryRequest
 from etcray_storage import wire
 from etcray_storage.errors import COMPACTED, EtcdError
 from etcray_storage.machine.machine import StateMachine

@@ -17,8 +17,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from etcray.event_log import EventFile, Value, described
 from etcray.raft.ready import Role, SoftState
+from etcray.support.event_log import EventFile, Value, described
 from etcray_storage.types import NOBODY, MemberId
 
 FILE_NAME: Final = "leader.log"

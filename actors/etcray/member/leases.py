@@ -29,9 +29,9 @@ from typing import Final, NamedTuple
 from etcray.member.applier import Applier
 from etcray.member.driver import Driver
 from etcray.member.lessor import NOT_LOWERED, LeaseAtStart, Lessor
-from etcray.member.waiters import Steps, Wait, Waiter
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError
 from etcray.raft.ready import Role
+from etcray.support.waiters import Steps, Wait, Waiter
 from etcray_storage.commands import (
     INTERNAL_SESSION,
     Answer,

@@ -2,9 +2,9 @@
 """What only the leader knows about leases: when they end.
 
 Pure: `now` is given, in seconds of the leader's clock, on which time that nobody could have used does not
-count (`etcray.tick_clock`). Nothing here ends a lease: `expired` names those whose time is over, and their
-end is a log entry, which has to be committed in the term of the leader that decided it. A leader that was
-deposed without noticing can decide what it likes.
+count (`etcray.support.tick_clock`). Nothing here ends a lease: `expired` names those whose time is over, and
+their end is a log entry, which has to be committed in the term of the leader that decided it. A leader that
+was deposed without noticing can decide what it likes.
 
 How long a lease lives
 ----------------------

@@ -4,24 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
+from etcray.protocol.log_entries import LogEntriesReply, LogEntriesRequest
 from etcray_storage.log import Log
-from etcray_storage.log.table import Piece, read_piece
-
-
-class LogEntriesRequest(msgspec.Struct, frozen=True):
-    first_index: int
-    last_index: int
-    with_payload: bool
-    revision: int = 0
-    """A member that has not applied this revision returns no piece."""
-
-
-class LogEntriesReply(msgspec.Struct, frozen=True):
-    piece: Piece | None
-
+from etcray_storage.log.table import read_piece
 
 _decode_request = msgspec.msgpack.Decoder(LogEntriesRequest).decode
-decode_reply = msgspec.msgpack.Decoder(LogEntriesReply).decode
 
 
 def log_entries(log: Log, applied_revision: int, encoded_request: bytes) -> LogEntriesReply:

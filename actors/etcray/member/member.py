@@ -12,12 +12,18 @@ import threading
 import time
 from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
-from etcray.member.api import (
+from etcray.member.log_reads import log_entries
+from etcray.member.opened import OpenMember
+from etcray.member.peer_links import PeerLinks
+from etcray.protocol import member as api
+from etcray.protocol.log_entries import LogEntriesReply
+from etcray.protocol.member import (
     BackupPiece,
     DefragmentReply,
     HashKVReply,
@@ -31,11 +37,9 @@ from etcray.member.api import (
     decode_backup_request,
     decode_hash_kv_request,
 )
-from etcray.member.opened import OpenMember
-from etcray.member.peer_links import PeerLinks
-from etcray.member.serving import Serving
-from etcray.member.waiters import Steps, run
-from etcray.spec import ClusterSpec
+from etcray.protocol.methods import Kind
+from etcray.protocol.spec import ClusterSpec
+from etcray.support.waiters import Steps, run
 from etcray.transport.calls import WRITE_SECONDS_MAX, CallServer
 from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Address, Listener, MemberUnreachableError
@@ -57,13 +61,13 @@ class Member:
         cluster: ClusterSpec,
         name: str,
         ray_node: str = "",
-        measure_room: Callable[[Path], int] = free_bytes,
+        measure_free: Callable[[Path], int] = free_bytes,
     ) -> None:
-        """`measure_room`: how many bytes may still be written to a directory's disk."""
+        """`measure_free`: how many bytes may still be written to a directory's disk."""
         self.cluster = cluster
         self.spec = next(member for member in cluster.members if member.name == name)
         self._ray_node = ray_node
-        self._measure_room = measure_room
+        self._measure_free = measure_free
         self._opened: OpenMember | None = None
         self._job: Job | None = None
         """Of the last `open`."""
@@ -87,7 +91,7 @@ class Member:
                 opening.begin("takes its directory")
                 links = PeerLinks(carrier_of(self.cluster, self.spec), self._receive)
                 opened = OpenMember(
-                    self.cluster, self.spec, self._ray_node, self._measure_room, opening, links
+                    self.cluster, self.spec, self._ray_node, self._measure_free, opening, links
                 )
                 self._opened = opened
                 self._server = links.carrier.listen(Serving(self, opened))
@@ -275,3 +279,54 @@ def _closed_status(member: Member) -> MemberStatus:
         ready=False,
         opening=member._job.progress if member._job is not None else None,
     )
+
+
+class Serving:
+    """The table of member methods, for one opening of a member; see `link.Service`."""
+
+    def __init__(self, member: Member, opened: OpenMember) -> None:
+        self._member = member
+        self._opened = opened
+        self.member = member.spec.id
+        self.calls: dict[int, Callable[[bytes], bytes]] = {
+            Kind.SNAPSHOT_CHUNK: member.receive_snapshot_chunk,
+            Kind.HISTORY: _encoded(member.history),
+            Kind.STATUS: lambda _empty: api.encode(member.status()),
+            Kind.TRANSFER_LEADERSHIP: _encoded(member.transfer_leadership),
+            Kind.HASH_KV: _encoded(member.hash_kv),
+            Kind.DEFRAGMENT: _encoded(member.defragment),
+            Kind.BACKUP: _encoded(member.backup),
+            Kind.HISTORY_ROWS: _encoded(member.history_rows),
+            Kind.LOG_ENTRIES: _encoded(self._log_entries),
+        }
+        calls = opened.replica.calls
+        self.waiting_calls: dict[int, Callable[[bytes], Steps[Any]]] = {
+            Kind.PROPOSE: partial(calls.propose, settles=True),
+            Kind.READ: member.read_later,
+            Kind.KEEP_ALIVE: calls.keep_alive,
+            Kind.WATCH: opened.watching.watch,
+        }
+
+    def _log_entries(self, request: bytes) -> LogEntriesReply:
+        opened = self._opened
+        try:
+            return log_entries(opened.log, opened.applier.machine.revision, request)
+        except OperatingError as error:
+            opened.fail(error)
+            raise
+
+    def hear(self, envelope: bytes) -> bytes | None:
+        return self._member.hear(envelope)
+
+    def settle(self, write_seconds_max: float) -> None:
+        self._member.settle(write_seconds_max)
+
+    def hold(self, peer: MemberId) -> Callable[[], bytes]:
+        return self._opened.links.hold(peer)
+
+    def fail(self, error: BaseException) -> None:
+        self._opened.fail(error)
+
+
+def _encoded(call: Callable[[bytes], Any]) -> Callable[[bytes], bytes]:
+    return lambda request: api.encode(call(request))

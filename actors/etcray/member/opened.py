@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Final
 
 from etcray.member import disk_use
-from etcray.member.api import MemberStatus, PeerView
 from etcray.member.applier import Applier
 from etcray.member.backups import Backups
 from etcray.member.counts import count
@@ -26,11 +25,12 @@ from etcray.member.recovery import RecoveredMember, founders_of, recover
 from etcray.member.replica import Replica, Surroundings
 from etcray.member.row_feed import RowFeed
 from etcray.member.snapshots import SnapshotInstaller, SnapshotSender
-from etcray.member.waiters import Waiter, run
 from etcray.member.watching import WatchServer
+from etcray.protocol.member import MemberStatus, PeerView
+from etcray.protocol.spec import ClusterSpec, MemberSpec
 from etcray.raft.config import RaftConfig
-from etcray.spec import ClusterSpec, MemberSpec
-from etcray.tick_clock import TickClock, wall_ms
+from etcray.support.tick_clock import TickClock, wall_ms
+from etcray.support.waiters import Waiter, run
 from etcray_storage import versions
 from etcray_storage.data_directory import DataDirectory
 from etcray_storage.disk_space import Ballast
@@ -90,7 +90,7 @@ class OpenMember:
         cluster: ClusterSpec,
         spec: MemberSpec,
         ray_node: str,
-        measure_room: Callable[[Path], int],
+        measure_free: Callable[[Path], int],
         opening: Job,
         links: PeerLinks,
     ) -> None:
@@ -99,7 +99,7 @@ class OpenMember:
         self.cluster = cluster
         self._spec = spec
         self._ray_node = ray_node
-        self._measure_room = measure_room
+        self._measure_free = measure_free
         self.directory = DataDirectory.open(
             Path(spec.data_directory),
             cluster.cluster_id,
@@ -308,7 +308,7 @@ class OpenMember:
 
     def _look_at_disk(self) -> int:
         """Returns the free bytes. What takes the space is measured before an alarm can be raised for it."""
-        free = self._measure_room(self.directory.path)
+        free = self._measure_free(self.directory.path)
         if free < DISK_FREE_ENOUGH_BYTES and not self._disk_use:
             self._disk_use = disk_use.measure(self.directory.path, self.cluster, free)
         self.replica.free_bytes = free

@@ -9,7 +9,7 @@ from etcray.member.applier import Applier
 from etcray.member.flusher import Maintainer
 from etcray.member.peer_links import PeerLinks
 from etcray.member.replica import Replica
-from etcray.spec import ClusterSpec
+from etcray.protocol.spec import ClusterSpec
 from etcray_storage.data_directory import DataDirectory
 from etcray_storage.mvcc.tables import Tables
 

@@ -25,8 +25,9 @@ from types import TracebackType
 from typing import Final
 
 from etcray.member.peers import Peer, Peers
+from etcray.protocol.methods import Kind
 from etcray.raft.messages import AppendRequest, PreVoteRequest, VoteRequest
-from etcray.transport.link import Address, Carrier, Kind, Link, MemberUnreachableError
+from etcray.transport.link import Address, Carrier, Link, MemberUnreachableError
 from etcray_storage.limits import STREAM_REQUEST_BYTES_MAX
 from etcray_storage.types import NOBODY, MemberId
 

@@ -20,8 +20,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Final, Protocol
 
-from etcray.member.envelope import Envelope, decode_envelope
 from etcray.member.fence import Fence
+from etcray.protocol.envelope import Envelope, decode_envelope
 from etcray.raft.messages import Message
 from etcray_storage.histogram import Histogram
 from etcray_storage.limits import OUTBOX_MESSAGES_MAX

@@ -22,8 +22,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from etcray.spec import ClusterSpec, peer_url
-from etcray.tuning import Durability
+from etcray.protocol.spec import ClusterSpec, peer_url
+from etcray.protocol.tuning import Durability
 from etcray_storage.data_directory import DataDirectory
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.file_errors import refusal

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from etcray.member.api import KeepAliveRequest
+from etcray.protocol.member import KeepAliveRequest
 from etcray_storage.commands import Answer, Question, ReadKind, Right, encode_auth, read_by
 
 Read = Callable[[bytes, Sequence[bytes]], list[Answer]]

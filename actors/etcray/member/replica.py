@@ -26,19 +26,19 @@ from etcray.member.calls import Calls
 from etcray.member.cluster_version import PeerVersions
 from etcray.member.compactor import Compactor
 from etcray.member.driver import Driver, RecordWriter
-from etcray.member.envelope import Envelope
 from etcray.member.exchange import Exchange
-from etcray.member.fence import Fence, Wellbeing
+from etcray.member.fence import Fence, SelfReport
 from etcray.member.leases import LeaseKeeper
 from etcray.member.own_commands import OwnCommands
 from etcray.member.peers import Peers, Streams
 from etcray.member.reports import PeerReports, StateHashes
+from etcray.protocol.envelope import Envelope
+from etcray.protocol.spec import NO_UPKEEP, Upkeep
 from etcray.raft.config import RaftConfig
 from etcray.raft.log import LogReader
 from etcray.raft.messages import Message
 from etcray.raft.raft import Raft
 from etcray.raft.ready import SnapshotWanted, SoftState
-from etcray.spec import NO_UPKEEP, Upkeep
 from etcray_storage.commands import CommandKind, PrefixQuotas, encode_cluster_version, encode_prefix_quotas
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.rows import ValueReader
@@ -119,7 +119,7 @@ class Replica:
             config.member,
             incarnation,
             lambda member: self.applier.machine.is_removed(member),
-            self._wellbeing,
+            self._self_report,
         )
         self.applier = Applier(
             machine, self._applied, self._membership_applied, on_failure, surroundings.on_slow_apply
@@ -259,8 +259,8 @@ class Replica:
 
     # --- what the parts tell each other ---------------------------------------------------------
 
-    def _wellbeing(self) -> Wellbeing:
-        return Wellbeing(*self.hashes.newest, self.free_bytes)
+    def _self_report(self) -> SelfReport:
+        return SelfReport(*self.hashes.newest, self.free_bytes)
 
     def _applied(self, entry: Entry, machine: StateMachine) -> None:
         self.hashes.applied(entry.index, machine.state_hash)
@@ -277,7 +277,7 @@ class Replica:
 
     def _heard(self, envelope: Envelope) -> None:
         now = self._clock()
-        self.reports.heard_room(envelope.sender, envelope.free_bytes, now)
+        self.reports.heard_free_bytes(envelope.sender, envelope.free_bytes, now)
         self._versions.heard(envelope.sender, envelope.version, now)
         if self.reports.heard(envelope.sender, envelope.applied, envelope.state_hash):
             self.alarms.do_round()

@@ -30,7 +30,7 @@ from collections import deque
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from etcray.member.envelope import NO_HASH
+from etcray.protocol.envelope import NO_HASH
 from etcray_storage.types import NOBODY, Index, MemberId
 
 STATE_HASHES_MAX: Final = 4_096
@@ -85,7 +85,7 @@ class PeerReports:
         own = self._own.at(applied)
         return own not in (NO_HASH, state_hash)
 
-    def heard_room(self, member: MemberId, free_bytes: int, now: float) -> None:
+    def heard_free_bytes(self, member: MemberId, free_bytes: int, now: float) -> None:
         self._room[member] = now, free_bytes
 
     def free_bytes(self, member: MemberId, since: float) -> int | None:

@@ -20,12 +20,12 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray.member.api import HistoryRowsReply, HistoryRowsRequest, Outcome, decode_history_rows_request
 from etcray.member.driver import Driver
 from etcray.member.history import ATTEMPTS
 from etcray.member.owner import Owner
-from etcray.member.waiters import run
 from etcray.member.watching import WAIT_SECONDS_MAX
+from etcray.protocol.member import HistoryRowsReply, HistoryRowsRequest, Outcome, decode_history_rows_request
+from etcray.support.waiters import run
 from etcray_storage.limits import HISTORY_FEED_BYTES, HISTORY_UNREAD_SECONDS_MAX
 from etcray_storage.mvcc.feed import FeedRows
 from etcray_storage.mvcc.schema import REVISIONS_ARROW

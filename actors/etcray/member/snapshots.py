@@ -24,18 +24,19 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from etcray.member.envelope import (
+from etcray.member.owner import Owner
+from etcray.member.recovery import machine_of
+from etcray.protocol.envelope import (
     SnapshotChunk,
     SnapshotChunkReply,
     decode_snapshot_chunk,
     decode_snapshot_chunk_reply,
     encode,
 )
-from etcray.member.owner import Owner
-from etcray.member.recovery import machine_of
+from etcray.protocol.methods import Kind
 from etcray.raft.messages import InstallSnapshotRequest, Message
 from etcray.raft.ready import SnapshotWanted
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.limits import MAINTENANCE_RETRY_SECONDS, SNAPSHOT_CHUNK_BYTES
 from etcray_storage.mvcc.install import prepare_install

@@ -10,18 +10,18 @@ from __future__ import annotations
 import threading
 from typing import Final
 
-from etcray.member.api import (
+from etcray.member.applier import Applier
+from etcray.member.driver import Driver
+from etcray.member.event_ring import NO_EVENTS, columns_of
+from etcray.member.history import HistoryOwner, read_history
+from etcray.protocol.member import (
     HistoryReply,
     Outcome,
     WatchEvents,
     decode_history_request,
     decode_watch_poll,
 )
-from etcray.member.applier import Applier
-from etcray.member.driver import Driver
-from etcray.member.event_ring import NO_EVENTS, columns_of
-from etcray.member.history import HistoryOwner, read_history
-from etcray.member.waiters import Steps
+from etcray.support.waiters import Steps
 from etcray_storage.limits import WATCH_POLL_SECONDS
 from etcray_storage.types import NOBODY, MemberId
 

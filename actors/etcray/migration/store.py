@@ -18,7 +18,7 @@ from etcray.client.errors import (
     UnavailableError,
 )
 from etcray.errors import CommandFailedError
-from etcray.quantities import show_key
+from etcray.support.quantities import show_key
 from etcray_storage.errors import Code
 from etcray_storage.limits import MIB
 

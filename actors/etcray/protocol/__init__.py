@@ -3,6 +3,15 @@
 Gateways, members, the history, the supervisor and clients know each other by this package alone. Processes of
 two versions serve together during a rolling upgrade, so messages only grow: see `tests/upgrade`.
 
-    counts  what a member has counted
-    rpcs    the table of client RPCs
+    spec           what a cluster is made of; `tuning` has its tunable values
+    status         the cluster's state; `alarm_reports` puts alarms into words
+    goals          membership changes that a user may request, and their steps
+    methods        the kinds of calls that a member takes
+    member         their requests and replies; `counts` are a member's counters
+    log_entries    those of `raft_log()`
+    envelope       Raft messages and snapshot chunks between members
+    gateway        a gateway's status
+    history        requests to the history actor, and its replies
+    rpcs           the table of client RPCs
+    http2_frames   HTTP/2 framing, for the gateway and the client
 """

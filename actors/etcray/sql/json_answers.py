@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
-from etcray.history.api import QueryReply
+from etcray.protocol.history import QueryReply
 from etcray.sql.values import exact_values, sql_type
 from etcray_storage.result_types import LOCAL_TIMES, TIME_ZONE, WARNING
 

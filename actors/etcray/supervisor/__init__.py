@@ -21,12 +21,12 @@ Modules
     watched     the kinds of actors, and how each is handled
     machines    Ray's nodes: which are alive, and which are draining
     gateways    one on each machine of a joined Ray cluster, including new machines
-    goals       membership changes that a user may request, and their steps
+    placement   chooses nodes for members; `gateway_plan` hosts and ports for gateways
     reconciler  pure: from the observed state to the next step
     forecast    pure: all steps to a goal, for dry runs
     membership  builds the observed state, and carries out the steps
     settings    changes of quotas, compaction, retention and backups at run time
-    book        stores the cluster's spec and its copies
+    spec_store  stores the cluster's spec and its copies; `book` runs inside members for that
     report      what `etcray status` shows
 
 Responsibilities

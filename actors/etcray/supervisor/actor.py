@@ -7,18 +7,17 @@ import threading
 import traceback
 from typing import Final
 
-from etcray.event_log import EventLog, beside
-from etcray.spec import cluster_directory, decode_spec, encode_spec
-from etcray.status import ClusterStatus, encode_status
-from etcray.supervisor.book import Book
+from etcray.protocol.goals import Forecast, decode_goal, encode_forecast
+from etcray.protocol.spec import cluster_directory, decode_spec, encode_spec
+from etcray.protocol.status import ClusterStatus, encode_status
 from etcray.supervisor.forecast import foresee
 from etcray.supervisor.gateways import GatewayKeeper
-from etcray.supervisor.goals import Forecast, decode_goal, encode_forecast
 from etcray.supervisor.keeper import Keeper, News
 from etcray.supervisor.machines import Machines
 from etcray.supervisor.membership import MembershipKeeper, Wish
 from etcray.supervisor.report import make_report
 from etcray.supervisor.settings import Request, SettingsKeeper, settings_in
+from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.watched import (
     ActorFactory,
     Watched,
@@ -27,6 +26,7 @@ from etcray.supervisor.watched import (
     WatchedMember,
     watched_of,
 )
+from etcray.support.event_log import EventLog, beside
 
 EXIT_DEFECT: Final = 70
 
@@ -42,33 +42,33 @@ class Supervisor:
         history_class: ActorFactory,
     ) -> None:
         os.umask(0o077)  # what this process writes is for its owner
-        self._book = Book(decode_spec(spec))
-        self._book.find_newest()
-        self._book.find_gateways()
-        self._log = EventLog(beside(cluster_directory(self._book.spec), "supervisor"), "supervisor")
+        self._spec_store = SpecStore(decode_spec(spec))
+        self._spec_store.find_newest()
+        self._spec_store.find_gateways()
+        self._log = EventLog(beside(cluster_directory(self._spec_store.spec), "supervisor"), "supervisor")
         self._doing = ""
         """Of the membership, at the log's last look."""
         self._keeper = Keeper(
-            watched_of(self._book.spec),
+            watched_of(self._spec_store.spec),
             {
                 WatchedMember: member_class,
                 WatchedGateway: gateway_class,
                 WatchedHistory: history_class,
             },
-            lambda: self._book.spec,
+            lambda: self._spec_store.spec,
             self._hear,
             self._log.note,
         )
         machines = Machines()
-        self._membership = MembershipKeeper(self._keeper, self._book, machines)
-        self._gateways = GatewayKeeper(self._keeper, self._book, machines)
-        self._settings = SettingsKeeper(self._keeper, self._book)
+        self._membership = MembershipKeeper(self._keeper, self._spec_store, machines)
+        self._gateways = GatewayKeeper(self._keeper, self._spec_store, machines)
+        self._settings = SettingsKeeper(self._keeper, self._spec_store)
         self._stopping = threading.Event()
         self._stop_lock = threading.Lock()
         self._report = self._make_report()
         self._log.note("opened", process=os.getpid())
         self._log.start(self._look)
-        if self._book.spec.gateway_plan is not None:  # in a Ray of its own there is this machine only
+        if self._spec_store.spec.gateway_plan is not None:  # in a Ray of its own there is this machine only
             machines.start()
         self._thread = threading.Thread(target=self._run, name="supervision", daemon=True)
         self._thread.start()
@@ -98,7 +98,7 @@ class Supervisor:
 
     def spec(self) -> bytes:
         """The encoded `ClusterSpec` as it is now."""
-        return encode_spec(self._book.spec)
+        return encode_spec(self._spec_store.spec)
 
     def configure(self, before: bytes, after: bytes, seconds: float) -> str:
         """Change the run-time settings from those of one spec to those of another. Empty once every serving
@@ -156,7 +156,7 @@ class Supervisor:
 
     def _make_report(self) -> ClusterStatus:
         membership = self._membership
-        return make_report(self._keeper, self._book.spec, membership.described, membership.next_name)
+        return make_report(self._keeper, self._spec_store.spec, membership.described, membership.next_name)
 
     def _look(self) -> None:
         """For the log, on its thread."""

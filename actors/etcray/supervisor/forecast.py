@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from etcray.supervisor.goals import Change, Forecast, Goal, HandOver, StartActor
+from etcray.protocol.goals import Change, Forecast, Goal, HandOver, StartActor
 from etcray.supervisor.reconciler import Facts, Seen, plan
 from etcray_storage.commands import MemberAdd, MemberPromote, MemberPublish, MemberRemove, MemberUpdate
 

@@ -24,12 +24,10 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
 
-from etcray.event_log import Note, nothing, output_of
-from etcray.launching import ray_runtime
-from etcray.launching.placement import choose_node, pin_of
-from etcray.launching.processes import ProcessWatch, wait_until_gone
-from etcray.launching.ray_runtime import Failure, failure_of, problem_of
-from etcray.spec import ClusterSpec, GatewaySpec, Transport, client_urls
+from etcray.protocol.spec import ClusterSpec, GatewaySpec, Transport, client_urls
+from etcray.runtime import ray_runtime
+from etcray.runtime.ray_runtime import Failure, failure_of, problem_of
+from etcray.supervisor.placement import choose_node, pin_of
 from etcray.supervisor.supervision import Charge, Phase, Supervision
 from etcray.supervisor.watched import (
     ActorFactory,
@@ -41,7 +39,9 @@ from etcray.supervisor.watched import (
     member_id_of,
     members_of,
 )
-from etcray.tick_clock import TickClock
+from etcray.support.event_log import Note, nothing, output_of
+from etcray.support.processes import ProcessWatch, wait_until_gone
+from etcray.support.tick_clock import TickClock
 from etcray_storage.errors import (
     DataDirectoryInUseError,
     OperatingError,
@@ -271,7 +271,7 @@ class Keeper:
         """Asked again while it opens, it answers once it has."""
         watched.open_again_at = inf
         if not watched.process_id:
-            self.call(watched, "locate", watched.handle.__ray_call__, ray_runtime.locate)
+            self.call(watched, "locate", watched.handle.__ray_call__, ray_runtime.locator())
         self.call(watched, "open", watched.handle.open)
 
     def introduce_soon(self) -> None:

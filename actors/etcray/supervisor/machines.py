@@ -7,7 +7,7 @@ import threading
 import time
 from typing import Any, Final
 
-from etcray.launching import ray_runtime
+from etcray.runtime import ray_runtime
 
 LOOK_SECONDS: Final = 1.0
 """Between two looks at Ray's nodes."""

@@ -13,9 +13,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from etcray.launching import ray_runtime, state_file
-from etcray.launching.placement import choose_homes, choose_node, suited
-from etcray.member.api import (
+from etcray.protocol.goals import Change, Goal, HandOver, StartActor, StopActor
+from etcray.protocol.member import (
     Outcome,
     ProposeReply,
     TransferReply,
@@ -24,13 +23,14 @@ from etcray.member.api import (
     decode_transfer_reply,
     encode,
 )
-from etcray.spec import MemberSpec, NodePin, client_urls, cluster_directory
-from etcray.supervisor.book import Book
-from etcray.supervisor.goals import Change, Goal, HandOver, StartActor, StopActor
+from etcray.protocol.spec import MemberSpec, NodePin, client_urls, cluster_directory
+from etcray.runtime import ray_runtime, state_file
 from etcray.supervisor.keeper import Keeper, News
 from etcray.supervisor.machines import Machines
+from etcray.supervisor.placement import choose_homes, choose_node, suited
 from etcray.supervisor.reconciler import Facts, Plan, Seen, next_name, plan
 from etcray.supervisor.report import find_leader, newest_status
+from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.watched import WatchedMember, members_of
 from etcray_storage import errors
 from etcray_storage.commands import INTERNAL_SESSION, Batch, encode_batch, encode_member_command
@@ -86,9 +86,9 @@ class _UnderWay:
 class MembershipKeeper:
     """Used by the supervisor's thread alone, but for `add_wish`, `give_up` and the `facts`."""
 
-    def __init__(self, keeper: Keeper, book: Book, machines: Machines) -> None:
+    def __init__(self, keeper: Keeper, spec_store: SpecStore, machines: Machines) -> None:
         self._keeper = keeper
-        self._book = book
+        self._spec_store = spec_store
         self._machines = machines
         self._random = random.Random()
         self._under_way: _UnderWay | None = None
@@ -179,9 +179,9 @@ class MembershipKeeper:
     def _facts(self) -> Facts | None:
         """None as long as no member has told the list."""
         newest = newest_status(self._keeper)
-        if newest is None or not self._book.spec.formed:
+        if newest is None or not self._spec_store.spec.formed:
             return None
-        spec = self._book.spec
+        spec = self._spec_store.spec
         watched = {member.spec.id: member for member in members_of(self._keeper.watched)}
         leader = find_leader(self._keeper)
         led_by = watched[leader].status if leader in watched else None
@@ -219,11 +219,11 @@ class MembershipKeeper:
         )
 
     def _is_leaving(self, watched: WatchedMember) -> bool:
-        able = suited(self._machines.staying, self._book.spec.placement.members_on)
+        able = suited(self._machines.staying, self._spec_store.spec.placement.members_on)
         return watched.ray_node in self._machines.ending and bool(able)
 
     def _may_lead(self, watched: WatchedMember) -> bool:
-        words = self._book.spec.placement.leader_on
+        words = self._spec_store.spec.placement.leader_on
         here = [node for node in self._machines.living if node["NodeID"] == watched.ray_node]
         return not words or bool(suited(here, words))
 
@@ -250,31 +250,31 @@ class MembershipKeeper:
         spec = MemberSpec(
             id=step.member,
             name=step.name,
-            data_directory=f"{cluster_directory(self._book.spec)}/{step.name}",
+            data_directory=f"{cluster_directory(self._spec_store.spec)}/{step.name}",
             pin=pin,
             joining=True,
             is_replica=step.is_replica,
         )
-        self._book.add(spec)
-        place = len(self._book.spec.members) - 1
-        self._keeper.adopt(WatchedMember(self._book.spec.name, spec, place))
+        self._spec_store.add(spec)
+        place = len(self._spec_store.spec.members) - 1
+        self._keeper.adopt(WatchedMember(self._spec_store.spec.name, spec, place))
 
     def _new_pin(self) -> NodePin | None:
         """On the node with the fewest members. None in a Ray that has no other node than the supervisor's.
         Raises LookupError if no node may have one."""
-        taken = [member.pin for member in self._book.spec.members]
+        taken = [member.pin for member in self._spec_store.spec.members]
         if None in taken:
             return None
         ending = self._machines.ending
         nodes = [node for node in ray_runtime.living_nodes() if node["NodeID"] not in ending]
         nodes.sort(key=lambda node: str(node["NodeID"]))
-        return choose_homes(nodes, taken, 1, self._book.spec.placement)[0]
+        return choose_homes(nodes, taken, 1, self._spec_store.spec.placement)[0]
 
     def _stop(self, name: str) -> None:
         watched = self._keeper.watched[name]
         assert isinstance(watched, WatchedMember), f"{name} is not a member"
         self._keeper.dismiss(name)
-        self._book.remove(name)
+        self._spec_store.remove(name)
         self._keeper.introduce_soon()
         directory = Path(watched.spec.data_directory)
         try:
@@ -294,7 +294,7 @@ class MembershipKeeper:
     def _copy_book(self) -> None:
         for member in members_of(self._keeper.watched):
             if self._keeper.is_serving(member):
-                self._book.copy_to(member, self._keeper.call)
+                self._spec_store.copy_to(member, self._keeper.call)
 
     # --- changes ------------------------------------------------------------------------------
 
@@ -317,7 +317,7 @@ class MembershipKeeper:
         if news.call == "open" and news.error is None:
             self._opened(news.name)
         elif news.call == "copy" and news.error is not None:
-            self._book.copy_failed(news.name)
+            self._spec_store.copy_failed(news.name)
         elif news.call == "look":
             if news.error is None:
                 self._keeper.watched[news.name].answered(news.answer)
@@ -332,11 +332,11 @@ class MembershipKeeper:
                 self._handed_over(news, decode_transfer_reply(news.answer), under_way, now)
 
     def _opened(self, name: str) -> None:
-        self._book.copy_failed(name)
-        self._book.opened(name)
+        self._spec_store.copy_failed(name)
+        self._spec_store.opened(name)
         members = members_of(self._keeper.watched)
         if all(member.has_opened for member in members):
-            self._book.formed()
+            self._spec_store.formed()
 
     def _proposed(self, news: News, reply: ProposeReply, under_way: _UnderWay, now: float) -> None:
         if reply.outcome != Outcome.ANSWERED or reply.answer is None:

@@ -23,8 +23,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from etcray.spec import derive_member_id, peer_url
-from etcray.supervisor.goals import (
+from etcray.protocol.goals import (
     Add,
     Change,
     Goal,
@@ -39,6 +38,7 @@ from etcray.supervisor.goals import (
     StopActor,
     Update,
 )
+from etcray.protocol.spec import derive_member_id, peer_url
 from etcray_storage.commands import (
     CommandKind,
     MemberAdd,

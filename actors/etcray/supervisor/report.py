@@ -7,10 +7,10 @@ from typing import Any
 
 import msgspec
 
-from etcray.alarm_reports import report_alarms, warn_of_history, warn_of_space
-from etcray.member.api import MemberStatus
-from etcray.spec import ClusterSpec
-from etcray.status import ClusterStatus, GatewayReport, HistoryReport, MemberReport, SupervisorReport
+from etcray.protocol.alarm_reports import report_alarms, warn_of_history, warn_of_space
+from etcray.protocol.member import MemberStatus
+from etcray.protocol.spec import ClusterSpec
+from etcray.protocol.status import ClusterStatus, GatewayReport, HistoryReport, MemberReport, SupervisorReport
 from etcray.supervisor.keeper import Keeper
 from etcray.supervisor.watched import Watched, WatchedGateway, WatchedHistory, members_of
 from etcray_storage import versions

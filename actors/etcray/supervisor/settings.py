@@ -11,9 +11,9 @@ import threading
 from dataclasses import dataclass, field
 from typing import Final
 
-from etcray.spec import ClusterSpec, HistorySpec, Upkeep, encode_spec
-from etcray.supervisor.book import Book
+from etcray.protocol.spec import ClusterSpec, HistorySpec, Upkeep, encode_spec
 from etcray.supervisor.keeper import Keeper, News
+from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.watched import Watched, WatchedGateway, WatchedHistory
 from etcray_storage.errors import DataDirectoryError
 
@@ -44,9 +44,9 @@ class Request:
 class SettingsKeeper:
     """Used by the supervisor's thread alone, except for `submit`."""
 
-    def __init__(self, keeper: Keeper, book: Book) -> None:
+    def __init__(self, keeper: Keeper, spec_store: SpecStore) -> None:
         self._keeper = keeper
-        self._book = book
+        self._spec_store = spec_store
         self._submitted: queue.SimpleQueue[Request] = queue.SimpleQueue()
         """Limited by the supervisor's threads, each of which waits for its request."""
         self._stored: list[Request] = []
@@ -81,11 +81,11 @@ class SettingsKeeper:
                 self._retry_at = self._keeper.clock() + RETRY_SECONDS
 
     def _store(self, request: Request) -> None:
-        if settings_in(self._book.spec) not in (request.before, request.after):
+        if settings_in(self._spec_store.spec) not in (request.before, request.after):
             request.refusal = "the settings were changed by another command meanwhile: try again"
         else:
             try:
-                self._book.configure(*request.after)
+                self._spec_store.configure(*request.after)
             except DataDirectoryError as error:
                 request.refusal = str(error)
         if request.refusal:
@@ -94,15 +94,15 @@ class SettingsKeeper:
         request.is_stored = True
         self._stored.append(request)
         for watched in self._keeper.watched.values():
-            if isinstance(watched, WatchedHistory) and self._book.spec.history is not None:
-                watched.spec = self._book.spec.history
+            if isinstance(watched, WatchedHistory) and self._spec_store.spec.history is not None:
+                watched.spec = self._spec_store.spec.history
 
     def _wanted(self, watched: Watched) -> tuple[int, Settings]:
-        return self._keeper.supervision.charges[watched.name].generation, settings_in(self._book.spec)
+        return self._keeper.supervision.charges[watched.name].generation, settings_in(self._spec_store.spec)
 
     def _send(self, watched: Watched) -> None:
         """One call at a time, since Ray keeps no order. An actor of an older version has no such method."""
         wanted, sent = self._wanted(watched), self._sent.get(watched.name)
         if (sent is None or sent[0] != wanted[0]) and hasattr(watched.handle, CALL):
             self._sent[watched.name] = wanted
-            self._keeper.call(watched, CALL, watched.handle.configure, encode_spec(self._book.spec))
+            self._keeper.call(watched, CALL, watched.handle.configure, encode_spec(self._spec_store.spec))

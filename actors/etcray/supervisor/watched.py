@@ -14,12 +14,11 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from etcray.gateway.status import GatewayStatus
-from etcray.history.api import HistoryStatus
-from etcray.history.api import decode_status as decode_history_status
-from etcray.launching.placement import check_directory
-from etcray.member.api import MemberStatus, decode_status
-from etcray.spec import (
+from etcray.protocol.gateway import GatewayStatus
+from etcray.protocol.history import HistoryStatus
+from etcray.protocol.history import decode_status as decode_history_status
+from etcray.protocol.member import MemberStatus, decode_status
+from etcray.protocol.spec import (
     HISTORY_NAME,
     ClusterSpec,
     GatewaySpec,
@@ -32,7 +31,8 @@ from etcray.spec import (
     history_actor_name,
     member_actor_name,
 )
-from etcray.status import ActorReport, GatewayReport, HistoryReport, MemberReport
+from etcray.protocol.status import ActorReport, GatewayReport, HistoryReport, MemberReport
+from etcray.supervisor.placement import check_directory
 from etcray.transport.link import Address
 from etcray.transport.ray import RayAddress
 from etcray_storage.progress import Progress

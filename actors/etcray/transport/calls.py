@@ -23,10 +23,11 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
-from etcray.member import api
-from etcray.member.waiters import Steps
-from etcray.tick_clock import TickClock
-from etcray.transport.link import Address, Kind, MemberUnreachableError, Observer, Service, failed_call
+from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
+from etcray.support.tick_clock import TickClock
+from etcray.support.waiters import Steps
+from etcray.transport.link import Address, MemberUnreachableError, Observer, Service, failed_call
 from etcray_storage.limits import MIB
 from etcray_storage.types import NOBODY, MemberId
 

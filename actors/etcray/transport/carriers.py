@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from etcray.spec import ClusterSpec, MemberSpec, Transport
+from etcray.protocol.spec import ClusterSpec, MemberSpec, Transport
 from etcray.transport.calls import CallCarrier
-from etcray.transport.direct_carrier import DirectCarrier
+from etcray.transport.direct.carrier import DirectCarrier
 from etcray.transport.link import Carrier
 
 

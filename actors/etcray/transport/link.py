@@ -7,15 +7,18 @@ import threading
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Generic, Protocol, TypeVar
 
-from etcray.member.waiters import Steps
-from etcray.transport.addresses import MemberUnreachableError, StreamAddress
-from etcray.transport.frames import Kind
+from etcray.protocol.member import StreamAddress
+from etcray.protocol.methods import Kind
+from etcray.support.waiters import Steps
 from etcray_storage.types import MemberId
-
-__all__ = ["Kind", "MemberUnreachableError"]
 
 Address = Any
 """Where a member is. Only the carrier that it belongs to looks inside."""
+
+
+class MemberUnreachableError(Exception):
+    """A member did not answer, or not in time: it is dead, or the way to it is, or another one answers there.
+    What it was asked for may have been done all the same."""
 
 
 class Observer(Protocol):

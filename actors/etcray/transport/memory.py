@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from etcray.transport.link import Kind
+from etcray.protocol.methods import Kind
 
 Answering = Callable[[int, bytes], bytes]
 """`Member.answer`, or something in front of it that loses and delays calls."""

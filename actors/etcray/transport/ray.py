@@ -14,7 +14,8 @@ from typing import Any, Final
 import ray
 from ray.exceptions import GetTimeoutError, RayError
 
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.protocol.methods import Kind
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.limits import KIB, STREAM_CALLS_MAX
 
 PIECE_BYTES: Final = 96 * KIB

@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from etcray.client import Client, EtcrayError, Put
-from etcray.launching.processes import wait_until_gone
+from etcray.support.processes import wait_until_gone
 from etcray_bench.experiments.changes import TIMEOUT_SECONDS, Changes
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
 from etcray_bench.load import CheckFailedError

@@ -17,7 +17,7 @@ import hpack
 from librt.strings import BytesWriter, read_i32_be, write_i32_be
 from mypy_extensions import i64, mypyc_attr
 
-from etcray.gateway.http import http2_frames as frames
+from etcray.protocol import http2_frames as frames
 from etcray_bench.load.errors import LoadError
 
 CREDIT_RENEWED_BYTES: Final = 2**26

@@ -15,7 +15,7 @@ from typing import Final
 
 from etcray import Client, Cluster
 from etcray.client import UnavailableError
-from etcray.launching.processes import descendants
+from etcray.support.processes import descendants
 from etcray_bench.programs import require, victims
 
 KINDS: Final = ("map", "queue")

@@ -33,12 +33,13 @@ from typing import Any, Final, TextIO
 import msgspec
 
 from etcray import Cluster
-from etcray.launching import ray_connection, ray_runtime
+from etcray.launching import ray_connection
 from etcray.launching.launch import Factories, gateway_class, history_class, living_nodes, member_class
 from etcray.launching.options import LaunchOptions
-from etcray.launching.placement import pin_of
-from etcray.spec import RAY_NAMESPACE, member_actor_name
-from etcray.status import ActorReport, SupervisorReport
+from etcray.protocol.spec import RAY_NAMESPACE, member_actor_name
+from etcray.protocol.status import ActorReport, SupervisorReport
+from etcray.runtime import ray_runtime
+from etcray.supervisor.placement import pin_of
 from etcray_bench.load import Load, Part, Prepared, run_part
 from etcray_bench.processes import use_of
 from etcray_bench.results.records import RoleUse

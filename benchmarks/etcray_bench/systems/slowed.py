@@ -18,7 +18,7 @@ import ray
 
 from etcray.member.actor import MemberActor
 from etcray.member.member import Member
-from etcray.spec import ClusterSpec
+from etcray.protocol.spec import ClusterSpec
 
 
 class Delays:

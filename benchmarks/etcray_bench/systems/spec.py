@@ -25,7 +25,7 @@ class SystemSpec:
     durability: str = "synced"
     """Or written."""
     tune: tuple[tuple[str, int], ...] = ()
-    """Names and values of `etcray.spec.Tuning`."""
+    """Names and values of `etcray.protocol.spec.Tuning`."""
     can_be_slowed: bool = False
     purpose: str = ""
     """Clusters of different purposes are different ones, for stores that nobody else may have written to."""

@@ -23,7 +23,7 @@ from etcray_storage.backup.files import Found, Users
 from etcray_storage.backup.writing import copy_part
 from etcray_storage.bbolt.restore import FirstState, attached_leases
 from etcray_storage.commands import SECRET_BYTES
-from etcray_storage.disk_space import check_room
+from etcray_storage.disk_space import check_free_space
 from etcray_storage.history.manifest import FORMAT, PARTS, Manifest, Part
 from etcray_storage.history.parts import write_part
 from etcray_storage.history.retention import Retention
@@ -138,7 +138,7 @@ def _copy_through(directory: Path, part: Part, revision: int, history: Path) -> 
     """The part's rows up to `revision` as a part of the new history, or None if there are none."""
     source, last = directory / PARTS / part.name, min(part.last_revision, revision)
     name = f"{0:08}-{part.first_revision}-{last}.parquet"  # the store numbers its own parts from 1
-    check_room(history, part.bytes)
+    check_free_space(history, part.bytes)
     if last == part.last_revision:
         copy_part(source, history / PARTS / name, part)
         return msgspec.structs.replace(part, name=name)

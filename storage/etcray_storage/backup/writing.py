@@ -24,7 +24,7 @@ from etcray_storage.backup.files import (
     read_backups,
 )
 from etcray_storage.backup.inventory import Inventory
-from etcray_storage.disk_space import check_room
+from etcray_storage.disk_space import check_free_space
 from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, StorageCorruptError
 from etcray_storage.history.manifest import PARTS, Part, publish, write_checked
@@ -187,7 +187,7 @@ class _Copier:
         if known is not None and self._is_intact(known):
             return known
         name = _name(self._number, part.first_revision, part.last_revision)
-        check_room(self._directory, part.bytes)
+        check_free_space(self._directory, part.bytes)
         copy_part(source, self._directory / PARTS / name, part)
         self.written_bytes += part.bytes
         return msgspec.structs.replace(part, name=name)
@@ -205,7 +205,7 @@ class _Copier:
         ]
         if same and self._is_intact(same[-1]):
             return same[-1]
-        check_room(self._directory, sum(table.nbytes for table in tables))
+        check_free_space(self._directory, sum(table.nbytes for table in tables))
         name = _name(self._number, first, last)
         written = write_part(in_groups_by_key(tables), self._directory, name, first, last)
         assert written is not None, "a tail with rows is a part"

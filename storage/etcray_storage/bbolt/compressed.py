@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from etcray_storage.bbolt.layout import HEADER_BYTES, MAGIC
-from etcray_storage.disk_space import check_room
+from etcray_storage.disk_space import check_free_space
 from etcray_storage.engine import translated
 from etcray_storage.errors import ForeignFileError
 from etcray_storage.limits import MIB
@@ -86,7 +86,7 @@ def _copy(source: IO[bytes] | gzip.GzipFile, target: Path, on_progress: Callable
         raise ForeignFileError("the compressed file does not contain a bbolt database")
     with target.open("xb") as file:
         while piece:
-            check_room(target.parent, len(piece))
+            check_free_space(target.parent, len(piece))
             with translated(f"write {target}"):
                 file.write(piece)
                 file.flush()

@@ -21,7 +21,7 @@ from etcray_storage import wire
 from etcray_storage.bbolt import buckets
 from etcray_storage.bbolt.saving import DATABASE, FULL_STATUS
 from etcray_storage.bbolt.writer import Writer
-from etcray_storage.disk_space import FULL, check_room
+from etcray_storage.disk_space import FULL, check_free_space
 from etcray_storage.errors import OperatingError, StorageFullError
 from etcray_storage.history.confinement import end_with_parent
 from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
@@ -80,7 +80,7 @@ def _revisions(tar: tarfile.TarFile, directory: Path) -> Iterator[tuple[bytes, b
     """All rows, in their order, as etcd has them."""
     with parquet.ParquetFile(_part(tar, REVISIONS), pre_buffer=False) as file:
         for batch in file.iter_batches(_BATCH_ROWS, columns=_COLUMNS):
-            check_room(directory, 2 * batch.nbytes + DISK_FREE_LOW_BYTES)
+            check_free_space(directory, 2 * batch.nbytes + DISK_FREE_LOW_BYTES)
             columns = [column.to_pylist() for column in batch.columns]
             for main, sub, key, value, create, version, lease, tombstone in zip(*columns, strict=True):
                 pair = (

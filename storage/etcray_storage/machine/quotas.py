@@ -16,7 +16,7 @@ from typing import NamedTuple
 from etcray_storage import errors, wire
 from etcray_storage.commands import PrefixQuotas, decode_prefix_quotas, encode_prefix_quotas
 from etcray_storage.errors import error_by_number
-from etcray_storage.giving_way import EVERY, give_way
+from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.machine.plain import PUT, PlainTxn
 from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.mvcc.store import Store
@@ -104,7 +104,7 @@ class Quotas:
         for number, record in enumerate(self._store.index.records(prefix or b"\0", range_end)):
             total += len(record.key_value)
             if number % EVERY == 0:
-                give_way()
+                yield_gil()
         return total
 
     # --- the tables ---------------------------------------------------------------------------

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 from etcray_storage.commands import Child, Children, Level
-from etcray_storage.giving_way import EVERY, give_way
+from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.mvcc.key_index import KeyIndex
 
 SIZES_READ_MAX: Final = 4_096
@@ -85,7 +85,7 @@ def _child(index: KeyIndex, level: Level, name: bytes, places: list[range], read
             mod_revision = record.mod_revision
             read += 1
             if read % EVERY == 0:
-                give_way()
+                yield_gil()
     if read < count:
         size = size * count // read
     return Child(name, is_prefix, count, size, read == count, 0 if is_prefix else mod_revision)

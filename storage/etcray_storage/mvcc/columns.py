@@ -15,7 +15,7 @@ from typing import Final, final
 from librt.strings import BytesWriter, read_i32_le, read_i64_le, write_i32_le, write_i64_le
 from mypy_extensions import i32, i64, u8
 
-from etcray_storage.giving_way import EVERY, give_way
+from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.limits import MIB
 from etcray_storage.mvcc.rows import Point, RevisionRow
 
@@ -237,7 +237,7 @@ class Rows:
                     found[Point(key, main)] = chunk.row(row)
                 steps += 1
                 if steps % (EVERY // 8) == 0:
-                    give_way()
+                    yield_gil()
         return found
 
     def _locate(self, place: int) -> tuple[Chunk, i64]:

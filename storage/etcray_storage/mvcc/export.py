@@ -7,7 +7,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray_storage.disk_space import check_room
+from etcray_storage.disk_space import check_free_space
 from etcray_storage.engine import Engine, translated
 from etcray_storage.mvcc import snapshot
 from etcray_storage.mvcc.pieces import pieces
@@ -51,7 +51,7 @@ def _write(engine: Engine, sql: str, path: Path, schema: pa.Schema) -> int:
     rows = 0
     with translated(f"write {path}"), parquet.ParquetWriter(path, schema, compression="zstd") as writer:
         for piece in pieces(engine.stream(sql, _BATCH_ROWS)):
-            check_room(path.parent, piece.nbytes)
+            check_free_space(path.parent, piece.nbytes)
             writer.write_table(piece)
             rows += piece.num_rows
     return rows

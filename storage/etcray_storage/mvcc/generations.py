@@ -22,7 +22,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray_storage.disk_space import check_room
+from etcray_storage.disk_space import check_free_space
 from etcray_storage.engine import Engine, translated
 from etcray_storage.mvcc.pieces import pieces
 from etcray_storage.mvcc.schema import CREATE_TABLES
@@ -121,7 +121,7 @@ class Builder:
         Each piece has row groups of its own: what DuckDB reads at once is never larger than a piece."""
         rows = 0
         for piece in pieces(batches):
-            check_room(self.path.parent, piece.nbytes)
+            check_free_space(self.path.parent, piece.nbytes)
             self.engine.insert(table, piece)
             self.engine.execute("CHECKPOINT")
             rows += piece.num_rows

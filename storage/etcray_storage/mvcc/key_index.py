@@ -22,7 +22,7 @@ from mypy_extensions import i64, mypyc_attr
 from sortedcontainers import SortedList
 
 from etcray_storage import wire
-from etcray_storage.giving_way import EVERY, give_way
+from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.rows import SUPERSEDED, LoadedRows, RevisionRow
 
@@ -149,7 +149,7 @@ class KeyIndex:
             one = newest[name]
             found.append(one if isinstance(one, bytes) else one.key_value)
             if len(found) % EVERY == 0:
-                give_way()
+                yield_gil()
         return found
 
     def records(self, key: bytes, range_end: bytes) -> list[KeyRecord]:
@@ -207,7 +207,7 @@ class KeyIndex:
                 elif one.mod_revision == mains[position]:  # the last of its changes
                     count += (_main_at(one, revision) > 0) - (len(one.key_value) > 0)
             if position % EVERY == 0:
-                give_way()
+                yield_gil()
         return count
 
     def mains_at(
@@ -234,7 +234,7 @@ class KeyIndex:
                 if len(found) == limit:
                     break
                 if len(found) % EVERY == 0:
-                    give_way()
+                    yield_gil()
         return found
 
     def put(self, key: bytes, pair: bytes, main: i64, lease: i64, known: KeyRecord | None = None) -> None:
@@ -302,7 +302,7 @@ class KeyIndex:
             if attached:
                 self._detach(name, attached)
             if len(ended) % EVERY == 0:
-                give_way()
+                yield_gil()
         return ended
 
     def trim(self, compact_revision: int, steps_max: int | None = None) -> None:
@@ -318,7 +318,7 @@ class KeyIndex:
                 self._trim_record(record, compact_revision)
             position += 1
             if position % EVERY == 0:
-                give_way()
+                yield_gil()
         if position * 2 > len(mains):
             self._changed_mains = mains[position:]
             del changed[:position]

@@ -16,7 +16,7 @@ from mypy_extensions import i64
 
 from etcray_storage import errors, wire
 from etcray_storage.errors import error_by_number
-from etcray_storage.giving_way import EVERY, give_way
+from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.limits import MIB
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.change import Changes, ChangeWriter, RecentChanges
@@ -170,7 +170,7 @@ class Store:
             self._changed(main, self._sub, name, b"", previous)
             self._sub += 1
             if self._sub % EVERY == 0:
-                give_way()
+                yield_gil()
         return len(ended)
 
     def _changed(self, main: i64, sub: i64, key: bytes, pair: bytes, previous: bytes) -> None:

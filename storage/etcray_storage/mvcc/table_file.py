@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from etcray_storage.disk_space import check_room
+from etcray_storage.disk_space import check_free_space
 from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import OperatingError
 from etcray_storage.limits import FLUSH_ROWS, MIB
@@ -53,7 +53,7 @@ class TableFile:
     def checkpoint(self) -> None:
         """Nobody writes meanwhile. After a StorageFullError the file is as it was, but `is_usable` may say
         that it has to be opened again."""
-        check_room(self.path.parent, self.wal_bytes())
+        check_free_space(self.path.parent, self.wal_bytes())
         with self.cursor() as engine:
             engine.execute("CHECKPOINT")
             engine.settle_memory()

@@ -29,7 +29,7 @@ from threading import Lock
 from typing import Final
 
 from etcray_storage import errors
-from etcray_storage.disk_space import check_room
+from etcray_storage.disk_space import check_free_space
 from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import StorageCorruptError, StorageFatalError
 from etcray_storage.limits import KIB, MIB
@@ -385,7 +385,7 @@ class Tables:
         with old.cursor() as source:
             size_bytes = old.size_bytes() - old.wal_bytes()
             left = 1.0 - self._space.garbage_share(source, compact_revision)
-            check_room(self._directory, int(left * size_bytes))
+            check_free_space(self._directory, int(left * size_bytes))
             rewrite = Rewrite(self._directory, source, compact_revision)
             try:
                 rewrite.copy()

@@ -13,7 +13,8 @@ waits for it; rows that a rewrite drops in between are not missed.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from contextlib import AbstractContextManager
+from typing import Final, Protocol
 
 from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageCorruptError
@@ -21,13 +22,21 @@ from etcray_storage.limits import VERIFY_STEP_BYTES, VERIFY_STEP_ROWS
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.schema import VERIFY, current_items, read_meta
 
-if TYPE_CHECKING:
-    from etcray_storage.mvcc.tables import Tables
-
 _BATCH_ROWS: Final = 64
 
 FindDifference = Callable[[Sequence[RevisionRow]], RevisionRow | None]
 """Compares rows with memory: `StateMachine.find_difference`, under the lock that it needs."""
+
+
+class Tables(Protocol):
+    """What the check needs of `tables.Tables`."""
+
+    @property
+    def name(self) -> str: ...
+
+    def reading(self) -> AbstractContextManager[Engine | None]: ...
+
+    def drop_cache(self) -> bool: ...
 
 
 class Verifier:

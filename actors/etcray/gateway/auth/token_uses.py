@@ -13,8 +13,9 @@ from itertools import islice
 from typing import Final
 
 from etcray.gateway.dispatch.dispatcher import Dispatcher
-from etcray.member import api
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import TIMEOUT, error_by_number
 from etcray_storage.types import MemberId
 

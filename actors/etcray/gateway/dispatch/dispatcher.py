@@ -24,11 +24,12 @@ from etcray.gateway.dispatch.keep_alives import KeepAlives
 from etcray.gateway.dispatch.proposals import Proposals, Reply, Settled
 from etcray.gateway.dispatch.reads import Reads
 from etcray.gateway.dispatch.slow_requests import Oldest, look
-from etcray.member import api
-from etcray.spec import DEFAULT_TIMING, Timing
-from etcray.tick_clock import TickClock
-from etcray.transport.link import AsyncLink, Kind, MemberUnreachableError
-from etcray.tuning import DEFAULT_TUNING, Tuning
+from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
+from etcray.protocol.spec import DEFAULT_TIMING, Timing
+from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
+from etcray.support.tick_clock import TickClock
+from etcray.transport.link import AsyncLink, MemberUnreachableError
 from etcray_storage.commands import OWN, By, CommandKind, ReadKind, command_by, read_by
 from etcray_storage.errors import STOPPED, EtcdError, error_by_number
 from etcray_storage.types import NOBODY, MemberId

@@ -12,7 +12,7 @@ from typing import Any, Final, final
 from etcray.gateway.dispatch.delivery import Delivery, Lane
 from etcray.gateway.dispatch.proposals import Settled
 from etcray.gateway.dispatch.questions import Question, Questions
-from etcray.member import api
+from etcray.protocol import member as api
 from etcray_storage import wire
 from etcray_storage.commands import By
 from etcray_storage.errors import error_by_number

@@ -27,7 +27,7 @@ from mypy_extensions import i64, mypyc_attr
 from etcray.gateway.dispatch.delivery import Delivery, Lane
 from etcray.gateway.dispatch.gathering import FURTHER_COMMANDS_MIN, Gathering
 from etcray.gateway.dispatch.slow_requests import Oldest
-from etcray.tuning import DEFAULT_TUNING, Tuning
+from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
 from etcray_storage import commands, limits
 from etcray_storage.commands import BatchAnswer, CommandKind
 from etcray_storage.errors import (

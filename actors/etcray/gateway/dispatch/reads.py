@@ -13,8 +13,8 @@ from etcray.gateway.dispatch.delivery import Delivery, Lane
 from etcray.gateway.dispatch.proposals import Settled
 from etcray.gateway.dispatch.questions import Question, Questions
 from etcray.gateway.dispatch.slow_requests import Oldest
-from etcray.member import api
-from etcray.tuning import DEFAULT_TUNING, Tuning
+from etcray.protocol import member as api
+from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
 from etcray_storage.commands import ReadKind
 from etcray_storage.errors import error_by_number
 from etcray_storage.limits import READS_PENDING_MAX

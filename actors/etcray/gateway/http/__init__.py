@@ -2,8 +2,8 @@
 
 `listener` owns the sockets. A connection's first bytes select the protocol:
 
-- `http2` turns bytes into streams, using `http2_frames` and `header_compression`; `request_head` validates
-  request headers. `http2_streams` handles output: flow control, scheduling and trailers.
+- `http2` turns bytes into streams, using `protocol.http2_frames` and `header_compression`; `request_head`
+  validates request headers. `http2_streams` handles output: flow control, scheduling and trailers.
 - `http1` reads one request at a time. An upgrade request becomes a `websocket`.
 
 With TLS, `tls` sits between the socket and the protocol, configured by `tls_context` from etcd's options.
@@ -13,8 +13,8 @@ With TLS, `tls` sits between the socket and the protocol, configured by `tls_con
 client. A `plain_stream` is a non-gRPC request over HTTP/2, which the application handles like one over
 HTTP/1.1. `origins` implements CORS.
 
-`vanished` detects clients whose machine is gone. `farewell` does a lingering close, so that a client that is
-still sending can read the response.
+`vanished` detects clients whose machine is gone. `lingering_close` does a lingering close, so that a client
+that is still sending can read the response.
 
 Everything that a client can send is bounded: headers, frames, streams, and output that it does not read.
 """

@@ -16,8 +16,8 @@ from typing import Final
 
 from httpunk._httpunk import H1BodyDecoder, H1BodyError, H1Codec, H1ParseError, H1RequestHead, HeaderMap
 
-from etcray.gateway.http.farewell import Farewell
 from etcray.gateway.http.http2 import Application
+from etcray.gateway.http.lingering_close import LingeringClose
 from etcray.gateway.http.messages import HttpRequest, HttpResponse, Socket, fields_of
 from etcray.gateway.http.websocket import HandshakeError, WebSocket, asks_for_websocket, read_handshake
 from etcray.gateway.request_limits import LIMITS
@@ -97,7 +97,7 @@ class Http1:
         exchange = self._application.find_exchange(request)
         if isinstance(exchange, HttpResponse):
             self._write(exchange, keep_alive=False)
-            self._owner.switch_to(Farewell(self._owner))
+            self._owner.switch_to(LingeringClose(self._owner))
             return
         self._owner.write(self._codec.serialize_response(101, HeaderMap(fields), keep_alive=True))
         websocket = WebSocket(self._owner, self._application, exchange)
@@ -130,7 +130,7 @@ class Http1:
     def _refuse(self, status: int, why: str = "") -> None:
         text = why or f"{status} {HTTPStatus(status).phrase}"
         self._write(HttpResponse(status, _TEXT, f"{text}\n".encode()), keep_alive=False)
-        self._owner.switch_to(Farewell(self._owner))
+        self._owner.switch_to(LingeringClose(self._owner))
 
     async def _answer(self) -> None:
         assert self._head is not None, "answering without a request"
@@ -147,7 +147,7 @@ class Http1:
         self._forget_body()
         self._answering = None
         if self._too_large:
-            self._owner.switch_to(Farewell(self._owner))
+            self._owner.switch_to(LingeringClose(self._owner))
             return
         if not self._keep_alive or self._owner.stopping:
             self._owner.close()

@@ -19,9 +19,7 @@ from typing import Final, final
 from librt.strings import read_i64_be
 from mypy_extensions import i64, mypyc_attr
 
-from etcray.gateway.http import http2_frames as frames
 from etcray.gateway.http.header_compression import LIST_BYTES_MAX, Fields, HeaderDecoder, HeaderError
-from etcray.gateway.http.http2_frames import Fault
 from etcray.gateway.http.http2_streams import (
     CONNECTION_WINDOW_BYTES,
     STREAM_WINDOW_BYTES,
@@ -31,6 +29,8 @@ from etcray.gateway.http.http2_streams import (
 )
 from etcray.gateway.http.messages import Exchange, HttpRequest, HttpResponse, Outlet
 from etcray.gateway.http.request_head import AlikeHeads, RequestHead, is_trailers
+from etcray.protocol import http2_frames as frames
+from etcray.protocol.http2_frames import Fault
 
 STREAMS_PER_CONNECTION_MAX: Final = 4_096
 """Concurrent HTTP/2 streams of one connection. etcd's default has no bound; a bound is what keeps

@@ -17,9 +17,9 @@ from typing import Final, final
 from librt.strings import BytesWriter, write_i32_be, write_i64_be
 from mypy_extensions import i64, mypyc_attr
 
-from etcray.gateway.http import http2_frames as frames
 from etcray.gateway.http.header_compression import HeaderEncoder
 from etcray.gateway.http.messages import Outlet
+from etcray.protocol import http2_frames as frames
 from etcray_storage import limits
 
 Headers = list[tuple[str, str]]

@@ -17,7 +17,7 @@ from etcray.gateway.http.messages import ConnectionProtocol
 from etcray.gateway.http.peer import Peer
 from etcray.gateway.http.tls import HandshakeQueue, SecureConnection
 from etcray.gateway.http.tls_reload import ServerTls
-from etcray.spec import endpoint_of
+from etcray.protocol.spec import endpoint_of
 from etcray_storage.errors import ListenError
 
 CONNECTIONS_MAX: Final = 16_384

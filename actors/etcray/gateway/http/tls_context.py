@@ -8,8 +8,8 @@ from typing import Any, Final, NamedTuple
 
 from etcray.gateway.http import tls_validity
 from etcray.gateway.http.tls_validity import CERTIFICATE, CRL, pem_blocks
-from etcray.spec import ClientTls
-from etcray.tls_files import TlsFileError, load_authorities, load_identity, read_file, source
+from etcray.protocol.spec import ClientTls
+from etcray.support.tls_files import TlsFileError, load_authorities, load_identity, read_file, source
 
 ALPN: Final = ("h2", "http/1.1")
 VERSIONS: Final = {

@@ -13,10 +13,10 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from etcray.event_log import Note
 from etcray.gateway.http.tls_context import expiry_warnings, parts_of, read_files, server_context
-from etcray.spec import ClientTls
-from etcray.tls_files import TlsFileError, stamps_of
+from etcray.protocol.spec import ClientTls
+from etcray.support.event_log import Note
+from etcray.support.tls_files import TlsFileError, stamps_of
 
 LOOK_SECONDS: Final = 1.0
 """How often the files are checked while no client connects."""

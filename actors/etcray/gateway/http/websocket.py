@@ -16,8 +16,8 @@ How it ends: whoever has enough sends a close frame, and the call is cancelled i
 are 1000 when the call is over, also after an error, which was the last message; 1001 when the gateway stops;
 1009 for a message above `LIMITS.http_bytes`; 1013 when the gateway holds too many parts of
 messages; 1011 for a defect of ours; and what the library finds for frames that are none. We wait
-`CLOSING_SECONDS_MAX` for the client's close frame, and then say `farewell` without it. The client has no way
-to say only that it will not ask any more.
+`CLOSING_SECONDS_MAX` for the client's close frame, and then say `lingering_close` without it. The client has
+no way to say only that it will not ask any more.
 
 What is bounded: a message; the messages that wait for the call (`limits.STREAM_MESSAGES_PENDING_MAX`,
 `limits.STREAM_BYTES_PENDING_MAX`), above which nothing is read from the client; what waits for the
@@ -40,8 +40,8 @@ from wsproto.events import BytesMessage, CloseConnection, Ping, TextMessage
 from wsproto.frame_protocol import CloseReason
 from wsproto.utilities import generate_accept_token
 
-from etcray.gateway.http.farewell import Farewell
 from etcray.gateway.http.http2 import Application
+from etcray.gateway.http.lingering_close import LingeringClose
 from etcray.gateway.http.messages import Exchange, Headers, HttpRequest, Socket
 from etcray.gateway.http.peer import Peer
 from etcray.gateway.http.request_head import HeaderFields
@@ -219,7 +219,7 @@ class WebSocket:
 
     def _leave(self) -> None:
         """The client has not closed: it may not have come to read our frame yet."""
-        self._owner.switch_to(Farewell(self._owner))
+        self._owner.switch_to(LingeringClose(self._owner))
 
     def _end_call(self) -> None:
         self._forget_message()

@@ -8,8 +8,8 @@ from typing import Final
 from etcray.gateway.grpc.tally import CODES, UNARY, Tally
 from etcray.gateway.http.listener import Traffic
 from etcray.gateway.metrics.text import Page, labels
-from etcray.gateway.status import GatewayCounters
 from etcray.protocol.counts import durations
+from etcray.protocol.gateway import GatewayCounters
 from etcray_storage.errors import Code
 
 _CODES: Final = [

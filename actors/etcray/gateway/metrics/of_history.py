@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcray.gateway.metrics.text import Page
-from etcray.history.api import HistoryStatus
+from etcray.protocol.history import HistoryStatus
 
 
 def add_history(page: Page, status: HistoryStatus) -> None:

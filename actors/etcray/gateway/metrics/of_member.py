@@ -6,9 +6,9 @@ from typing import Final
 
 from etcray.gateway.metrics.text import Page, labels
 from etcray.gateway.services.context import CLUSTER_VERSION, SERVER_VERSION
-from etcray.member.api import MemberStatus
 from etcray.protocol.counts import MemberCounts
-from etcray.quantities import show_key
+from etcray.protocol.member import MemberStatus
+from etcray.support.quantities import show_key
 from etcray_storage.limits import DISK_FREE_LOW_BYTES
 from etcray_storage.proto.rpc_pb2 import AlarmType
 from etcray_storage.types import NOBODY

@@ -18,10 +18,10 @@ from etcray.gateway.metrics.text import CONTENT_TYPE, Page
 from etcray.gateway.services.context import ServiceContext
 from etcray.gateway.services.maintenance import MaintenanceService
 from etcray.gateway.sql import HistoryUnreachableError, SqlApi
-from etcray.gateway.status import GatewayCounters
-from etcray.history.api import decode_status
-from etcray.member.api import MemberStatus
-from etcray.process_usage import own_usage
+from etcray.protocol.gateway import GatewayCounters
+from etcray.protocol.history import decode_status
+from etcray.protocol.member import MemberStatus
+from etcray.support.process_usage import own_usage
 from etcray_storage.errors import EtcdError
 from etcray_storage.types import NOBODY, MemberId
 

@@ -10,8 +10,7 @@ import msgspec
 
 from etcray.errors import MembershipError
 from etcray.gateway.operations.feed import SupervisorChannel, SupervisorUnreachableError
-from etcray.status import ClusterStatus, decode_status
-from etcray.supervisor.goals import (
+from etcray.protocol.goals import (
     Add,
     Forecast,
     Goal,
@@ -26,6 +25,7 @@ from etcray.supervisor.goals import (
     encode_goal,
     find_member,
 )
+from etcray.protocol.status import ClusterStatus, decode_status
 
 CHANGE_SECONDS: Final = 600.0
 """A change that is not done by then is reported; what was begun goes on."""

@@ -14,10 +14,10 @@ import msgspec
 from etcray.gateway.grpc.tally import Tally
 from etcray.gateway.operations.overview import CALLS, Sample, following, look
 from etcray.gateway.services.context import ServiceContext
-from etcray.gateway.status import GatewayCounters
-from etcray.log_files import in_order
 from etcray.protocol.counts import durations
-from etcray.status import ClusterStatus, decode_status
+from etcray.protocol.gateway import GatewayCounters
+from etcray.protocol.status import ClusterStatus, decode_status
+from etcray.support.log_files import in_order
 
 PERIOD_SECONDS: Final = 1.0
 """Between two looks."""

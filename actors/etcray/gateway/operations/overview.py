@@ -9,11 +9,11 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from etcray.gateway.operations.rates import per_second, took
-from etcray.gateway.status import GatewayCounters
-from etcray.member.api import MemberStatus
 from etcray.protocol.counts import Durations
+from etcray.protocol.gateway import GatewayCounters
+from etcray.protocol.member import MemberStatus
 from etcray.protocol.rpcs import METHODS
-from etcray.status import ClusterStatus, as_json
+from etcray.protocol.status import ClusterStatus, as_json
 from etcray_storage.types import MemberId
 
 CALLS: Final = {path: method.rpc.shown_as for path, method in METHODS.items() if method.rpc.shown_as}

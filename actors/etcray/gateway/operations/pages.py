@@ -21,8 +21,8 @@ from etcray.gateway.operations.changes import (
 )
 from etcray.gateway.operations.feed import FOLLOWERS_MAX, Feed, SupervisorUnreachableError
 from etcray.gateway.services.context import ServiceContext
-from etcray.status import decode_status
-from etcray.supervisor.goals import encode_goal
+from etcray.protocol.goals import encode_goal
+from etcray.protocol.status import decode_status
 from etcray_storage.commands import By, Right
 from etcray_storage.errors import Code, EtcdError
 

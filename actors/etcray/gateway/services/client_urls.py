@@ -5,7 +5,7 @@ status --cluster`). Here any gateway serves for all members, and there may be mo
 members are dealt out to the gateways, in the order of their names:
 
 - With a gateway for each member, a gateway's URL is its member's.
-- Members that share a gateway have one port of their own each (`doors`), all but one. That one is the
+- Members that share a gateway have one port of their own each (`member_ports`), all but one. That one is the
   leader, if it is among them, and the gateway's URL is its URL: so whoever follows the list always knows
   all gateways.
 """

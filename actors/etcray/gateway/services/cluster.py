@@ -16,10 +16,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from etcray.gateway.dispatch.proposals import Reply
-from etcray.gateway.doors import Doors
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
+from etcray.gateway.member_ports import MemberPorts
 from etcray.gateway.services.client_urls import deal, front_of
 from etcray.gateway.services.context import ServiceContext, check_size
 from etcray_storage.commands import (
@@ -38,9 +38,9 @@ from etcray_storage.types import ClusterId, MemberId
 
 
 class ClusterService:
-    def __init__(self, context: ServiceContext, doors: Doors) -> None:
+    def __init__(self, context: ServiceContext, member_ports: MemberPorts) -> None:
         self._context = context
-        self._doors = doors
+        self._member_ports = member_ports
 
     def register(self, router: Router) -> None:
         router.unary("/etcdserverpb.Cluster/MemberAdd", self.member_add)
@@ -110,11 +110,11 @@ class ClusterService:
             for member in sharing:
                 url = gateway
                 if member != front_of(sharing, context.dispatcher.delivery.leader):
-                    port = await self._doors.port_of(member)
+                    port = await self._member_ports.port_of(member)
                     own = context.endpoints[context.place].rpartition(":")[0]
                     url = gateway if port is None else f"{own}:{port}"
                 urls.setdefault(member, []).append(url)
-        context.dispatcher.start(self._doors.close_others([member for _, member in members]))
+        context.dispatcher.start(self._member_ports.close_others([member for _, member in members]))
         return urls
 
 

@@ -12,7 +12,7 @@ from contextlib import aclosing
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
-from etcray.gateway.services.waiting_line import WaitingLine, line_end
+from etcray.gateway.services.lock_queue import LockQueue, line_end
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.proto import election_pb2 as election
 from etcray_storage.proto import kv_pb2 as kv
@@ -22,7 +22,7 @@ from etcray_storage.proto import rpc_pb2 as rpc
 class ElectionService:
     """The leader is the oldest key under NAME/, and what it proclaims is the key's value."""
 
-    def __init__(self, line: WaitingLine) -> None:
+    def __init__(self, line: LockQueue) -> None:
         self._line = line
 
     def register(self, router: Router) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
-from etcray.gateway.services.waiting_line import WaitingLine
+from etcray.gateway.services.lock_queue import LockQueue
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.proto import lock_pb2 as lock
 from etcray_storage.proto import rpc_pb2 as rpc
@@ -14,7 +14,7 @@ from etcray_storage.proto import rpc_pb2 as rpc
 class LockService:
     """The holder of a lock is the oldest key under NAME/; the key is what unlocks it."""
 
-    def __init__(self, line: WaitingLine) -> None:
+    def __init__(self, line: LockQueue) -> None:
         self._line = line
 
     def register(self, router: Router) -> None:

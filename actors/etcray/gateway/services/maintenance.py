@@ -26,8 +26,9 @@ from etcray.gateway.services import downgrade
 from etcray.gateway.services.client_urls import deal, front_of
 from etcray.gateway.services.context import SERVER_VERSION, STORAGE_VERSION, ServiceContext, check_size
 from etcray.gateway.services.snapshot import snapshot_responses
-from etcray.member import api
-from etcray.transport.link import AsyncLink, Kind, MemberUnreachableError
+from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
+from etcray.transport.link import AsyncLink, MemberUnreachableError
 from etcray_storage.commands import CommandKind, ReadKind, Right
 from etcray_storage.errors import (
     NO_LEADER,

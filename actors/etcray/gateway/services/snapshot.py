@@ -14,9 +14,10 @@ from contextlib import suppress
 from typing import Final
 
 from etcray.gateway.dispatch.dispatcher import Dispatcher
-from etcray.member import api
-from etcray.member.api import BackupPiece, BackupRequest
-from etcray.transport.link import AsyncLink, Kind, MemberUnreachableError
+from etcray.protocol import member as api
+from etcray.protocol.member import BackupPiece, BackupRequest
+from etcray.protocol.methods import Kind
+from etcray.transport.link import AsyncLink, MemberUnreachableError
 from etcray_storage.bbolt import buckets
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, UNHEALTHY, Code, EtcdError, error_by_number
 from etcray_storage.limits import KIB

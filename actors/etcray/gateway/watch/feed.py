@@ -24,8 +24,9 @@ from etcray.gateway.dispatch.delivery import SILENCE_SECONDS
 from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.gateway.watch.catch_up import CatchUp
 from etcray.gateway.watch.hub import PROGRESS_SECONDS, WatchHub
-from etcray.member import api
-from etcray.transport.link import Kind, MemberUnreachableError
+from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
+from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import STOPPED, error_by_number
 from etcray_storage.limits import WATCH_POLL_SECONDS
 from etcray_storage.types import NOBODY, ClusterId, MemberId

@@ -41,7 +41,7 @@ from etcray.gateway.watch.catch_up import CatchUps
 from etcray.gateway.watch.index import WatchIndex
 from etcray.gateway.watch.responses import Identity, Piece, Variants
 from etcray.gateway.watch.stream import NO_BUCKET, Bucket, Watcher, WatchStream
-from etcray.member.api import Outcome, WatchEvents, WatchPoll
+from etcray.protocol.member import Outcome, WatchEvents, WatchPoll
 from etcray_storage.errors import (
     COMPACTED,
     REQUEST_TOO_MANY_REQUESTS,

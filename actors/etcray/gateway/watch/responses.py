@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, final
 from librt.strings import BytesWriter
 
 from etcray.gateway.watch.stream import Watcher
-from etcray.member.api import HistoryReply, WatchEvents
+from etcray.protocol.member import HistoryReply, WatchEvents
 from etcray_storage import wire
 from etcray_storage.limits import MIB
 

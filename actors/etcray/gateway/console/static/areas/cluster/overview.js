@@ -1,5 +1,5 @@
 /**
- * What `GET cluster` answers, as far as it is shown. The fields are explained in `etcray/status.py`.
+ * What `GET cluster` answers, as far as it is shown. The fields are explained in `etcray/protocol/status.py`.
  *
  * @typedef {object} Actor
  * @property {string} name

@@ -1,0 +1,69 @@
+"""Which gateways a plan gives on the machines of a Ray cluster, and what each binds and advertises."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from etcray.protocol.spec import (
+    GatewayPlan,
+    GatewaySpec,
+    NodePin,
+    endpoint_of,
+)
+from etcray.support.own_address import is_loopback, outer_address
+
+LOOPBACK: Final = "127.0.0.1"
+EVERY_IPV4: Final = "0.0.0.0"
+GATEWAYS_MAX: Final = 64
+"""Each asks every member for events, and the supervisor asks each how it is. A Ray of more machines has them
+on so many."""
+
+
+def is_every_address(host: str) -> bool:
+    """Whether it means all addresses of a machine, in whichever spelling."""
+    with suppress(OSError):
+        return not any(socket.inet_pton(socket.AF_INET6, host))
+    with suppress(OSError):
+        return not any(socket.inet_aton(host))
+    return False
+
+
+def gateways_on(
+    plan: GatewayPlan, nodes: Iterable[NodePin], present: Sequence[GatewaySpec]
+) -> tuple[GatewaySpec, ...]:
+    """One for each machine, as far as the limit goes. Those that are there stay while their machine does."""
+    machines = {
+        node.address: NodePin(hostname=node.hostname, address=node.address, is_exact=True) for node in nodes
+    }
+    gateways = [one for one in present if one.pin is not None and one.pin.address in machines]
+    served = {one.reached for one in gateways}
+    numbers = (number for number in range(GATEWAYS_MAX) if number not in {one.index for one in gateways})
+    for address, pin in machines.items():
+        if len(gateways) < plan.limit and address not in served:
+            host = plan.host or address
+            one = compose_gateway(next(numbers), host, plan.port, pin, plan.client_urls)
+            gateways.append(msgspec.structs.replace(one, is_secure=plan.is_secure))
+    return tuple(gateways)
+
+
+def compose_gateway(
+    index: int, host: str, port: int, pin: NodePin | None, urls: Sequence[str]
+) -> GatewaySpec:
+    reached, also = host, ""
+    if is_every_address(host):
+        is_ipv6 = ":" in host
+        reached = pin.address if pin is not None else outer_address(is_ipv6=is_ipv6)
+        also = EVERY_IPV4 if is_ipv6 else ""
+    elif pin is not None and pin.is_exact and not is_loopback(host):
+        also = LOOPBACK
+    told = urls[index % len(urls)] if urls else ""
+    if told.removeprefix("https://") == endpoint_of(reached, port):
+        told = ""  # etcd's configurations name it always; it is no other way to the gateway
+    return GatewaySpec(
+        index=index, host=host, also=also, port=port, pin=pin, reached=reached, advertised=told
+    )

@@ -1,0 +1,12 @@
+"""Small general-purpose modules that know nothing of clusters.
+
+tick_clock     a timeout clock that skips process pauses
+waiters        waiting for a value from another thread, with or without blocking
+event_log      writes an actor's event log; `log_files` reads such logs
+processes      whether a process is alive, and waiting for it to end
+process_usage  this process's CPU and memory
+own_address    this machine's network address
+quantities     parses and prints sizes and durations
+terminal       escapes untrusted text
+tls_files      reads certificates and keys
+"""

@@ -1,0 +1,121 @@
+"""Parsing and printing of times, durations and sizes, and updating stored settings with options."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from datetime import datetime
+from fractions import Fraction
+from typing import Any, Final, Literal, TypeVar
+
+import msgspec
+
+from etcray.errors import OptionsError
+from etcray.support.terminal import harmless
+
+OFF: Final = "off"
+Limit = int | Literal["off"] | None
+"""An option for a stored limit: a number, OFF for no limit, or None to keep the stored one."""
+
+S = TypeVar("S", bound=msgspec.Struct)
+
+_SECONDS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 7 * 86_400}
+_UNITS: Final = {
+    "ns": Fraction(1, 10**9),
+    **dict.fromkeys(("us", "\u00b5s", "\u03bcs"), Fraction(1, 10**6)),
+    "ms": Fraction(1, 1000),
+    **{unit: Fraction(seconds) for unit, seconds in _SECONDS.items()},
+}
+_NUMBER: Final = r"\d+(?:\.\d*)?|\.\d+"
+_DURATION_LENGTH_MAX: Final = 40
+_BYTES: Final = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
+
+
+def settled(stored: S, **said: Any) -> S:
+    """`stored` with these fields changed. None keeps a field, and OFF resets it to its default."""
+    defaults = {field.name: field.default for field in msgspec.structs.fields(stored)}
+    new = {name: defaults[name] if one == OFF else one for name, one in said.items() if one is not None}
+    return msgspec.structs.replace(stored, **new)
+
+
+def parse_duration(text: str) -> float:
+    """Seconds, from a number or a duration as Go writes it: 500ms, 1.5h, 1h30m. Raises OptionsError."""
+    seconds = _duration(text + "s" if re.fullmatch(_NUMBER, text.strip()) else text)
+    if seconds is None:
+        raise OptionsError(f"{text!r} is not a duration: use a form such as 5s, 500ms or 1m30s")
+    return float(seconds)
+
+
+def parse_seconds(text: str) -> int:
+    """90d, 2w or a Go duration, in whole seconds. It needs a unit. Raises OptionsError."""
+    seconds = _duration(text)
+    if seconds is None or seconds % 1:
+        raise OptionsError(f"{text!r} is not a duration in whole seconds, such as 90d, 12h, 1h30m or 45s")
+    return int(seconds)
+
+
+def _duration(text: str) -> Fraction | None:
+    part, text = rf"({_NUMBER})({'|'.join(_UNITS)})", "".join(text.lower().split())
+    if len(text) > _DURATION_LENGTH_MAX or not re.fullmatch(f"(?:{part})+", text):
+        return None
+    return sum((Fraction(count) * _UNITS[unit] for count, unit in re.findall(part, text)), Fraction())
+
+
+def parse_bytes(text: str) -> int:
+    """500M, 20G, or a plain number; units are powers of 1024. Raises OptionsError."""
+    found = re.fullmatch(r"(\d+)([kmgt]?)(?:i?b)?", text.strip().lower())
+    if found is None:
+        raise OptionsError(f"{text!r} is not a size: use a form such as 500M or 20G, or a number of bytes")
+    return int(found[1]) * _BYTES[found[2]]
+
+
+def parse_count(text: str) -> int:
+    """A plain number. Raises OptionsError."""
+    if not text.strip().isdecimal():
+        raise OptionsError(f"{text!r} is not a whole number, such as 1000000")
+    return int(text)
+
+
+def parse_limit(text: str | None, parse: Callable[[str], int]) -> Limit:
+    """`off`, or what `parse` makes of it. Raises OptionsError."""
+    if text is None:
+        return None
+    return OFF if text.strip().lower() == OFF else parse(text)
+
+
+def show_seconds(seconds: int) -> str:
+    """In the largest unit that holds it exactly."""
+    unit = max((unit for unit, size in _SECONDS.items() if seconds % size == 0), key=_SECONDS.__getitem__)
+    return f"{seconds // _SECONDS[unit]}{unit}"
+
+
+def show_duration(seconds: float) -> str:
+    """As `parse_duration` reads it."""
+    if seconds % 1:
+        return f"{seconds * 1000:f}".rstrip("0").rstrip(".") + "ms"
+    return show_seconds(int(seconds)) if seconds else "0"
+
+
+def show_size(count: float) -> str:
+    """About so much."""
+    for unit in ("B", "KiB", "MiB"):
+        if count < 1024:
+            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
+        count /= 1024
+    return f"{count:.1f} GiB"
+
+
+def show_key(key: bytes) -> str:
+    """For people: harmless, and with what is no text written out."""
+    return harmless(key.decode(errors="surrogateescape"))
+
+
+def show_time(time_ms: int) -> str:
+    """As a clock here shows it."""
+    return datetime.fromtimestamp(time_ms / 1000).astimezone().isoformat(" ", "milliseconds")
+
+
+def show_bytes(count: int) -> str:
+    """In the largest unit that holds it exactly."""
+    unit = max((unit for unit, size in _BYTES.items() if count % size == 0), key=_BYTES.__getitem__)
+    return f"{count // _BYTES[unit]}{unit.upper()}"

@@ -1,0 +1,135 @@
+"""TLS for a connection between hosts that several threads share.
+
+OpenSSL's own sockets are for one thread at a time. Here it never sees a socket: what it makes of the bytes is
+written by whoever has them, in order, under the lock of the `frame_writer`, and one thread reads. Both ends
+show the certificate that the cluster made for itself, and believe no other.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from typing import Final
+
+from etcray.protocol.spec import Authority
+
+READ_BYTES: Final = 64 * 1024
+ANY_TIME: Final = 0x200000
+"""X509_V_FLAG_NO_CHECK_TIME: a host whose clock is wrong belongs to the cluster all the same."""
+
+
+class TlsSocket:
+    """What the transport needs of a socket."""
+
+    def __init__(self, connection: socket.socket, authority: Authority, *, listens: bool) -> None:
+        self.raw: Final = connection
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        context = context_of(authority, listens=listens)
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=listens)
+        self._lock = threading.Lock()
+        """Held over a call to OpenSSL, so for microseconds."""
+        self._is_over = False
+
+    def shake(self, seconds: float) -> None:
+        """Before anything else. Raises OSError, also if the other end is somebody else."""
+        deadline = time.monotonic() + seconds
+        is_done = False
+        while not is_done:
+            self.raw.settimeout(max(0.001, deadline - time.monotonic()))
+            try:
+                self._tls.do_handshake()
+                is_done = True
+            except ssl.SSLWantReadError:
+                pass
+            finally:
+                if said := self._outgoing.read():  # why not, if it failed
+                    self.raw.sendall(said)
+            if not is_done:
+                if not (data := self.raw.recv(READ_BYTES)):
+                    raise ConnectionResetError("the connection was closed")
+                self._incoming.write(data)
+
+    def encrypt(self, data: bytes) -> bytes:
+        """What has to be sent in place of it, and in this order. Raises OSError."""
+        at, view = 0, memoryview(data)
+        with self._lock:
+            while at < len(view):
+                at += self._tls.write(view[at:])
+            return self._outgoing.read()
+
+    def sendall(self, data: bytes) -> None:
+        self.raw.sendall(self.encrypt(data))
+
+    def recv(self, size: int, flags: int = 0) -> bytes:
+        """Everything that came together. With MSG_PEEK only tells whether something came."""
+        if flags & socket.MSG_PEEK:
+            return self.raw.recv(size, flags)
+        while not (data := self._open()) and not self._is_over:
+            received = self.raw.recv(READ_BYTES)
+            if received:
+                self._incoming.write(received)
+            else:
+                self._is_over = True
+        return data
+
+    def _open(self) -> bytes:
+        """All records that are whole."""
+        pieces: list[bytes] = []
+        with self._lock:
+            try:
+                while self._incoming.pending or self._tls.pending():
+                    pieces.append(self._tls.read(READ_BYTES))
+            except ssl.SSLWantReadError:
+                pass
+            except ssl.SSLZeroReturnError:
+                self._is_over = True
+        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+
+    def settimeout(self, seconds: float | None) -> None:
+        self.raw.settimeout(seconds)
+
+    def close(self) -> None:
+        self.raw.close()
+
+
+Wire = socket.socket | TlsSocket
+"""A connection to a member, or from somebody."""
+
+
+def raw_of(connection: Wire) -> socket.socket:
+    return connection.raw if isinstance(connection, TlsSocket) else connection
+
+
+@cache
+def context_of(authority: Authority, *, listens: bool) -> ssl.SSLContext:
+    """That of all connections."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if listens else ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False  # addresses change; nobody else has the key
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_flags = ssl.VerifyFlags(context.verify_flags | ANY_TIME)
+    context.load_verify_locations(cadata=authority.cert)
+    if listens:
+        context.num_tickets = 0  # nothing is ever sent unasked
+    with _readable_once(authority.cert) as cert, _readable_once(authority.key) as key:
+        context.load_cert_chain(cert, key)
+    return context
+
+
+@contextmanager
+def _readable_once(text: str) -> Iterator[str]:
+    """The path of a pipe that holds it: Python loads keys from paths only, and a pipe keeps them off the
+    disk. A key or certificate is far smaller than a pipe's buffer."""
+    reader, writer = os.pipe()
+    try:
+        with open(writer, "w") as pipe:
+            pipe.write(text)
+        yield f"/proc/self/fd/{reader}"
+    finally:
+        os.close(reader)
