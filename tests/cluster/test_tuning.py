@@ -51,12 +51,15 @@ def test_what_was_offered_is_taken_and_says_what_it_means_now() -> None:
 @pytest.mark.parametrize(
     ("options", "words"),
     [
-        (LaunchOptions(transport="tcp"), "--transport is ray or direct, not 'tcp'"),
-        (LaunchOptions(gateways_in="ray"), "--gateways-in is actors or members, not 'ray'"),
-        (LaunchOptions(durability="none"), "--durability is synced or written, not 'none'"),
+        (LaunchOptions(transport="tcp"), "--transport must be ray or direct, not 'tcp'"),
+        (LaunchOptions(gateways_in="ray"), "--gateways-in must be actors or members, not 'ray'"),
+        (LaunchOptions(durability="none"), "--durability must be synced or written, not 'none'"),
         (LaunchOptions(tune={"batch": 1}), "--tune batch: .* gateway_batches_in_flight"),
         (LaunchOptions(tune={"transport": 1}), "--tune transport: there is no such number"),
-        (LaunchOptions(tune={"appends_in_flight": 0}), "--tune appends_in_flight is from 1 to 32, not 0"),
+        (
+            LaunchOptions(tune={"appends_in_flight": 0}),
+            "--tune appends_in_flight must be from 1 to 32, not 0",
+        ),
         (LaunchOptions(tune={"gateway_batches_in_flight": 64}), "from 1 to 63, not 64"),
     ],
 )
@@ -154,7 +157,7 @@ def test_a_stored_number_out_of_its_bounds_is_refused_like_any_damage(tmp_path: 
     stored = json.loads(path.read_text())
     stored["cluster"]["tuning"]["appends_in_flight"] = 1_000
     path.write_text(json.dumps(stored))
-    with pytest.raises(DataDirectoryError, match="appends_in_flight is from 1 to 32"):
+    with pytest.raises(DataDirectoryError, match="appends_in_flight must be from 1 to 32"):
         state_file.load(tmp_path, "tuned")
 
 

@@ -62,9 +62,9 @@ def test_another_token_and_another_epoch_are_refused(strangers: Credentials) -> 
 
 
 def test_whoever_means_another_member_or_cluster_is_refused() -> None:
-    with pytest.raises(HandshakeError, match="the member 8 was meant"):
+    with pytest.raises(HandshakeError, match="asked for member 8"):
         admit(OURS, MEMBER, NONCE, prove(OURS, challenge(NONCE), make_claim(recipient=MemberId(8))))
-    with pytest.raises(HandshakeError, match="the cluster 1 was meant"):
+    with pytest.raises(HandshakeError, match="asked for cluster 1"):
         admit(OURS, MEMBER, NONCE, prove(OURS, challenge(NONCE), make_claim(cluster=ClusterId(1))))
 
 
@@ -80,7 +80,7 @@ def test_a_proof_is_of_no_use_for_another_challenge_or_another_claim() -> None:
 
 @pytest.mark.parametrize("proof", [b"", b"\xc1", b"GET / HTTP/1.1\r\n", msgspec.msgpack.encode([1, 2])])
 def test_what_is_no_proof_is_refused(proof: bytes) -> None:
-    with pytest.raises(HandshakeError, match="no proof"):
+    with pytest.raises(HandshakeError, match="malformed handshake"):
         admit(OURS, MEMBER, NONCE, proof)
 
 
@@ -88,12 +88,12 @@ def test_a_dialler_says_nothing_to_what_does_not_know_the_token() -> None:
     claim, challenged = make_claim(), challenge(NONCE)
     _, welcome = admit(OURS, MEMBER, NONCE, prove(OURS, challenged, claim))
     for wrong in (b"", welcome[:-1], bytes(len(welcome))):
-        with pytest.raises(HandshakeError, match="does not know the token"):
+        with pytest.raises(HandshakeError, match="does not know the cluster token"):
             check_welcome(OURS, challenged, claim, wrong)
     _, mac = msgspec.msgpack.decode(prove(OURS, challenged, claim))
     with pytest.raises(HandshakeError):  # our own proof, sent back
         check_welcome(OURS, challenged, claim, mac)
-    with pytest.raises(HandshakeError, match="another version"):
+    with pytest.raises(HandshakeError, match="another protocol version"):
         prove(OURS, b"etcray stream 2\n" + NONCE, claim)
 
 

@@ -45,7 +45,7 @@ def export(directory: str, first: int, last: int | None, rows_per_file: int, at:
     if first < 1 or (last is not None and last < first):
         raise OptionsError(f"--from must be at least 1 and --to at least --from, not {first} and {last}")
     if not 1 <= rows_per_file <= ROWS_PER_FILE_MAX:
-        raise OptionsError(f"--rows-per-file is from 1 to {ROWS_PER_FILE_MAX}, not {rows_per_file}")
+        raise OptionsError(f"--rows-per-file must be from 1 to {ROWS_PER_FILE_MAX}, not {rows_per_file}")
     target = Path(directory)
     try:
         target.mkdir(parents=True, exist_ok=True)

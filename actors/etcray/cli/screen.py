@@ -231,7 +231,7 @@ def role_of(member: MemberReport) -> str:
 
 def history_cells(history: HistoryReport) -> list[str]:
     """Its name, what it holds, how far behind it is, and the revision."""
-    behind = "does not follow" if history.note else "begins to follow"
+    behind = "not replicating" if history.note else "starting to replicate"
     if history.is_following:
         behind = "follows"
     if history.lag_revisions:
@@ -255,7 +255,7 @@ def backups_of(history: HistoryReport) -> str:
     if not history.backup_directory:
         return ""
     newest = show_time(history.backup_time_ms) if history.backup_time_ms else "none yet"
-    problem = f"; no newer one: {history.backup_problem}" if history.backup_problem else ""
+    problem = f"; the last attempt failed: {history.backup_problem}" if history.backup_problem else ""
     problem += f"; warning: {history.backup_warning}" if history.backup_warning else ""
     return f"newest backup in {history.backup_directory}: {newest}{problem}"
 
@@ -312,7 +312,7 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
             row.insert(-1, node)
     lines = [headline(status) + (f"; data in {data_directory}" if data_directory else "")]
     lines += map(alarm_line, status.alarms)
-    lines += [f"soon: {status.warning}"] if status.warning else []
+    lines += [f"warning: {status.warning}"] if status.warning else []
     lines += columns(rows)
     lines += [
         f"{gateway.name} on {gateway.endpoint}, {process_of(status, gateway)}, {state_of(gateway)}"
@@ -366,7 +366,7 @@ def changes(before: ClusterStatus | None, now: ClusterStatus) -> list[str]:
     raised = {(alarm.kind, alarm.member) for alarm in before.alarms} if before else set()
     lines += [alarm_line(alarm) for alarm in now.alarms if (alarm.kind, alarm.member) not in raised]
     if now.warning and not (before and before.warning):
-        lines.append(f"soon: {now.warning}")
+        lines.append(f"warning: {now.warning}")
     if before is not None and before.supervisor.process_id != now.supervisor.process_id:
         lines.append(f"the supervisor was restarted, pid {now.supervisor.process_id}")
     return lines

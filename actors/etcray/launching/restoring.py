@@ -90,7 +90,9 @@ class RestoreOptions(NamedTuple):
             if getattr(self, name) and not has_source:
                 raise OptionsError(f"--{name.replace('_', '-')} needs --from-snapshot or --from-backup")
         if not 0 <= self.bump_revision <= BUMP_REVISION_MAX:
-            raise OptionsError(f"--bump-revision is from 0 to {BUMP_REVISION_MAX}, not {self.bump_revision}")
+            raise OptionsError(
+                f"--bump-revision must be from 0 to {BUMP_REVISION_MAX}, not {self.bump_revision}"
+            )
         if self.bump_revision and not self.mark_compacted:
             raise OptionsError("--mark-compacted is required if --bump-revision is above 0")
         if self.mark_compacted and not self.bump_revision:

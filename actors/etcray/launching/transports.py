@@ -35,7 +35,7 @@ def chosen(stored: Transport, said: str | None) -> Transport:
     if said is None:
         return stored
     if said not in NAMES:
-        raise OptionsError(f"--transport is ray or direct, not {said!r}")
+        raise OptionsError(f"--transport must be ray or direct, not {said!r}")
     return NAMES[said]
 
 

@@ -85,7 +85,7 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
         for name, (least, most) in KNOBS.items():
             value: int = getattr(self, name)
             if not least <= value <= most:
-                raise ValueError(f"{name} is from {least} to {most}, not {value}")
+                raise ValueError(f"{name} must be from {least} to {most}, not {value}")
 
 
 DEFAULT_TUNING: Final = Tuning()
@@ -103,7 +103,7 @@ def tuned(stored: Tuning, durability: str | None, numbers: Mapping[str, int]) ->
         if name not in KNOBS:
             raise OptionsError(f"--tune {name}: there is no such number. There are {', '.join(KNOBS)}")
     if durability not in (None, *Durability):
-        raise OptionsError(f"--durability is {' or '.join(Durability)}, not {durability!r}")
+        raise OptionsError(f"--durability must be {' or '.join(Durability)}, not {durability!r}")
     try:
         return settled(stored, durability=durability and Durability(durability), **chosen)
     except ValueError as error:
@@ -114,7 +114,7 @@ def unused_choices(gateways_in: str | None, numbers: Iterable[str]) -> list[str]
     """A line for each choice that is still taken, and changes nothing any more. Raises OptionsError for what
     never was one."""
     if gateways_in not in (None, *GATEWAY_PLACES):
-        raise OptionsError(f"--gateways-in is {' or '.join(GATEWAY_PLACES)}, not {gateways_in!r}")
+        raise OptionsError(f"--gateways-in must be {' or '.join(GATEWAY_PLACES)}, not {gateways_in!r}")
     told = []
     if gateways_in not in (None, GATEWAY_PLACES[0]):
         told.append(f"--gateways-in {gateways_in} has no effect: gateways run in their own processes")
@@ -132,7 +132,7 @@ def parse_numbers(texts: Iterable[str]) -> dict[str, int]:
     for text in texts:
         name, equals, value = text.partition("=")
         if not equals or not value.isdecimal():
-            raise OptionsError(f"--tune is NAME=VALUE with a whole number, not {text!r}")
+            raise OptionsError(f"--tune must be NAME=VALUE with a whole number, not {text!r}")
         if name in numbers:
             raise OptionsError(f"--tune {name} is given twice")
         numbers[name] = int(value)

@@ -99,7 +99,7 @@ class VersusEtcd(Experiment):
         """The systems to compare: etcd, and etcray with each of these transports. Raises LaboratoryError."""
         names = [OLDER_TRANSPORTS.get(part.strip(), part.strip()) for part in text.split(",")]
         if set(names) - set(TRANSPORTS):
-            raise LaboratoryError(f"--transport is ray, direct or ray,direct, not {text!r}")
+            raise LaboratoryError(f"--transport must be ray, direct or ray,direct, not {text!r}")
         return (ETCD, *(f"{ETCRAY} {name}" for name in dict.fromkeys(names)))
 
     def parse_loads(self, text: str) -> tuple[str, ...]:

@@ -80,7 +80,7 @@ def prove(credentials: Credentials, challenged: bytes, claim: Claim) -> bytes:
     """The dialler's answer. Raises HandshakeError for what is no challenge."""
     nonce = challenged[len(_GREETING) :]
     if not challenged.startswith(_GREETING) or len(nonce) != NONCE_BYTES:
-        raise HandshakeError("what listens there is no member of etcray, or of another version")
+        raise HandshakeError("the listener is not an etcray member, or speaks another protocol version")
     return _encode(_Proof(claim, _mac(credentials, _DIALLER, nonce, claim)))
 
 
@@ -89,13 +89,13 @@ def admit(credentials: Credentials, member: MemberId, nonce: bytes, proof: bytes
     try:
         claim, mac = msgspec.structs.astuple(_decode_proof(proof))
     except msgspec.DecodeError as error:
-        raise HandshakeError(f"no proof: {error}") from error
+        raise HandshakeError(f"malformed handshake: {error}") from error
     if not hmac.compare_digest(mac, _mac(credentials, _DIALLER, nonce, claim)):
-        raise HandshakeError("the token is another one")
+        raise HandshakeError("wrong cluster token")
     if claim.cluster != credentials.cluster:
-        raise HandshakeError(f"the cluster {claim.cluster:x} was meant")
+        raise HandshakeError(f"the peer asked for cluster {claim.cluster:x}")
     if claim.recipient != member:
-        raise HandshakeError(f"the member {claim.recipient:x} was meant")
+        raise HandshakeError(f"the peer asked for member {claim.recipient:x}")
     return claim, _mac(credentials, _LISTENER, nonce, claim)
 
 
@@ -103,7 +103,7 @@ def check_welcome(credentials: Credentials, challenged: bytes, claim: Claim, wel
     """Raises HandshakeError if the listener does not know the token."""
     nonce = challenged[len(_GREETING) :]
     if not hmac.compare_digest(welcome, _mac(credentials, _LISTENER, nonce, claim)):
-        raise HandshakeError("what listens there does not know the token")
+        raise HandshakeError("the listener does not know the cluster token")
 
 
 def _mac(credentials: Credentials, label: bytes, nonce: bytes, claim: Claim) -> bytes:

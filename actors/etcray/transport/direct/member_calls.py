@@ -78,7 +78,7 @@ class MemberCalls:
                 connection.close()
         address = self._address()
         if address is None:
-            raise MemberUnreachableError(f"nobody knows yet where member {self._member:x} listens")
+            raise MemberUnreachableError(f"the address of member {self._member:x} is not known yet")
         return dial(address, self._credentials, self._member, self._role)
 
     def _give_back(self, connection: Wire) -> None:
