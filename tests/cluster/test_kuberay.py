@@ -66,4 +66,4 @@ def test_the_command_that_starts_etcray_is_understood(documents: list[dict[str, 
     )
     # An impossible number of members is complained of after all options were understood.
     done = CliRunner().invoke(app, [*shlex.split(command), "--nodes", "2"])
-    assert "--nodes is one of" in str(done.exception)
+    assert "--nodes must be one of" in str(done.exception)

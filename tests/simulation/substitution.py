@@ -87,7 +87,13 @@ class Replacements:
             self._undo.pop()()
 
 
-MEMBER = ("etcray.member", "etcray_storage.log.writer", "etcray_storage.loading", "etcray.transport.calls")
+MEMBER = (
+    "etcray.member",
+    "etcray_storage.log.writer",
+    "etcray_storage.loading",
+    "etcray.transport.calls",
+    "etcray.support.waiters",
+)
 
 
 @contextmanager
