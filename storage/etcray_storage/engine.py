@@ -302,7 +302,7 @@ class Engine:
         with translated("drop the cache"):
             try:
                 with suppress(duckdb.OutOfMemoryException):
-                    self._connection.execute("SET memory_limit = '1MiB'")
+                    self._connection.execute("SET memory_limit = '1KiB'")  # less than a block: none may stay
             finally:
                 self.settle_memory()
 
