@@ -15,6 +15,7 @@ from etcray.cli.config_commands import parse_settings
 from etcray.cli.configuration import variable_of
 from etcray.cli.main import app
 from etcray.errors import OptionsError
+from etcray.launching import launch
 from etcray.launching.launch import checked
 from etcray.launching.option_table import OPTIONS, UNSET, BackupOptions, options_from, value_of
 from etcray.launching.option_types import SWITCH
@@ -193,3 +194,9 @@ def test_a_restart_of_ray_does_not_undo_config_set():
 @pytest.mark.parametrize(("text", "seconds"), [("5s", 5), ("250ms", 0.25), ("1m30s", 90), ("2.5", 2.5)])
 def test_client_commands_take_go_durations(text, seconds):
     assert At.out_of(parse("get", f"--command-timeout={text}", "key")).command_timeout == seconds
+
+
+def test_without_any_option_the_gateway_is_at_etcds_address(tmp_path, monkeypatch):
+    monkeypatch.setattr(launch, "check_ports", lambda gateways: None)
+    new = in_force(launch.checked(LaunchOptions(), tmp_path)[1], LaunchOptions(), tmp_path)
+    assert [gateway.endpoint for gateway in launch._with_gateways(new, []).gateways] == ["127.0.0.1:2379"]

@@ -271,7 +271,7 @@ def _start(
 def _with_gateways(spec: ClusterSpec, nodes: list[dict[str, Any]]) -> ClusterSpec:
     """`nodes` are those of a joined Ray, this one first. Raises OptionsError or PortInUseError."""
     api = spec.client_api
-    host, port = parse_listen(api.listen, api.gateways or 1)
+    host, port = parse_listen(api.listen or None, api.gateways or 1)
     machines = [pin_of(node) for node in suited(nodes, spec.placement.gateways_on)]
     here = pin_of(nodes[0]) if nodes else None
     urls = parse_client_urls(api.advertise_client_urls)
