@@ -19,7 +19,7 @@ from etcray.launching import launch
 from etcray.launching.launch import checked
 from etcray.launching.option_table import OPTIONS, UNSET, BackupOptions, options_from, value_of
 from etcray.launching.option_types import SWITCH
-from etcray.launching.options import check_options, in_force, notes
+from etcray.launching.options import LaunchOptions, check_options, in_force, notes
 from etcray.launching.reconfiguring import reconfigured
 from etcray.launching.settings import settings_of
 from etcray.runtime import state_file

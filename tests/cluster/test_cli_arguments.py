@@ -29,7 +29,7 @@ def run_cli(*arguments: str, run_directory: Path, text: str = "") -> subprocess.
 
 @pytest.mark.parametrize(
     "arguments",
-    [["get"], ["put"], ["nonsense"], ["get", "k", "--order", "UP"], ["up", "--nodes"]],
+    [["get"], ["put"], ["nonsense"], ["get", "k", "--order", "UP"]],
 )
 def test_a_command_line_that_makes_no_sense_ends_with_2(arguments: list[str]) -> None:
     assert CliRunner().invoke(app, arguments).exit_code == 2
@@ -46,6 +46,7 @@ def test_a_command_line_that_makes_no_sense_ends_with_2(arguments: list[str]) ->
         ["put", "a", "b", "--lease", "xyz"],
         ["up", "--nodes", "4"],
         ["up", "--nodes", "three"],
+        ["up", "--nodes"],
     ],
 )
 def test_options_that_exclude_each_other_are_usage_errors(arguments: list[str]) -> None:
