@@ -130,6 +130,7 @@ class Hosts:
             env={
                 **os.environ,
                 **FAST_HEALTH_CHECKS,
+                "RAY_worker_niceness": "0",  # as the manual advises where other programs keep a machine busy
                 "PYTHONPATH": os.pathsep.join(path for path in sys.path if path),
                 "RAY_TMPDIR": str(self.directory),
                 "ETCRAY_RUN_DIR": str(self.directory / "run"),
