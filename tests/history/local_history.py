@@ -17,7 +17,7 @@ from etcray.gateway.sql import HistoryUnreachableError
 from etcray.history.following import Following
 from etcray.history.links import MemberLinks
 from etcray.history.service import HistoryService
-from etcray.member.member import Member
+from etcray.member.member import Member, Serving
 from etcray.protocol import member as api
 from etcray.protocol.history import (
     QueryReply,
@@ -27,6 +27,7 @@ from etcray.protocol.history import (
     encode,
 )
 from etcray.protocol.spec import BackupPlan, HistorySpec
+from etcray.transport.calls import CallServer
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.errors import EtcdError
@@ -62,9 +63,11 @@ class LocalLink:
 
     def call(self, kind: int, request: bytes, seconds: float) -> bytes:
         member = self._cluster.board.members.get(self._member)
-        if member is None:
+        opened = None if member is None else member._opened
+        if opened is None:
             raise MemberUnreachableError("it is stopped")
-        return member.answer(kind, request)
+        # Not `member.answer`, which takes no calls in a cluster on the direct transport.
+        return CallServer(Serving(member, opened)).answer(kind, request)
 
 
 def channels_to(cluster: LocalCluster) -> MemberLinks:
