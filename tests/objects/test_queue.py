@@ -226,6 +226,7 @@ def test_compaction_keeps_a_busy_queue_within_the_quota(tmp_path):
         for _ in range(400):
             queue.put("x" * 50_000)
             queue.get().ack()
+        kv.put("probe", "x")  # etcd 3.4 does not count the queue's nested transactions towards its quota
 
     options = {"--quota-backend-bytes": str(24 * 2**20)}
     with EtcdCluster(tmp_path, members=1, options=options) as etcd, Client(etcd.endpoints) as kv:
