@@ -26,7 +26,7 @@ from etcray.protocol.history import (
     decode_requests_note,
     encode,
 )
-from etcray.protocol.spec import BackupPlan, HistorySpec
+from etcray.protocol.spec import BackupPlan, HistorySpec, Transport
 from etcray.transport.calls import CallServer
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import Batch, CommandKind
@@ -66,7 +66,8 @@ class LocalLink:
         opened = None if member is None else member._opened
         if opened is None:
             raise MemberUnreachableError("it is stopped")
-        # Not `member.answer`, which takes no calls in a cluster on the direct transport.
+        if self._cluster.transport is Transport.RAY:
+            return member.answer(kind, request)
         return CallServer(Serving(member, opened)).answer(kind, request)
 
 
