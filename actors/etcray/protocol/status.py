@@ -181,6 +181,8 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Which commands and file formats are in use; see `etcray_storage.versions`."""
     supported_version: int = 1
     """The highest that all members support."""
+    configured_version: int = 1
+    """The cluster version that the leader will set once all members support it."""
     tuning: Tuning = Tuning()
     client_tls: ClientTls | None = None
     """None: clients speak without."""

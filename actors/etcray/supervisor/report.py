@@ -46,6 +46,7 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
         transport=spec.transport.value,
         cluster_version=max((status.cluster_version for status in statuses), default=versions.FIRST),
         supported_version=min((status.supported_version for status in statuses), default=versions.FIRST),
+        configured_version=spec.upkeep.cluster_version,
         tuning=spec.tuning,
         client_tls=spec.client_tls,
         authority=_authority_of(spec),
