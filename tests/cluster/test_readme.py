@@ -40,12 +40,17 @@ def test_a_cluster_is_launched_as_shown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """In this process, whose Ray runs; `test_scripts` launches from a program of its own."""
-    (source,) = [example for example in EXAMPLES if "Cluster.launch" in example]
+    (source,) = [example for example in EXAMPLES if "Cluster.launch(nodes=3" in example]
     monkeypatch.chdir(tmp_path)
     names: dict[str, Any] = {"__name__": "__main__"}
     exec(source.replace(":2399", f":{free_port()}").replace("nodes=3", "nodes=1"), names)
     names["kv"].close()
     assert capsys.readouterr().out.splitlines()[-1] == "running"
+
+
+def test_the_resumable_job_is_the_example_that_test_map_runs() -> None:
+    (source,) = [example for example in EXAMPLES if "cluster.map" in example]
+    assert (DOCS / "examples" / "resumable_job.py").read_text().strip().endswith(source.strip())
 
 
 def test_locks_and_watches_work_as_shown(cluster: Cluster, tmp_path: Path) -> None:
@@ -85,7 +90,7 @@ def test_tasks_find_the_cluster_as_shown(cluster: Cluster) -> None:
 
 
 def test_every_python_example_of_these_pages_has_a_test() -> None:
-    assert len(EXAMPLES) == 5
+    assert len(EXAMPLES) == 6
 
 
 def test_the_quick_start_works_as_shown(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
