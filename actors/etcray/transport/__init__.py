@@ -11,7 +11,7 @@ cluster.
 Every carrier may lose a message, and fail a call that has run. None retries, and all bound what waits. A
 restarted member has a higher incarnation (`member.envelope`), so its former process is not heard.
 
-`calls` has all of the logic, and says how it saves calls: a put of one client takes two, one from the gateway
-to the leader and one to a follower. `ray` and `memory` only make a call. The simulation runs on `calls`, too.
+`calls` has all of the logic, and says how it saves calls: a batch of writes takes one from the gateway to
+the leader, and one to each follower. `ray` and `memory` only make a call. The simulation runs on `calls`.
 `addresses` keeps the name under which a socket address is pickled.
 """
