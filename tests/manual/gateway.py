@@ -68,7 +68,7 @@ def http_page():
         "# HTTP routes",
         (
             "Every gateway serves these routes and gRPC on its port, and the [console](../console.md) at "
-            "`/` and `/console/`. [HTTP API](../http-api.md) has examples."
+            "`/`, with its files under `/console/`. [HTTP API](../http-api.md) has examples."
         ),
         "## Health, metrics and etcray's own routes",
         table(("Methods", "Path", "Description"), own),
