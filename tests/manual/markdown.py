@@ -9,7 +9,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "actors" / "docs"
 
-_FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
+FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 _CODE = re.compile(r"(`[^`]*`)")
 
 
@@ -20,11 +20,11 @@ def pages():
 
 def blocks(page, language):
     """The fenced code blocks of that language."""
-    return [code for kind, code in _FENCE.findall(page.read_text()) if kind == language]
+    return [code for kind, code in FENCE.findall(page.read_text()) if kind == language]
 
 
 def prose(page):
-    return _FENCE.sub("", page.read_text())
+    return FENCE.sub("", page.read_text())
 
 
 def links(page):

@@ -1,0 +1,18 @@
+import pytest
+
+from tests.examples.machine import Machine
+
+
+@pytest.fixture
+def machine(tmp_path):
+    """A machine for one test, on which nothing runs yet."""
+    with Machine(tmp_path) as machine:
+        yield machine
+
+
+@pytest.fixture(scope="module")
+def serving(tmp_path_factory):
+    """A machine with the cluster of a plain `etcray up`, shared by the tests of a file."""
+    with Machine(tmp_path_factory.mktemp("serving")) as machine:
+        machine.run("etcray up --detach")
+        yield machine
