@@ -165,6 +165,9 @@ HISTORY_QUERY_WORKERS: Final = 3
 HISTORY_QUERIES_WAITING_MAX: Final = 16
 """Queries that wait for such a process; one more is told: busy."""
 
+HISTORY_QUERY_SQL_BYTES_MAX: Final = 64 * KIB
+"""Longest statement."""
+
 HISTORY_QUERY_MILLISECONDS: Final = 30_000
 HISTORY_QUERY_MILLISECONDS_MAX: Final = 600_000
 """How long a query may take if it does not say so, and the most that it may say."""

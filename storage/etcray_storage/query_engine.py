@@ -32,6 +32,11 @@ SCHEMA: Final = "store"
 """Where the relations are that users do not name."""
 
 _EXPLAIN: Final = re.compile(r"\s*EXPLAIN(\s+ANALYZE)?\s+", re.IGNORECASE)
+_PARAMETER_TYPE: Final = re.compile(
+    r"BOOLEAN|U?(TINYINT|SMALLINT|INTEGER|BIGINT|HUGEINT)|BIGNUM|FLOAT|DOUBLE|DECIMAL\(\d\d?, ?\d\d?\)"
+    r"|VARCHAR|BLOB|JSON|UUID|DATE|INTERVAL|TIME(STAMP)?(TZ| WITH TIME ZONE)?|TIMESTAMP_(S|MS|NS)",
+    re.IGNORECASE,
+)
 
 
 class Failure(Enum):
@@ -79,8 +84,31 @@ class Parser:
             raise failed(e) from e
         return str(found[0][0])
 
+    def text(self, tree: str) -> str:
+        """The statement that a tree stands for."""
+        try:
+            found = self._connection.execute("SELECT json_deserialize_sql($1::JSON)", [tree]).fetchall()
+        except duckdb.Error as e:
+            raise failed(e) from e
+        return str(found[0][0])
+
     def close(self) -> None:
         self._connection.close()
+
+
+def bound(value: Any, connection: duckdb.DuckDBPyConnection) -> Any:
+    """A parameter as DuckDB takes it. It is None, a bool, a number, text, bytes, a list, `{"struct": {...}}`
+    or `{"type": name, "value": text}`. Raises QueryFailedError."""
+    match value:
+        case list():
+            return [bound(item, connection) for item in value]
+        case {"struct": fields}:
+            return {name: bound(item, connection) for name, item in fields.items()}
+        case {"type": name, "value": text}:
+            if not _PARAMETER_TYPE.fullmatch(name):
+                raise QueryFailedError(Failure.INVALID, f"a parameter cannot have the type {name!r}")
+            return duckdb.Value(text, connection.sqltype(name))
+    return value
 
 
 def without_explain(sql: str) -> tuple[str, str]:
@@ -137,10 +165,17 @@ class QueryEngine:
 
     def run(self, sql: str, parameters: QueryParameters, rows_per_batch: int) -> pa.RecordBatchReader:
         """Start a statement. Its result comes as it is computed, with the types of `result_types`; an error
-        on the way is a duckdb or Arrow error, which `failed` explains."""
+        on the way is a duckdb or Arrow error, which `failed` explains. With 0 rows per batch the statement
+        is only bound, and the result is empty."""
         try:
+            if isinstance(parameters, Mapping):
+                parameters = {name: bound(value, self._connection) for name, value in parameters.items()}
+            else:
+                parameters = [bound(value, self._connection) for value in parameters]
             result = self._connection.sql(sql, params=parameters or None)
             names, kinds = result.columns, result.types
+            if not rows_per_batch:
+                result, rows_per_batch = result.limit(0), 1
             projected = projection(names, kinds)
             reader = (result.project(projected) if projected else result).to_arrow_reader(rows_per_batch)
         except (duckdb.Error, ValueError, TypeError, MemoryError) as e:
@@ -148,6 +183,10 @@ class QueryEngine:
         columns = zip(reader.schema, names, kinds, strict=True)
         schema = pa.schema([marked(field.with_name(name), kind) for field, name, kind in columns])
         return pa.RecordBatchReader.from_batches(schema, (relabelled(batch, schema) for batch in reader))
+
+    def create_enum(self, name: str, values: Sequence[str]) -> None:
+        """`name` is trusted."""
+        self._connection.execute(f"CREATE TYPE {name} AS ENUM (SELECT unnest($1::VARCHAR[]))", [list(values)])
 
     def moment(self, text: str) -> str | None:
         """What a time without a zone means here, with its offset; None if it is no time."""

@@ -7,7 +7,6 @@ a cancelled task all end the work at the server, too.
 from __future__ import annotations
 
 import asyncio
-import base64
 import http.client
 import importlib
 import json
@@ -15,7 +14,7 @@ import random
 import socket
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -27,14 +26,14 @@ from etcray.client.retry import EndpointRound, pause_seconds
 from etcray.client.sockets import authority
 from etcray.client.time_zone import local_time_zone
 from etcray.client.tls import Tls, explain
+from etcray.sql.parameters import Parameter as Parameter
+from etcray.sql.parameters import Parameters as Parameters
+from etcray.sql.parameters import to_json
 from etcray.support.terminal import harmless
 from etcray_storage.errors import Code
 
 if TYPE_CHECKING:
     import pyarrow as pa
-
-Parameter = None | bool | int | float | str | bytes
-Parameters = Sequence[Parameter] | Mapping[str, Parameter]
 
 ARROW: Final = "application/vnd.apache.arrow.stream"
 ANSWER_MARGIN_SECONDS: Final = 15.0
@@ -157,7 +156,7 @@ class SqlCall:
         self._body = msgspec.json.encode(
             {
                 "query": query,
-                "parameters": _plain(parameters),
+                "parameters": to_json(parameters),
                 "stale": stale,
                 "timeout_ms": max(1, int(self._seconds * 1000)),
                 "rows_max": rows_max or 0,
@@ -288,21 +287,3 @@ def error_of(status: int, data: bytes) -> EtcrayError:
     if body.message.startswith("etcdserver: "):  # it is about who asks, not about the query
         return error_for(CallError(code, body.message, Reach.SERVER), writes=False)
     return SqlError(code, body.message, body.code)
-
-
-def _plain(parameters: Parameters | None) -> object:
-    if parameters is None:
-        return []
-    if isinstance(parameters, str | bytes):
-        raise TypeError("parameters must be a list (for ?) or a mapping (for $name), not a single string")
-    if isinstance(parameters, Mapping):
-        return {str(name): _parameter(value) for name, value in parameters.items()}
-    return [_parameter(value) for value in parameters]
-
-
-def _parameter(value: Parameter) -> object:
-    if isinstance(value, bytes):
-        return {"base64": base64.b64encode(value).decode()}
-    if value is None or isinstance(value, bool | int | float | str):
-        return value
-    raise TypeError(f"a parameter must be None, a bool, a number, str or bytes, not {type(value).__name__}")

@@ -14,13 +14,14 @@ import io
 import uuid
 from collections.abc import AsyncGenerator
 from http import HTTPStatus
-from typing import Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
 from etcray.gateway.http.messages import JSON, HttpRequest, HttpResponse, error_response
 from etcray.gateway.services.context import ANYBODY, ServiceContext
-from etcray.protocol.history import QueryReply, QueryRequest, Scalar, decode_query_reply, encode
+from etcray.protocol.history import QueryReply, QueryRequest, decode_query_reply, encode
+from etcray.sql.parameters import from_json
 from etcray_storage.commands import By, ReadKind, decode_readable
 from etcray_storage.limits import KIB, MIB
 
@@ -81,18 +82,9 @@ class HistoryChannel(Protocol):
         """Get an encoded `history.api.HistoryStatus`."""
 
 
-class _Blob(msgspec.Struct, forbid_unknown_fields=True):
-    """A parameter that is bytes."""
-
-    base64: bytes
-
-
-_Parameter = None | bool | int | float | str | _Blob
-
-
 class _Body(msgspec.Struct, forbid_unknown_fields=True):
     query: str
-    parameters: list[_Parameter] | dict[str, _Parameter] = []
+    parameters: list[Any] | dict[str, Any] = []
     stale: bool = False
     timeout_ms: int = 0
     rows_max: int = 0
@@ -127,7 +119,8 @@ class SqlApi:
             return error_response(413, "invalid", f"a request may have at most {SQL_BODY_BYTES_MAX} bytes")
         try:
             body = _decode_body(request.body)
-        except msgspec.DecodeError as error:
+            body.parameters = from_json(body.parameters)
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
             return error_response(400, "invalid", f"invalid request: {error}")
         if body.timeout_ms < 0 or body.rows_max < 0:
             return error_response(400, "invalid", "timeout_ms and rows_max cannot be negative")
@@ -180,7 +173,7 @@ class SqlApi:
         query = QueryRequest(
             query_id=uuid.uuid4().hex,
             sql=body.query,
-            parameters=_scalars(body.parameters),
+            parameters=body.parameters,
             stale=body.stale,
             timeout_ms=body.timeout_ms,
             rows_max=body.rows_max,
@@ -198,12 +191,6 @@ class SqlApi:
             self._cancelling.add(task)
             task.add_done_callback(self._cancelling.discard)
             raise
-
-
-def _scalars(given: list[_Parameter] | dict[str, _Parameter]) -> list[Scalar] | dict[str, Scalar]:
-    if isinstance(given, dict):
-        return {name: value.base64 if isinstance(value, _Blob) else value for name, value in given.items()}
-    return [value.base64 if isinstance(value, _Blob) else value for value in given]
 
 
 async def _cancel(channel: HistoryChannel, query_id: str) -> None:

@@ -9,9 +9,6 @@ import msgspec
 EVERYTHING: Final = (b"\0", b"")
 """All keys, as an interval."""
 
-Scalar = None | bool | int | float | str | bytes
-"""What a parameter of a query may be."""
-
 
 class QueryRequest(msgspec.Struct, frozen=True, kw_only=True):
     """One SQL statement of a user."""
@@ -20,7 +17,7 @@ class QueryRequest(msgspec.Struct, frozen=True, kw_only=True):
     """Chosen by the asker, unlike any other: `cancel` names the query by it."""
     sql: str
     parameters: list[Any] | dict[str, Any] = []
-    """Each a `Scalar`, for ? and $1, or for $name. (msgspec has no union of text and bytes.)"""
+    """For ? and $1, or for $name, as `etcray.sql.parameters` describes them."""
     stale: bool = False
     """Answer from what history holds now, instead of everything that was committed when it was asked."""
     timeout_ms: int = 0
@@ -37,6 +34,10 @@ class QueryRequest(msgspec.Struct, frozen=True, kw_only=True):
     is_as_last_heard: bool = False
     """In place of both: no member says what the user may read, so he sees what everybody could read when the
     history last heard one."""
+    only_columns: bool = False
+    """Do not run it: the result has its columns, and no rows."""
+    postgres: dict[str, str] | None = None
+    """The settings of the PostgreSQL session that it comes from, which also gives it PostgreSQL's catalog."""
 
 
 class QueryReply(msgspec.Struct, frozen=True, kw_only=True):

@@ -12,6 +12,7 @@ The tree is the JSON that DuckDB's `json_serialize_sql` makes. This module is pu
 from __future__ import annotations
 
 import re
+from collections.abc import Set
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -21,7 +22,7 @@ from etcray_storage.history.schema import TABLES
 
 QUERY_NODES: Final = frozenset({"SELECT_NODE", "SET_OPERATION_NODE", "RECURSIVE_CTE_NODE", "CTE_NODE"})
 
-TABLE_NODES: Final = frozenset({"EMPTY", "SUBQUERY", "JOIN", "EXPRESSION_LIST", "COLUMN_DATA"})
+TABLE_NODES: Final = frozenset({"EMPTY", "SUBQUERY", "JOIN", "EXPRESSION_LIST", "COLUMN_DATA", "PIVOT"})
 """Beside BASE_TABLE, TABLE_FUNCTION and SHOW_REF, which name something."""
 
 MODIFIERS: Final = frozenset({
@@ -58,8 +59,9 @@ class Allowed(NamedTuple):
     """The arguments of each call of raft_log, as they are in the tree."""
 
 
-def check(tree: str) -> Allowed:
-    """Judge a statement by its tree. Raises RefusedError."""
+def check(tree: str, catalog: Set[str] = frozenset()) -> Allowed:
+    """Check a statement by its tree. `catalog`: further tables and functions that the caller defines if
+    they are among the result's names. Raises RefusedError."""
     try:
         parsed = msgspec.json.decode(tree)
     except (msgspec.DecodeError, RecursionError) as e:
@@ -72,13 +74,14 @@ def check(tree: str) -> Allowed:
     statements = parsed["statements"]
     if len(statements) != 1:
         raise RefusedError(f"send one statement at a time, not {len(statements)}")
-    return _Walk().statement(statements[0]["node"])
+    return _Walk(catalog).statement(statements[0]["node"])
 
 
 class _Walk:
     """One walk over one tree, on a stack of its own: a deep tree must not be able to end the process."""
 
-    def __init__(self) -> None:
+    def __init__(self, catalog: Set[str]) -> None:
+        self._catalog = catalog
         self._names: set[str] = set()
         self._texts: set[str] = set()
         self._log_calls: list[list[dict[str, Any]]] = []
@@ -137,7 +140,9 @@ class _Walk:
         if kind in ("FUNCTION", "WINDOW"):
             name = node["function_name"].lower()
             _check_unqualified(node, name, ("", "main"))
-            if name not in FUNCTIONS:
+            if name in self._catalog:
+                self._names.add(name)
+            elif name not in FUNCTIONS:
                 raise RefusedError(
                     f"the function {name} is not allowed: it is unknown or not on the allow list"
                 )
@@ -151,7 +156,7 @@ class _Walk:
         _check_unqualified(node, name, ("",))
         if name in scope:
             return
-        if name not in TABLES:
+        if name not in TABLES and name not in self._catalog:
             raise RefusedError(
                 f"there is no table {node['table_name']}: the tables are {', '.join(sorted(TABLES))}"
             )
@@ -161,7 +166,7 @@ class _Walk:
         function = node["function"]
         name = function.get("function_name", "").lower()
         _check_unqualified(function, name, ("",))
-        if function.get("class") != "FUNCTION" or name not in TABLE_FUNCTIONS:
+        if function.get("class") != "FUNCTION" or not (name in TABLE_FUNCTIONS or name in self._catalog):
             raise RefusedError(
                 f"the table function {name} is not allowed: use one of {', '.join(sorted(TABLE_FUNCTIONS))}"
             )

@@ -41,7 +41,7 @@ class Query(msgspec.Struct, frozen=True):
     """Chosen by the caller; unique among the queries that run."""
     sql: str
     parameters: list[Any] | dict[str, Any] = msgspec.field(default_factory=list)
-    """Bound to `?` and `$1`, or to `$name`: None, bool, int, float, str and bytes."""
+    """Bound to `?` and `$1`, or to `$name`: as `query_engine.bound` takes them."""
     timeout_ms: int = HISTORY_QUERY_MILLISECONDS
     rows_max: int = HISTORY_RESULT_ROWS
     bytes_max: int = HISTORY_RESULT_BYTES_MAX
@@ -51,6 +51,10 @@ class Query(msgspec.Struct, frozen=True):
     """The keys that the user may read, as `readable.Intervals`; None: every one."""
     readable_through: int = 0
     """The revision at which he might read them; what is newer is not for him. Without `readable`: any."""
+    only_columns: bool = False
+    """Do not run it: the result has its columns, and no rows."""
+    postgres: dict[str, str] | None = None
+    """The settings of the PostgreSQL session that it comes from, which also gives it PostgreSQL's catalog."""
 
 
 class LogRange(msgspec.Struct, frozen=True):

@@ -16,7 +16,7 @@ import pyarrow as pa
 from pyarrow.compute import is_in
 from pyarrow.dataset import Dataset
 
-from etcray_storage.history.allow_list import Allowed, RefusedError, check
+from etcray_storage.history.allow_list import Allowed, RefusedError
 from etcray_storage.history.messages import (
     CANCELLED,
     INVALID,
@@ -31,6 +31,7 @@ from etcray_storage.history.messages import (
     QueryAnswer,
     Run,
 )
+from etcray_storage.history.preparing import Prepared, prepare
 from etcray_storage.history.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
 from etcray_storage.history.readable import readable_parts, readable_rows
 from etcray_storage.history.rows import Gap
@@ -44,7 +45,7 @@ from etcray_storage.history.schema import (
     statements,
     warning,
 )
-from etcray_storage.limits import KIB, MIB
+from etcray_storage.limits import MIB
 from etcray_storage.query_engine import (
     SCHEMA,
     Failure,
@@ -53,13 +54,8 @@ from etcray_storage.query_engine import (
     QueryFailedError,
     QueryParameters,
     failed,
-    without_explain,
 )
 from etcray_storage.result_types import LOCAL_TIMES, REVISION, SQL_TYPE, TIME_ZONE, WARNING
-
-HISTORY_QUERY_SQL_BYTES_MAX: Final = 64 * KIB
-"""Longest statement."""
-
 
 ROWS_PER_BATCH: Final = 8_192
 LOCAL_TIMES_MAX: Final = 16
@@ -102,7 +98,8 @@ class Sandbox:
         ranges: list[LogRange] = []
         wants_logs = False
         try:
-            prefix, allowed = self._judge(query)
+            prepared = prepare(self._parser, query)
+            allowed = prepared.allowed
             ranges = ranges_of(allowed.log_calls, query.parameters)
             if not run.knows_sides and allowed.names & OF_MEMBERS:
                 code, message = (
@@ -114,7 +111,7 @@ class Sandbox:
             elif allowed.lists_tables:
                 arrow, rows = _listing(_metadata(run, allowed, {}), sees_all=query.readable is None)
             else:
-                arrow, rows = self._execute(run, relations, prefix, allowed, begun)
+                arrow, rows = self._execute(run, relations, prepared, begun)
         except RefusedError as e:
             code, message = REFUSED, str(e)
         except _TooMuchError as e:
@@ -133,46 +130,29 @@ class Sandbox:
         if engine is not None:
             engine.interrupt()
 
-    def _judge(self, query: Query) -> tuple[str, Allowed]:
-        if len(query.sql.encode(errors="replace")) > HISTORY_QUERY_SQL_BYTES_MAX:
-            raise RefusedError(f"a statement may have at most {HISTORY_QUERY_SQL_BYTES_MAX} bytes")
-        try:
-            count = self._parser.count(query.sql)
-        except QueryFailedError as e:
-            if e.failure is Failure.DENIED:
-                raise RefusedError(f"this kind of statement is not allowed: only queries are ({e})") from e
-            raise
-        if count != 1:
-            raise RefusedError(f"send one statement at a time, not {count}")
-        prefix, rest = without_explain(query.sql)
-        allowed = check(self._parser.tree(rest))
-        if query.readable is not None and allowed.names & ROOT_ONLY:
-            name = min(allowed.names & ROOT_ONLY)
-            raise RefusedError(f"only users with the role root may query the table {name}")
-        return prefix, allowed
-
     def _execute(
-        self, run: Run, relations: Mapping[str, pa.Table], prefix: str, allowed: Allowed, begun: float
+        self, run: Run, relations: Mapping[str, pa.Table], prepared: Prepared, begun: float
     ) -> tuple[bytes, int]:
-        query = run.query
+        query, allowed = run.query, prepared.allowed
         if query.readable is None:
             files = run.request_files
-            made = statements(allowed.names, run.parts, run.position, run.gaps, request_files=files)
+            made = statements(prepared.tables, run.parts, run.position, run.gaps, request_files=files)
             if allowed.log_calls:
                 made.append(macro(run.has_payloads))
                 relations = {"log_rows": LOG_ROWS_SCHEMA.empty_table(), **relations}
-            engine = self._begin(run, relations, made, [*run.parts, *files])
+            engine = self._begin(run, relations, [*made, *prepared.definitions], [*run.parts, *files])
         else:
             gap_times = self._gap_times(run, relations) if "kv_as_of" in allowed.names else []
             relations = self._readable(run, relations, allowed.names)
-            made = statements(allowed.names, (), run.position, run.gaps, gap_times)
-            engine = self._begin(run, relations, made, ())
+            made = statements(prepared.tables, (), run.position, run.gaps, gap_times)
+            engine = self._begin(run, relations, [*made, *prepared.definitions], ())
         reader = None
         try:
             metadata = _metadata(run, allowed, _local_times(engine, allowed.texts, query.parameters))
-            reader = engine.run(query.sql, query.parameters, ROWS_PER_BATCH)
+            parameters = prepared.make_enums(engine, query.parameters)
+            reader = engine.run(prepared.sql, parameters, 0 if query.only_columns else ROWS_PER_BATCH)
             return _collect(reader, query, metadata, begun + query.timeout_ms / 1000)
-        except (_TooMuchError, QueryFailedError):
+        except (_TooMuchError, QueryFailedError, RefusedError):
             raise
         except Exception as e:
             raise failed(e) from e

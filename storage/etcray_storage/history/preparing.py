@@ -1,0 +1,94 @@
+"""Turns a user's statement into the text that runs, and checks that text against the allow list."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from etcray_storage.history.allow_list import Allowed, RefusedError, check
+from etcray_storage.history.messages import Query
+from etcray_storage.history.pivots import PIVOT_VALUES_MAX, value_queries, with_enums
+from etcray_storage.history.schema import ROOT_ONLY
+from etcray_storage.limits import HISTORY_QUERY_SQL_BYTES_MAX
+from etcray_storage.query_engine import (
+    Failure,
+    Parser,
+    QueryEngine,
+    QueryFailedError,
+    QueryParameters,
+    without_explain,
+)
+from etcray_storage.sql_tokens import PARAMETER, tokenize
+
+_ROWS_PER_BATCH: Final = 2_048
+
+
+class Prepared(NamedTuple):
+    """A statement that may run."""
+
+    sql: str
+    allowed: Allowed
+    tables: frozenset[str]
+    """The names of `schema` that have to be defined for it."""
+    definitions: list[str]
+    """Trusted statements that define what else it needs."""
+    enums: dict[str, str]
+    """By name, the checked query for the values of each enum type that its PIVOTs need."""
+
+    def make_enums(self, engine: QueryEngine, parameters: QueryParameters) -> QueryParameters:
+        """Returns the parameters of the statement itself. Raises RefusedError, and what a query raises."""
+        for name, sql in self.enums.items():
+            values: dict[str, None] = {}
+            with engine.run(sql, _used(sql, parameters), _ROWS_PER_BATCH) as reader:
+                for batch in reader:
+                    values |= dict.fromkeys(batch.column(0).to_pylist())
+                    if len(values) > PIVOT_VALUES_MAX:
+                        raise RefusedError(
+                            f"PIVOT would make more than {PIVOT_VALUES_MAX} columns: filter the rows, or "
+                            "list the values with IN (...)"
+                        )
+            engine.create_enum(name, list(values))
+        return _used(self.sql, parameters) if self.enums else parameters
+
+
+def prepare(parser: Parser, query: Query) -> Prepared:
+    """Raises RefusedError, or QueryFailedError for a syntax error."""
+    sql = query.sql
+    if len(sql.encode(errors="replace")) > HISTORY_QUERY_SQL_BYTES_MAX:
+        raise RefusedError(f"a statement may have at most {HISTORY_QUERY_SQL_BYTES_MAX} bytes")
+    prefix, rest = without_explain(sql)
+    rest, wanted = with_enums(rest)
+    _require_one(parser, prefix + rest)
+    tree = parser.tree(rest)
+    allowed = check(tree)
+    try:
+        trees = value_queries(tree, wanted, parser.tree) if wanted else {}
+    except (KeyError, RecursionError) as e:
+        raise RefusedError("this PIVOT is not supported: list its values with IN (...)") from e
+    enums = {name: parser.text(tree) for name, tree in trees.items()}
+    for one in (check(parser.tree(text)) for text in enums.values()):
+        allowed = allowed._replace(
+            names=allowed.names | one.names, log_calls=allowed.log_calls + one.log_calls
+        )
+    if query.readable is not None and allowed.names & ROOT_ONLY:
+        name = min(allowed.names & ROOT_ONLY)
+        raise RefusedError(f"only users with the role root may query the table {name}")
+    return Prepared(prefix + rest, allowed, allowed.names, [], enums)
+
+
+def _require_one(parser: Parser, sql: str) -> None:
+    try:
+        count = parser.count(sql)
+    except QueryFailedError as e:
+        if e.failure is Failure.DENIED:
+            raise RefusedError(f"this kind of statement is not allowed: only queries are ({e})") from e
+        raise
+    if count != 1:
+        raise RefusedError(f"send one statement at a time, not {count}")
+
+
+def _used(sql: str, parameters: QueryParameters) -> QueryParameters:
+    """DuckDB refuses parameters that a statement does not use."""
+    names = {token.text[1:].lower() for token in tokenize(sql) if token.kind == PARAMETER}
+    given = parameters.items() if isinstance(parameters, Mapping) else enumerate(parameters, 1)
+    return {str(name): value for name, value in given if str(name).lower() in names}
