@@ -254,12 +254,12 @@ class Engine:
             appender.append_rows(rows)
             appender.flush()
 
-    def insert(self, table: str, rows: pa.Table | pa.RecordBatchReader) -> None:
-        """Append Arrow rows to a table with the same columns in the same order."""
+    def insert(self, table: str, rows: pa.Table | pa.RecordBatchReader, columns: str = "*") -> None:
+        """Append Arrow rows to a table. `columns` selects from them the table's columns, in order."""
         with translated(f"insert into {table}"):
             self._connection.register("arrow_rows", rows)
             try:
-                self._connection.execute(f"INSERT INTO {table} SELECT * FROM arrow_rows")
+                self._connection.execute(f"INSERT INTO {table} SELECT {columns} FROM arrow_rows")
             except BaseException:
                 with suppress(duckdb.Error):  # in an aborted transaction; the rollback unregisters, too
                     self._connection.unregister("arrow_rows")

@@ -7,6 +7,7 @@ and the older release can still open every directory.
 
     1   commit 7824fbb and earlier
     2   the command CLUSTER_VERSION; log segments with columns
+    3   answers to commands hold references in place of values, in sessions and in the state hash
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from etcray_storage.commands import CommandKind
 
 FIRST: Final = 1
 LOG_COLUMNS: Final = 2
+ANSWER_REFERENCES: Final = 3
 NEWEST: Final = 2
 """The highest that this release supports."""
 

@@ -68,7 +68,7 @@ def test_a_large_flush_is_there_as_a_whole_or_not_at_all(tmp_path: Path, is_long
                 assert kind in ("torn", "zeros", "one write lost"), f"{kind} was refused"
                 continue
             assert tables.revision in REVISIONS, f"{kind} has revision {tables.revision}"
-            [[rows, _]] = tables._file.reader.query(READ_ALL)
+            [[rows, _]] = tables._file.writer.query(READ_ALL)
             assert rows == tables.revision - 1
             if kind == SYNCED:
                 safe.append(tables.revision)

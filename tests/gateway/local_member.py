@@ -24,6 +24,7 @@ from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc import schema
 from etcray_storage.mvcc.events import EventRows, in_range, take_piece
 from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.key_index import reference_of
 from etcray_storage.mvcc.kv_hash import KvHash, hash_revisions
 from etcray_storage.mvcc.rows import Point, RevisionRow
 from etcray_storage.types import NOBODY, Entry, EntryKind, Incarnation, Index, MemberId, Term
@@ -54,6 +55,9 @@ class RowsInMemory:
 
     def rows(self, points: list[Point]) -> list[RevisionRow]:
         return [self._rows[point] for point in points]
+
+    def references(self, points: list[Point]) -> list[bytes]:
+        return [reference_of(row) for row in self.rows(points)]
 
     def hash_kv(self, machine: StateMachine, revision: int) -> KvHash:
         """By the real tables' own code, over tables that live as long as this call."""

@@ -33,8 +33,8 @@ def test_a_member_that_reads_large_tables_says_how_far_it_is(
     may_go_on = threading.Event()
     load = Tables.load
 
-    def in_pieces(tables: Tables) -> Iterator[LoadedRows]:
-        (rows,) = load(tables)
+    def in_pieces(tables: Tables, cache_bytes: int) -> Iterator[LoadedRows]:
+        (rows,) = load(tables, cache_bytes)
         yield LoadedRows(*(column[:4] for column in rows))
         assert may_go_on.wait(60)
         yield LoadedRows(*(column[4:] for column in rows))

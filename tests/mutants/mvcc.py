@@ -170,7 +170,7 @@ MUTANTS = (
     Mutant(
         "a limit gives one pair more",
         "M7",
-        (Edit("range.execute_range", "        del found[limit:]\n", "        del found[limit + 1 :]\n"),),
+        (Edit("range.arrange", "found = found[:limit]", "found = found[: limit + 1]"),),
         (_RANGE + "::test_limit_cuts_and_says_more_while_count_counts_all",),
     ),
     Mutant(
@@ -178,7 +178,7 @@ MUTANTS = (
         "M7",
         (
             Edit(
-                "range.execute_range",
+                "range.arrange",
                 "    more = limit is not None and len(found) > limit\n",
                 "    more = limit is not None and len(found) >= limit\n",
             ),
@@ -190,9 +190,9 @@ MUTANTS = (
         "M7",
         (
             Edit(
-                "range.execute_range",
-                "if limit is not None and not filtered and not ordered else None",
-                "if limit is not None and not filtered else None",
+                "range.select",
+                " and not ordered else None",
+                " else None",
             ),
         ),
         (_RANGE + "::test_sort_happens_before_the_limit_when_an_order_is_given",),

@@ -16,7 +16,7 @@ What is simulated
     one member are found as well as those between members. Which task goes on is drawn from the seed. Time
     stands still while anybody can run; then it jumps to the next event. Each process has its own clock,
     which may run at half or twice the speed, and a wall clock that may be wrong.
-    *Disks* (`disk`, `files`). A write takes time; a crash in the middle decides whether it is there
+    *Disks* (`disk`, `files`, `snapshot_files`). A write takes time; a crash in it decides whether it is there
     afterwards. Disks fill up, fail, slow down, flip bits, and are lost.
     *The network* (`network`). Calls and their replies are lost, late, doubled, held back, cut one way.
     *The supervisor* (`hosts`, `controller`). It starts what died, tells members of each other, changes the

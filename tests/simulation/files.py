@@ -14,10 +14,12 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from etcray_storage import errors
 from etcray_storage.errors import DataDirectoryInUseError, QuarantinedError, StorageCorruptError
 from etcray_storage.log import SEGMENT_FORMAT_COLUMNS, CompactedError, Record
 from etcray_storage.mvcc.events import EventRows, in_range, take_piece
 from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.key_index import reference_of
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem
 from etcray_storage.mvcc.schema import Meta
 from etcray_storage.mvcc.snapshot import SnapshotFile
@@ -266,7 +268,7 @@ class _Stored(msgspec.Struct, array_like=True):
     items: list[tuple[str, bytes, bytes]]
 
 
-_decode_stored = msgspec.msgpack.Decoder(_Stored).decode
+decode_stored = msgspec.msgpack.Decoder(_Stored).decode
 _encode_stored = msgspec.msgpack.Encoder().encode
 
 
@@ -320,7 +322,7 @@ class Tables:
         durable = self._durable
         self._disk.write(lambda: setattr(durable, "meta", durable.meta._replace(membership=membership)))
 
-    def load(self) -> Iterator[LoadedRows]:
+    def load(self, cache_bytes: int) -> Iterator[LoadedRows]:
         self._disk.read()
         yield loaded(self._durable.rows)
 
@@ -367,12 +369,13 @@ class Tables:
             known.update(((row.key, row.main), row) for row in rows)
         for point in points:
             if point not in known:
-                from etcray_storage import errors
-
                 if point.main <= self.compact_revision:
                     raise errors.error_by_number(errors.COMPACTED.number)
                 raise StorageCorruptError(f"revision {point.main} is not in {self._path}")
         return [known[point] for point in points]
+
+    def references(self, points: list[Point]) -> list[bytes]:
+        return [reference_of(row) for row in self.rows(points)]
 
     def events(
         self, key: bytes, range_end: bytes, first: int, last: int, *, revisions_max: int, bytes_max: int
@@ -390,10 +393,12 @@ class Tables:
 
     def count_space(self) -> None: ...
 
-    def maintain(self, force: bool = False, read_through: int = 0, quota_bytes: int = 0) -> None:
+    def maintain(
+        self, force: bool = False, read_through: int = 0, quota_bytes: int = 0, pinned: int = 1 << 62
+    ) -> None:
         """Rewrite without what the compaction left no need for; there is no history here that reads."""
         with self._write_lock:
-            compact_revision = self.compact_revision
+            compact_revision = min(self.compact_revision, pinned)
             if compact_revision > 0 and not self._is_closed:
                 rows = _needed(self._durable.rows, compact_revision)
                 if len(rows) < len(self._durable.rows):
@@ -427,51 +432,6 @@ def _needed(rows: list[RevisionRow], compact_revision: int) -> list[RevisionRow]
         if row.main > compact_revision
         or (newest[row.key] is row and (not row.tombstone or row.main == compact_revision))
     ]
-
-
-class SnapshotReceiver:
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self._disk = directory.disk
-
-    def _name(self, sha256: str) -> str:
-        return f"{self._directory}/incoming-{sha256}.part"
-
-    def accept(self, sha256: str, total_bytes: int, offset: int, chunk: bytes) -> int:
-        self._disk.check_holder()
-        files, name = self._disk.files, self._name(sha256)
-        for other in [other for other in files if "/incoming-" in other and other != name]:
-            del files[other]
-        present = files.get(name, b"")
-        if 0 <= len(present) - offset < len(chunk):
-            present += chunk[len(present) - offset :]
-            files[name] = present
-        return len(present)
-
-    def finish(self, sha256: str, total_bytes: int) -> Path:
-        data = self._disk.files.get(self._name(sha256), b"")
-        if len(data) != total_bytes or hashlib.sha256(data).hexdigest() != sha256:
-            self.discard()
-            raise StorageCorruptError(f"snapshot {sha256} was damaged on its way")
-        self._disk.write(lambda: None)
-        return Path(self._name(sha256))
-
-    def discard(self) -> None:
-        for name in [name for name in self._disk.files if "/incoming-" in name]:
-            del self._disk.files[name]
-
-
-def prepare_install(_directory: Path, path: Path, sha256: str) -> DurableTables:
-    data = path.disk.files.get(str(path), b"")
-    if hashlib.sha256(data).hexdigest() != sha256:
-        raise StorageCorruptError(f"snapshot {path} is not the one that was verified")
-    stored = _decode_stored(data)
-    tables = DurableTables()
-    tables.meta = stored.meta
-    tables.rows = stored.rows
-    tables.items = {(part, key): value for part, key, value in stored.items}
-    path.disk.write(lambda: None)
-    return tables
 
 
 def free_bytes(path: Any) -> int:

@@ -19,7 +19,7 @@ from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.sessions import Sessions
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.types import Index
-from tests.simulation import files
+from tests.simulation import snapshot_files
 from tests.simulation.primitives import the
 from tests.simulation.substitution import Replacements
 
@@ -125,7 +125,7 @@ def _two_changes_at_once(replacements: Replacements) -> None:
 
 
 def _snapshot_forgets_sessions(replacements: Replacements) -> None:
-    correct = files.prepare_install
+    correct = snapshot_files.prepare_install
 
     def prepare_install(*arguments: Any) -> Any:
         tables = correct(*arguments)

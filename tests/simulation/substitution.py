@@ -32,7 +32,7 @@ from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.install import prepare_install
 from etcray_storage.mvcc.snapshot import SnapshotReceiver
 from etcray_storage.mvcc.tables import Tables
-from tests.simulation import files, leader_log, primitives
+from tests.simulation import files, leader_log, primitives, snapshot_files
 
 __all__ = ["etcray", "etcray_storage", "substituted"]
 
@@ -113,10 +113,10 @@ def substituted(
             (wall_ms, lambda: primitives.Time.time_ns() // 1_000_000),
             (Log, files.Log),
             (Tables, files.Tables),
-            (SnapshotReceiver, files.SnapshotReceiver),
+            (SnapshotReceiver, snapshot_files.SnapshotReceiver),
             (Ballast, files.Ballast),
             (disk_use.measure, lambda *_: {}),
-            (prepare_install, files.prepare_install),
+            (prepare_install, snapshot_files.prepare_install),
             (LeaderLog, leader_log.LeaderLog),
             (EventLog, leader_log.EventLog),
             (Raft, raft_class),

@@ -30,6 +30,7 @@ from etcray_storage.commands import (
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.key_index import reference_of
 from etcray_storage.mvcc.rows import Point, RevisionRow, StateItem
 from etcray_storage.proto.rpc_pb2 import (
     AlarmRequest,
@@ -100,6 +101,9 @@ class MemoryTables:
     def rows(self, points: list[Point]) -> list[RevisionRow]:
         self.calls.append(points)
         return [self.by_point[point] for point in points]
+
+    def references(self, points: list[Point]) -> list[bytes]:
+        return [reference_of(row) for row in self.rows(points)]
 
     def store(self, flush: Flush | None) -> None:
         if flush is None:

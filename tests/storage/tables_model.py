@@ -10,8 +10,10 @@ from pathlib import Path
 from etcray_storage import wire
 from etcray_storage.mvcc.columns import Rows, RowWriter
 from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.generations import Builder, publish
 from etcray_storage.mvcc.install import prepare_install
 from etcray_storage.mvcc.rows import SUPERSEDED, LoadedRows, Point, RevisionRow, StateItem
+from etcray_storage.mvcc.schema import EMPTY, insert_meta
 from etcray_storage.mvcc.tables import Tables
 from etcray_storage.types import Index, MemberId, Membership, Term
 
@@ -175,6 +177,15 @@ def loaded(rows: Sequence[RevisionRow]) -> LoadedRows:
 def names(directory: Path) -> list[str]:
     """Files of the tables, without WALs."""
     return sorted(p.name for p in directory.iterdir() if not p.name.endswith(".wal"))
+
+
+def open_compressing_all(directory: Path) -> Tables:
+    """New tables that declare zstd for all values, as earlier versions did."""
+    directory.mkdir(exist_ok=True)
+    builder = Builder(directory, "new", compress_all=True)
+    insert_meta(builder.engine, EMPTY)
+    publish(builder.finish(), directory)
+    return Tables.open(directory)
 
 
 def install_snapshot(directory: Path, snapshot: Path, sha256: str) -> Tables:

@@ -19,7 +19,15 @@ from etcray_storage.mvcc import schema
 from etcray_storage.mvcc import tables as tables_module
 from etcray_storage.mvcc.rows import Point, RevisionRow
 from etcray_storage.mvcc.tables import Tables
-from tests.storage.tables_model import flush, install_snapshot, pair_of, put, read_current, read_history
+from tests.storage.tables_model import (
+    flush,
+    install_snapshot,
+    open_compressing_all,
+    pair_of,
+    put,
+    read_current,
+    read_history,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -138,8 +146,8 @@ def test_keys_that_do_not_fit_into_the_memory_are_grouped_in_parts(tmp_path: Pat
             i % 10 = 0, 0, '' FROM range(2, {rows + 2}) t(i)"""
     )
     engine.execute("CHECKPOINT")
-    batches = engine.query_batches(schema.newest_rows(engine, rows + 1))
-    found = [main for batch in batches for main, _, _ in batch]
+    batches = engine.query_batches(f"SELECT main FROM revisions WHERE {schema.is_newest(engine, rows + 1)}")
+    found = [main for batch in batches for (main,) in batch]
     assert found == [main for main in range(2, rows + 2) if main + keys > rows + 1 and main % 10]
     engine.close()
 
@@ -168,6 +176,7 @@ def test_a_file_with_huge_values_side_by_side_is_read(
 ) -> None:
     """As earlier versions left them: DuckDB decompresses all that follow each other at once."""
     monkeypatch.setattr(engine_module, "MEMORY_LIMIT_MIB_MAX", 16 * MEMORY_MIB)
+    open_compressing_all(tmp_path / "tables").close()
     tables = Tables.open(tmp_path / "tables", 512)
     tables._file.writer.execute("SET max_vacuum_tasks = 100")
     shape = Shape(40, 1_000_000, 10)

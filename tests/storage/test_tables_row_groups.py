@@ -43,6 +43,6 @@ def test_flushes_go_on_behind_larger_row_groups(
         write(tables, more)
     tables.close()
     tables = Tables.open(directory)
-    assert tables._file.reader.query(_IN_PLACE) == [(rows + FLUSH_ROWS + 8,)]
-    assert is_killed or tables._file.reader.query(_LARGEST)[0][0] > FLUSH_ROWS
+    assert tables._file.writer.query(_IN_PLACE) == [(rows + FLUSH_ROWS + 8,)]
+    assert is_killed or tables._file.writer.query(_LARGEST)[0][0] > FLUSH_ROWS
     tables.close()

@@ -15,7 +15,7 @@ from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.schema import REVISIONS
 from etcray_storage.mvcc.space import Space
 from etcray_storage.mvcc.tables import Tables
-from tests.storage.tables_model import Model, delete, flush, put
+from tests.storage.tables_model import Model, delete, flush, open_compressing_all, put
 
 ARCHIVES = sorted((Path(__file__).parents[1] / "upgrade").glob("stored_by_*.tar.xz"))
 
@@ -125,11 +125,12 @@ def test_large_compacted_values_beside_small_keys_never_count(tmp_path: Path) ->
 
 
 def test_compressed_values_count_as_their_file_which_is_rewritten_near_the_quota(tmp_path: Path) -> None:
-    tables, noise = Tables.open(tmp_path), random.Random(1)
+    """Large values are compressed only in files that an earlier version created, while the quota needs it."""
+    tables, noise = open_compressing_all(tmp_path), random.Random(1)
     rows = [put(main, b"key", noise.randbytes(20_000) + bytes(80_000)) for main in range(2, 202)]
     tables.stage(flush(1, rows))
     tables.write()
-    tables.maintain(force=True)
+    tables.maintain(force=True, quota_bytes=10_000_000)
     full = tables.size_bytes
     assert tables.size_in_use_bytes == full < tables.live_bytes // 3
     tables.stage(flush(2, revision=201, compact_revision=60))

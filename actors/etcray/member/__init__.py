@@ -37,7 +37,7 @@ Modules (placing members is the supervisor's job, and authenticating callers the
 - Consensus: `driver` performs the core's effects; `peers`, `peer_links` and `exchange` carry
   messages, and `fence` drops stale ones. `reconfiguration` checks membership changes, `snapshots` catches up
   a lagging member, and `applier` applies entries.
-- Requests: `calls` serves proposals and reads. `lessor` and `leases` expire
+- Requests: `calls` serves proposals and reads, `values` reads uncached values. `lessor` and `leases` expire
   leases, `renewals` authorizes keep-alives, `token_table` tracks auth tokens in use. `event_ring`, `history`
   and `watching` feed watchers, `row_feed` the history actor, `log_reads` serves `raft_log()`, and `backups`
   writes etcd snapshots.

@@ -14,6 +14,9 @@ enough, when it has sent an ack: the next entry goes to another one (`raft.carri
 Two kinds of callers wait here. A proposal waits for the answers to its batch. A linearizable read
 waits until the index that ReadIndex gave it is applied, then reads under the lock under which entries
 are applied, so that it sees whole entries only.
+
+Values that an entry needs and the cache lacks are read before the lock is taken, and only by the applier's
+own thread. On the leader they are usually cached by then (`Values.fetch_ahead`).
 """
 
 from __future__ import annotations
@@ -23,15 +26,16 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Final, final
 
 from etcray.member.event_ring import EventRing
+from etcray.member.values import FetchedRows, Values
 from etcray.support.waiters import Waiter
 from etcray_storage.commands import Answer, BatchAnswer
-from etcray_storage.errors import EtcdError
-from etcray_storage.machine.machine import StateMachine
-from etcray_storage.mvcc.rows import Point, RevisionRow, RowsNeededError, ValueReader
+from etcray_storage.machine.machine import INLINE_BYTES, StateMachine
+from etcray_storage.mvcc.range import Selection
+from etcray_storage.mvcc.rows import RowsNeededError, ValueReader
+from etcray_storage.mvcc.store import WHOLE
 from etcray_storage.types import Entry, EntryKind, Index, Membership
 
 UNAWAITED_PAUSE_SECONDS: Final = 0.01
@@ -68,31 +72,10 @@ class BatchWaiter(Waiter[BatchAnswer]):
 class _Committed:
     __slots__ = ("at", "bytes", "entries")
 
-    def __init__(self, entries: Sequence[Entry]) -> None:
+    def __init__(self, entries: Sequence[Entry], at: float) -> None:
         self.entries = entries
-        self.at = time.monotonic()
+        self.at = at
         self.bytes: int = sum(len(entry.data) for entry in entries)
-
-
-class FetchedRows:
-    """The ValueReader of reads that hold the state lock: it has only what was loaded before, for one
-    of them. A transaction may need several loads, one for each of its ranges."""
-
-    def __init__(self, position: int) -> None:
-        self.position = position
-        """Of the read in its batch."""
-        self._rows: dict[Point, RevisionRow] = {}
-
-    def load(self, points: list[Point], tables: ValueReader) -> None:
-        """A compaction may overtake this; then the read that is tried again is answered accordingly,
-        and these points are not asked for."""
-        with suppress(EtcdError):
-            self._rows.update(zip(points, tables.rows(points), strict=True))
-
-    def rows(self, points: list[Point]) -> list[RevisionRow]:
-        if any(point not in self._rows for point in points):
-            raise RowsNeededError(points)
-        return [self._rows[point] for point in points]
 
 
 class Applier:
@@ -120,6 +103,7 @@ class Applier:
         self._on_failure = on_failure
         self._on_slow = on_slow
         self.state = threading.Lock()
+        self.values = Values(lambda: self.machine, self.state, on_failure)
         self._changing = threading.Lock()
         """Guards the queue and whoever waits."""
         self._wakeup = threading.Condition(self._changing)
@@ -147,7 +131,7 @@ class Applier:
     def enqueue(self, entries: Sequence[Entry]) -> None:
         """Committed entries, each exactly once and in order. Called under the driver's lock. They wait for
         the next `wake` or `apply_here`."""
-        committed = _Committed(entries)
+        committed = _Committed(entries, time.monotonic())
         with self._changing:
             self._queued_bytes += committed.bytes
             self._queue.append(committed)
@@ -167,7 +151,7 @@ class Applier:
         is_awaited = self._answers or self._applied_waiters
         if is_awaited and self._queued_bytes <= HERE_BYTES_MAX and self._turn.acquire(blocking=False):
             try:
-                self._apply_all()
+                self._apply_all(may_read=False)
             finally:
                 self._turn.release()
         self.wake()
@@ -207,26 +191,49 @@ class Applier:
                 return
         waiter.resolve(True)
 
-    def read(self, kinds: bytes, requests: Sequence[bytes], tables: ValueReader) -> list[Answer]:
-        """Answer reads in order, each from one state. Those of old revisions are interrupted, their
-        rows are loaded without the lock, and they are tried again: applying never waits for SQL."""
+    def read(
+        self,
+        kinds: bytes,
+        requests: Sequence[bytes],
+        tables: ValueReader | None = None,
+        references: bool = False,
+    ) -> list[Answer]:
+        """Answer reads in order, each from one state. One that needs rows is interrupted, its rows are loaded
+        without the lock, and it is tried again: applying never waits for SQL. With `references`, bodies may
+        be marked instead, for `values` to complete."""
         answers: list[Answer] = []
         loaded = FetchedRows(0)
+        room = INLINE_BYTES
         while len(answers) < len(requests):
             try:
                 with self.state:
                     for position in range(len(answers), len(requests)):
-                        answers.append(self.machine.read(kinds[position], requests[position], loaded))
+                        inline_bytes = room if references else WHOLE
+                        answer = self.machine.read(kinds[position], requests[position], loaded, inline_bytes)
+                        answers.append(answer)
+                        room = max(0, room - len(answer.body))
             except RowsNeededError as needed:
                 if loaded.position != len(answers):
                     loaded = FetchedRows(len(answers))
-                loaded.load(needed.points, tables)
+                loaded.load(needed, self.values)
         return answers
 
-    def read_keys(self, requests: Sequence[bytes]) -> tuple[int, list[bytes]] | None:
+    def select(self, kind: int, request: bytes) -> Selection | None:
+        """As `StateMachine.select`; rows are loaded as by `read`."""
+        loaded = FetchedRows(0)
+        while True:
+            try:
+                with self.state:
+                    return self.machine.select(kind, request, loaded)
+            except RowsNeededError as needed:
+                loaded.load(needed, self.values)
+
+    def read_keys(
+        self, requests: Sequence[bytes], references: bool = False
+    ) -> tuple[int, list[bytes]] | None:
         """As `StateMachine.read_keys`, with the revision of which all of them are."""
         with self.state:
-            bodies = self.machine.read_keys(requests)
+            bodies = self.machine.read_keys(requests, references)
             return None if bodies is None else (self.machine.revision, bodies)
 
     def replace(self, machine: StateMachine) -> None:
@@ -254,17 +261,36 @@ class Applier:
             pass  # another thread may be at it
         self.give_up_all()
 
-    def apply_queued(self) -> bool:
+    def apply_queued(self, may_read: bool = True) -> bool:
         """Apply the next piece that was handed over, on the calling thread, which must be the only one
-        that does: it has the turn, or there are no others. False if there was none."""
+        that does: it has the turn, or there are no others. False if there was none, or if it stopped at an
+        entry that needs values from disk, and `may_read` is not set."""
         with self._changing:
             if not self._queue:
                 return False
             committed = self._queue.popleft()
             self._queued_bytes -= committed.bytes
-        for entry in committed.entries:
-            self._apply(entry, committed.at)
+        for place, entry in enumerate(committed.entries):
+            missing = self._uncached(entry)
+            if missing and not may_read:
+                self._put_back(_Committed(committed.entries[place:], committed.at))
+                return False
+            self._apply(entry, committed.at, self.values.fill_or_none(missing) if missing else None)
         return True
+
+    def _uncached(self, entry: Entry) -> list[bytes]:
+        """References to the values that an entry needs from disk."""
+        machine = self.machine
+        ranges = machine.entry_needs(entry) if machine.uncached_values else []
+        if not ranges:
+            return []
+        with self.state:
+            return self.machine.uncached(ranges)
+
+    def _put_back(self, committed: _Committed) -> None:
+        with self._changing:
+            self._queued_bytes += committed.bytes
+            self._queue.appendleft(committed)
 
     def _run(self) -> None:
         """After a pause that brought entries comes another one: while they keep coming, nobody who brings
@@ -288,12 +314,12 @@ class Applier:
             self._on_failure(e)
             raise
 
-    def _apply_all(self) -> bool:
+    def _apply_all(self, may_read: bool = True) -> bool:
         """The caller has the turn. False if there was nothing. Behind an entry that failed nobody applies
         another one: its state may be half done."""
         is_anything = False
         try:
-            while not self._closed and self.apply_queued():
+            while not self._closed and self.apply_queued(may_read):
                 is_anything = True
         except BaseException:
             self._closed = True
@@ -305,12 +331,14 @@ class Applier:
         if self._is_pausing:
             self._wakeup.notify()
 
-    def _apply(self, entry: Entry, committed_at: float) -> None:
+    def _apply(self, entry: Entry, committed_at: float, fetched: list[bytes] | None) -> None:
         begun = time.monotonic()
         with self.state:
             if entry.index <= self.machine.applied_index:
                 return  # a snapshot that was installed in between holds it
             machine = self.machine
+            if fetched:
+                machine.keep(fetched, for_next_entry=True)
             answers = machine.apply(entry)
             self.events.append(machine.changes, machine.revision, machine.compact_revision)
             changes = len(machine.changes)

@@ -345,7 +345,9 @@ class OpenMember:
         if now >= self._maintain_at:
             try:
                 quota = self.cluster.upkeep.quota_bytes
-                self.tables.maintain(read_through=self.read_by_history, quota_bytes=quota)
+                self.tables.maintain(
+                    read_through=self.read_by_history, quota_bytes=quota, pinned=self.applier.values.pinned
+                )
             except StorageFullError:  # it needs more room than is free, which may still be much
                 self._maintain_at = now + MAINTENANCE_RETRY_SECONDS
         if now >= self._verify_at:

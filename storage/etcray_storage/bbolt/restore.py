@@ -45,7 +45,7 @@ from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.generations import Builder, publish
-from etcray_storage.mvcc.rows import Point, RevisionRow
+from etcray_storage.mvcc.rows import NoRows, RevisionRow
 from etcray_storage.mvcc.schema import REVISIONS_ARROW, Meta, insert_items, insert_meta, needed_revisions
 from etcray_storage.proto.auth_pb2 import Role, User
 from etcray_storage.proto.rpc_pb2 import AlarmRequest, LeaseGrantRequest
@@ -223,17 +223,13 @@ class FirstState:
     """The initial state of a restored cluster apart from its keys: members, leases, alarms and users."""
 
     def __init__(self, members: Sequence[ListedMember], time_ms: int) -> None:
-        self._machine = StateMachine(self, members[:1])
+        self._machine = StateMachine(NoRows(), members[:1])
         self._time_ms = time_ms
         self.users = Auth()
         """For the caller to fill. Not created by entries, which would change the auth revision."""
         for member in members[1:]:
             command = MemberAdd(member.id, member.name, member.peer_urls, member.is_learner)
             self._apply([(CommandKind.MEMBER_ADD, encode_member_command(command))], EntryKind.MEMBERSHIP)
-
-    def rows(self, points: list[Point]) -> list[RevisionRow]:
-        """Never called: there is no revision."""
-        raise AssertionError(f"{len(points)} rows are asked for")
 
     def grant(self, leases: Sequence[tuple[int, int, int]]) -> None:
         """Leases: id, TTL and what is left of it, in seconds."""

@@ -33,7 +33,7 @@ from etcray_storage.machine.alarms import Alarms
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.members import ListedMember, Members
-from etcray_storage.mvcc.rows import Point, RevisionRow, StateItem
+from etcray_storage.mvcc.rows import NoRows, StateItem
 from etcray_storage.mvcc.snapshot import ITEMS, MANIFEST, REVISIONS, Manifest
 from etcray_storage.mvcc.store import Store
 
@@ -54,7 +54,7 @@ def write_database(snapshot: Path, founders: Sequence[ListedMember]) -> int:
         alarms = Alarms()
         for item in items.get(alarms_part.PART, []):
             alarms.restore(item)
-        leases = Leases(Store(_NoValues()))
+        leases = Leases(Store(NoRows()))
         leases.restore(items.get(leases_part.PART, []))
         auth = Auth()
         auth.restore(items.get(auth_part.PART, []))
@@ -103,13 +103,6 @@ def _part(tar: tarfile.TarFile, name: str) -> IO[bytes]:
     file = tar.extractfile(name)
     assert file is not None, f"{name} is no file"
     return file
-
-
-class _NoValues:
-    """No revision is asked for."""
-
-    def rows(self, points: list[Point]) -> list[RevisionRow]:
-        raise AssertionError(f"{len(points)} rows are asked for")
 
 
 def main() -> None:

@@ -32,9 +32,9 @@ Exactly once: a batch is identified by session and sequence number, and its resp
 (`sessions`), so a gateway can retry after a leader change. The leader's own proposals use session 0 and are
 not deduplicated, because they are idempotent.
 
-The machine does no I/O: `take_flush` returns the changes and `restore` loads them. `state_hash` keeps a
-rolling hash of everything applied, which members compare to detect divergence. `find_difference` compares
-memory with stored rows.
+The machine writes nothing: `take_flush` returns the changes and `restore` loads them. It asks its reader for
+values that are not cached, and `needs` lets a member read those ahead. `state_hash` is a rolling hash of all
+that was applied, which members compare to detect divergence. `find_difference` compares memory with rows.
 
 A membership change is an entry of its own kind with one change, and takes effect when it is applied. Rules
 that follow from the member list are checked here; the leader checks the others before it proposes.

@@ -57,8 +57,9 @@ from etcray_storage.machine.plain import PlainOperation, PlainTxn
 from etcray_storage.machine.quotas import Quotas
 from etcray_storage.machine.txn import execute_txn
 from etcray_storage.machine.version import Version
+from etcray_storage.mvcc import references
 from etcray_storage.mvcc.children import find_children
-from etcray_storage.mvcc.range import execute_range
+from etcray_storage.mvcc.range import Selection, execute_range, select
 from etcray_storage.mvcc.store import Store
 from etcray_storage.proto.rpc_pb2 import (
     AlarmRequest,
@@ -242,7 +243,7 @@ class Handlers:
         except EtcdError as refused:
             return refused.number, b""
         self._store.end()
-        return 0, body
+        return 0, self._store.marked(references.TXN, body)
 
     def read(self, kind: int, data: bytes) -> tuple[int, bytes]:
         """As `command`."""
@@ -256,6 +257,25 @@ class Handlers:
         ):
             return errors.MALFORMED_REQUEST.number, b""
         return self._answer_as(by, self._reads, by.kind, by.request)
+
+    def select(self, kind: int, data: bytes) -> Selection | None:
+        """The pairs of a read of kind RANGE. None for any other read, and for one that `read` refuses."""
+        by = _decode_by_user(data) if kind == ReadKind.AS_USER else None
+        if (kind if by is None else by.kind) != ReadKind.RANGE:
+            return None
+        self._access.by = by
+        try:
+            request = RangeRequest.FromString(data if by is None else by.request)
+            if self._auth.is_enabled:
+                self._access.range(request)
+            validate.check_range(request)
+            selection = select(self._store, request)
+        except (DecodeError, EtcdError):
+            return None
+        finally:
+            self._access.by = None
+        self.ranges += 1
+        return selection
 
     def _answer_as(
         self, by: ByUser, handlers: dict[int, _Handler], kind: int, data: bytes
@@ -299,7 +319,7 @@ class Handlers:
         self._store.begin(self._clock.time_ms)
         body = execute_put(self._store, request)
         self._store.end()
-        return body
+        return self._store.marked(references.PUT, body)
 
     def _delete_range(self, request: DeleteRangeRequest) -> bytes:
         self._refuse_write(needs_space=False)
@@ -307,7 +327,7 @@ class Handlers:
         self._store.begin(self._clock.time_ms)
         body = execute_delete_range(self._store, request)
         self._store.end()
-        return body
+        return self._store.marked(references.DELETE_RANGE, body)
 
     def _txn(self, request: PlainTxn | TxnRequest) -> bytes:
         self.txns += 1
@@ -323,7 +343,7 @@ class Handlers:
             self._store.begin(self._clock.time_ms)
             body = execute_txn(self._store, self._leases, request)
         self._store.end()
-        return body
+        return self._store.marked(references.TXN, body)
 
     def _compact(self, request: CompactionRequest) -> bytes:
         self._refuse_write(needs_space=False)
@@ -358,19 +378,19 @@ class Handlers:
     def _range(self, request: PlainOperation | RangeRequest) -> bytes:
         self.ranges += 1
         if isinstance(request, PlainOperation):
-            return plain.execute_range(self._store, request.key)
+            return self._store.marked(references.RANGE, plain.execute_range(self._store, request.key))
         validate.check_range(request)
-        return execute_range(self._store, request)
+        return self._store.marked(references.RANGE, execute_range(self._store, request))
 
     def _read_only_txn(self, request: PlainTxn | TxnRequest) -> bytes:
         if isinstance(request, PlainTxn):
             if not request.is_read_only():
                 raise error_by_number(errors.MALFORMED_REQUEST.number)
-            return plain.execute_txn(self._store, self._leases, request)
+            return self._store.marked(references.TXN, plain.execute_txn(self._store, self._leases, request))
         validate.check_txn(request, _TXN_OPS_UNLIMITED)
         if not validate.is_read_only_txn(request):
             raise error_by_number(errors.MALFORMED_REQUEST.number)
-        return execute_txn(self._store, self._leases, request)
+        return self._store.marked(references.TXN, execute_txn(self._store, self._leases, request))
 
     def _find_children(self, level: Level) -> bytes:
         """Of the keys that may be read: of others not even their number is told."""

@@ -128,9 +128,11 @@ class Leases:
 
     def expire(self, command: LeaseExpiry, time_ms: int) -> None:
         """Revoke leases, each in a revision of its own."""
+        self._store.is_expiring = True
         for lease in command.leases:
             if self._is_meant(lease, command.seen_index):
                 self.revoke(lease, time_ms)
+        self._store.is_expiring = False
 
     def checkpoint(self, command: LeaseCheckpoint) -> None:
         """Put on record what leases have left; never more than was granted."""

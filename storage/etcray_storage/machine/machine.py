@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage import wire
+from etcray_storage import versions, wire
 from etcray_storage.commands import (
     INTERNAL_SESSION,
     Answer,
@@ -27,6 +27,7 @@ from etcray_storage.commands import (
     decode_batch,
     decode_payload,
 )
+from etcray_storage.limits import MIB
 from etcray_storage.machine import (
     alarms,
     auth,
@@ -45,20 +46,31 @@ from etcray_storage.machine.clock import Clock
 from etcray_storage.machine.handlers import Handlers
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.members import ListedMember, Members
+from etcray_storage.machine.needs import KeyRange, needed_ranges
 from etcray_storage.machine.quotas import PrefixUse, Quotas
 from etcray_storage.machine.sessions import Sessions, refusal
 from etcray_storage.machine.state_hash import StateHash
 from etcray_storage.machine.version import Version
+from etcray_storage.mvcc import pair as pairs
+from etcray_storage.mvcc import references
+from etcray_storage.mvcc.cache import CACHE_BYTES
 from etcray_storage.mvcc.change import NO_CHANGES, Changes
 from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.range import Selection
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem, ValueReader
-from etcray_storage.mvcc.store import Store
+from etcray_storage.mvcc.store import WHOLE, Store
 from etcray_storage.types import Entry, EntryKind, Index, MemberId, Membership, Term
 
 _PUT: Final = int(CommandKind.PUT)
 _TXN: Final = int(CommandKind.TXN)
 _PUTS: Final = bytes((_PUT,))
 _SESSION_MAX = (1 << 64) - 1
+
+INLINE_BYTES: Final = 4 * MIB
+"""A batch of reads that may be answered with references copies no more bytes of values than this."""
+FETCH_AHEAD_BYTES_MAX: Final = 32 * MIB
+FETCH_AHEAD_KEYS_MAX: Final = 8_192
+"""Values that are read ahead for one entry, and keys of one range that are looked at for it."""
 
 
 class StateMachine:
@@ -68,13 +80,15 @@ class StateMachine:
     that say so may be looked at without it.
     """
 
-    def __init__(self, reader: ValueReader, founders: Sequence[ListedMember]) -> None:
+    def __init__(
+        self, reader: ValueReader, founders: Sequence[ListedMember], cache_bytes: int = CACHE_BYTES
+    ) -> None:
         self.applied_index = Index(0)
         self.applied_term = Term(0)
         self.changes: Changes = NO_CHANGES
         """What the last applied entry changed."""
         self._flushed_index = Index(0)
-        self._store = Store(reader)
+        self._store = Store(reader, cache_bytes)
         self.leases = Leases(self._store)
         """To be looked at from outside, never changed."""
         self._sessions = Sessions()
@@ -187,7 +201,11 @@ class StateMachine:
     # --- the log ------------------------------------------------------------------------------
     def apply(self, entry: Entry) -> list[BatchAnswer]:
         """Apply the next entry. One answer for each batch in it, in order; a batch that cannot be
-        decoded gets an answer without session, sequence and commands, and changes nothing."""
+        decoded gets an answer without session, sequence and commands, and changes nothing.
+
+        From cluster version ANSWER_REFERENCES on, answers hold references in place of all values (see
+        `mvcc.references`), whatever is cached. So they are equal on all members, and only the member that
+        responds to the client reads the values."""
         assert entry.index == self.applied_index + 1, f"entry {entry.index} after {self.applied_index}"
         assert entry.term >= self.applied_term, f"term {entry.term} after {self.applied_term}"
         self.applied_index = entry.index
@@ -198,6 +216,7 @@ class StateMachine:
         for part in parts:
             part.effects = []
         self._store.trim()
+        self._store.inline_bytes = 0 if self._answers_by_reference() else WHOLE
         answers: list[BatchAnswer] = []
         if entry.data:
             payload = decode_payload(entry.data)
@@ -266,39 +285,117 @@ class StateMachine:
             position += 1
         return BatchAnswer(batch.session, batch.sequence, revisions, numbers, bodies)
 
+    def _answers_by_reference(self) -> bool:
+        return self._version.value >= versions.ANSWER_REFERENCES
+
     def _takes_any_write(self) -> bool:
         """No permission, alarm or quota has to be looked at. Puts and transactions do not change that."""
         alarms = self._alarms
         return not (self._auth.is_enabled or alarms.no_space or alarms.corrupt or self._quotas.is_limited)
 
     # --- reads --------------------------------------------------------------------------------
-    def read(self, kind: int, request: bytes, reader: ValueReader | None = None) -> Answer:
+    def read(
+        self, kind: int, request: bytes, reader: ValueReader | None = None, inline_bytes: int = WHOLE
+    ) -> Answer:
         """Answer a `ReadKind` from what is applied now; changes nothing. A transaction that could write is
         refused as malformed. A list of members has no revision, as in etcd.
 
         `reader`, if given, stands in for the machine's own: what it raises comes out of here, and
-        the same read may then be tried again."""
-        own = self._store.reader
-        self._store.reader = reader or own
+        the same read may then be tried again. With `inline_bytes`, the body holds no more bytes of values,
+        and only cached ones; it is marked if any is missing (see `mvcc.references`)."""
+        own = self._begin_read(reader, inline_bytes)
         try:
             number, body = self._handlers.read(kind, request)
         finally:
             self._store.reader = own
+            self._store.has_references = False
         return Answer(0 if kind == ReadKind.MEMBER_LIST else self.revision, number, body)
 
-    def read_keys(self, requests: Sequence[bytes]) -> list[bytes] | None:
-        """The bodies with which `read` answers these, all of kind KEY, but at less cost. None: one of
-        them is no `wire.plain_get`, or it counts who asks."""
-        if self._auth.is_enabled:
+    def select(self, kind: int, request: bytes, reader: ValueReader) -> Selection | None:
+        """The first half of a read of a range, for a caller that serializes the response itself. None for
+        any other read, and for one that fails: `read` answers those."""
+        own = self._begin_read(reader, 0)
+        try:
+            return self._handlers.select(kind, request)
+        finally:
+            self._store.reader = own
+
+    def _begin_read(self, reader: ValueReader | None, inline_bytes: int) -> ValueReader:
+        """Returns the machine's own reader, to be put back."""
+        own = self._store.reader
+        self._store.reader = reader or own
+        self._store.inline_bytes = inline_bytes
+        return own
+
+    def read_keys(self, requests: Sequence[bytes], with_references: bool = False) -> list[bytes] | None:
+        """The bodies with which `read` answers these, all of kind KEY, but at less cost and never from disk.
+        None: one of them is no `wire.plain_get`, authentication is enabled, or a value may be on disk."""
+        store = self._store
+        if self._auth.is_enabled or (store.cache.references and not with_references):
             return None
+        self._begin_read(None, INLINE_BYTES if with_references else WHOLE)
         bodies: list[bytes] = []
         for request in requests:
             key_end = wire.plain_get(request)
             if key_end == 0:
                 return None
-            bodies.append(plain.execute_range(self._store, request[2:key_end]))
+            bodies.append(store.marked(references.RANGE, plain.execute_range(store, request[2:key_end])))
         self._handlers.ranges += len(bodies)
         return bodies
+
+    # --- values -------------------------------------------------------------------------------
+    @property
+    def reader(self) -> ValueReader:
+        """The tables of this machine."""
+        return self._store.reader
+
+    @property
+    def cached_bytes(self) -> int:
+        """The size of the value cache. May be looked at without the lock, as `uncached_values`."""
+        return self._store.cache.size
+
+    @property
+    def uncached_values(self) -> int:
+        """How many keys have their value on disk only."""
+        return self._store.cache.references
+
+    def needs(self, batch: Batch) -> list[KeyRange]:
+        """The keys whose values applying this batch may read. Needs no lock."""
+        return needed_ranges(batch, not self._answers_by_reference())
+
+    def entry_needs(self, entry: Entry) -> list[KeyRange]:
+        """The same for all batches of an entry."""
+        batches = [_decode_batch(data) for data in decode_payload(entry.data).batches] if entry.data else []
+        return [one for batch in batches if batch is not None for one in self.needs(batch)]
+
+    def uncached(self, ranges: list[KeyRange]) -> list[bytes]:
+        """The references among the pairs of these ranges, up to the limits of what is read ahead."""
+        index = self._store.index
+        found: dict[bytes, None] = {}
+        size = 0
+        for key, range_end in ranges:
+            for pair in index.pairs(key, range_end, FETCH_AHEAD_KEYS_MAX) if range_end else [index.pair(key)]:
+                if pair and pairs.is_reference(pair) and pair not in found:
+                    found[pair] = None
+                    size += pairs.size(pair)
+                    if size >= FETCH_AHEAD_BYTES_MAX:
+                        return list(found)
+        return list(found)
+
+    def in_memory(self, found: list[bytes]) -> list[bytes]:
+        """See `Store.in_memory`."""
+        return self._store.in_memory(found)
+
+    def keep(self, found: list[bytes], for_next_entry: bool = False) -> None:
+        """Cache whole pairs that were read. `for_next_entry`, they stay until it is applied in any case."""
+        for pair in found:
+            self._store.cache.keep(pair)
+        if not for_next_entry:
+            self._store.cache.evict()
+
+    def is_readable(self, point: Point) -> bool:
+        """Whether the tables must still hold this row."""
+        return self._store.is_readable(point)
 
     # --- watching -----------------------------------------------------------------------------
     def previous_points(self, points: Sequence[Point]) -> list[Point | None]:

@@ -29,9 +29,9 @@ def execute_put(store: Store, request: PutRequest) -> bytes:
     if request.prev_kv or request.ignore_value or request.ignore_lease:
         record: KeyRecord | None = store.index.get(key)
         if record is not None:
-            previous = record.key_value if request.prev_kv else None
+            previous = store.one_for_response(record.key_value) if request.prev_kv else None
             if request.ignore_value:
-                value = record.value()
+                value = store.value(record.key_value)
             if request.ignore_lease:
                 lease = record.lease
     store.put(key, value, lease)
@@ -44,7 +44,8 @@ def execute_delete_range(store: Store, request: DeleteRangeRequest) -> bytes:
     previous: list[bytes] = []
     if request.prev_kv:
         if range_end:
-            previous = [record.key_value for record in store.index.records(key, range_end)]
+            previous = store.index.pairs(key, range_end)
         elif (record := store.index.get(key)) is not None:
             previous = [record.key_value]
+        previous = store.for_response(previous)
     return wire.delete_range_response(store.delete(key, range_end), previous)

@@ -220,14 +220,14 @@ def _changes_no_key_twice(operations: list[PlainOperation]) -> bool:
 def execute_range(store: Store, key: bytes) -> bytes:
     """The body of the RangeResponse."""
     pair = store.index.pair(key)
-    return wire.found_pair(pair) if pair else b""
+    return wire.found_pair(store.one_for_response(pair)) if pair else b""
 
 
 def execute_txn(store: Store, leases: Leases, txn: PlainTxn) -> bytes:
     """The body of the TxnResponse. The store's change is open if the transaction can write.
 
     Raises LEASE_NOT_FOUND before anything changed."""
-    succeeded = all(_holds(store.index.pair(compare.key), compare) for compare in txn.compares)
+    succeeded = all(_holds(store, store.index.pair(compare.key), compare) for compare in txn.compares)
     operations = txn.success if succeeded else txn.failure
     for operation in operations:
         if operation.lease and operation.lease not in leases:
@@ -247,13 +247,13 @@ def execute_txn(store: Store, leases: Leases, txn: PlainTxn) -> bytes:
     return response.getvalue()
 
 
-def _holds(pair: bytes, compare: PlainCompare) -> bool:
+def _holds(store: Store, pair: bytes, compare: PlainCompare) -> bool:
     """Of a missing key all numbers are 0, and the value compares to nothing."""
     target, result = compare.target, compare.result
     if target == _VALUE:
         if not pair:
             return False
-        value, expected_value = pairs.value(pair), compare.expected_value
+        value, expected_value = store.value(pair), compare.expected_value
         is_equal, is_greater = value == expected_value, value > expected_value
     else:
         actual: i64 = 0

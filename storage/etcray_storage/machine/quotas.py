@@ -18,6 +18,7 @@ from etcray_storage.commands import PrefixQuotas, decode_prefix_quotas, encode_p
 from etcray_storage.errors import error_by_number
 from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.machine.plain import PUT, PlainTxn
+from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.mvcc.store import Store
 from etcray_storage.proto.rpc_pb2 import PutRequest, RequestOp, TxnRequest
@@ -84,7 +85,7 @@ class Quotas:
             prefixes = [prefix for prefix in self._quotas if key.startswith(prefix)]
             if prefixes:
                 record = self._store.index.get(key)
-                before = 0 if record is None else len(record.key_value)
+                before = 0 if record is None else pairs.size(record.key_value)
                 for prefix in prefixes:
                     more[prefix] += len(key) + value_bytes - before
         for prefix, growth in more.items():
@@ -102,7 +103,7 @@ class Quotas:
         range_end = end[:-1] + bytes([end[-1] + 1]) if end else b"\0"
         total = 0
         for number, record in enumerate(self._store.index.records(prefix or b"\0", range_end)):
-            total += len(record.key_value)
+            total += pairs.size(record.key_value)
             if number % EVERY == 0:
                 yield_gil()
         return total

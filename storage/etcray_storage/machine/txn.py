@@ -10,17 +10,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from etcray_storage import errors, wire
 from etcray_storage.errors import error_by_number
+from etcray_storage.limits import MIB
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.operations import check_put_applies, execute_delete_range, execute_put
+from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.key_index import KeyRecord
 from etcray_storage.mvcc.range import execute_range
+from etcray_storage.mvcc.references import in_pieces
 from etcray_storage.mvcc.store import Store
 from etcray_storage.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
+
+COMPARED_BYTES = 4 * MIB
+"""A compare of the values of a range reads this much at once."""
 
 
 @dataclass(slots=True)
@@ -63,7 +69,15 @@ def _holds(store: Store, compare: Compare) -> bool:
         records = [] if record is None else [record]
     if not records:
         return compare.target != Compare.VALUE and _compare_record(compare, _MISSING)
-    return all(_compare_record(compare, record) for record in records)
+    compared = _with_values(store, records) if compare.target == Compare.VALUE else records
+    return all(_compare_record(compare, record) for record in compared)
+
+
+def _with_values(store: Store, records: list[KeyRecord]) -> Iterator[KeyRecord]:
+    """Values are read a few at a time, since a range may hold more than memory does."""
+    for some in in_pieces([record.key_value for record in records], COMPARED_BYTES):
+        for pair in store.whole(some):
+            yield KeyRecord(pairs.key(pair), pair)
 
 
 _MISSING = KeyRecord(b"", wire.key_value(b"", 0, 0, 0, b"", 0))

@@ -10,16 +10,16 @@ compacted. A new store is at revision 1. The revision never decreases, and only 
 Memory and disk
 ---------------
 - *Memory* (`key_index`, `store`, `range`) answers clients. For each key it holds the newest pair, serialized
-  as a response needs it, and the numbers of its older revisions. `pair` reads such bytes. `children` presents
-  the keys as a tree.
-- *Disk* (`tables`, `schema`) has a row for each revision that is not compacted, including the old values,
-  which memory does not hold. A member starts from it. Rows that wait to be written are `staged`;
+  as a response needs it, and the numbers of its older revisions. A bounded `cache` decides which pairs
+  include their value; the others are references to their rows (`pair`), which may also stand in for pairs in
+  a response until it is sent (`references`). `children` presents the keys as a tree.
+- *Disk* (`tables`, `schema`, `layout`) has a row with the value for each revision that is not compacted;
+  `lookup` reads single ones. A member starts from it. Rows that wait to be written are `staged`;
   `table_file`, `current_file` and `generations` decide which file is current while a new one replaces it.
 
 `rows` is the contract between them. Memory periodically hands out a `flush`, with the index of the last log
 entry that it includes, and the tables store it in one transaction; `loading` reads it back. What a crash
-loses is replayed from the log. A read of old revisions asks the tables for all the rows that it needs
-(`Point`s) in one call.
+loses is replayed from the log. A read asks the tables for many rows (`Point`s) in one call.
 
 A key changes at most once in a main revision (`machine.validate`). So (key, main) identifies a row, and a
 key's history in memory is one number per revision.

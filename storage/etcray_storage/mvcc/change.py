@@ -18,6 +18,7 @@ from mypy_extensions import i32, i64, mypyc_attr
 
 from etcray_storage import wire
 from etcray_storage.limits import MIB
+from etcray_storage.mvcc import pair as pairs
 
 COPIED_BYTES_MAX: Final = 1_024
 """A previous pair is copied if it is small, and if another takes its place. Any other is kept as it is: a
@@ -52,11 +53,11 @@ class Change:
         self.pair = pair
         """The serialized `mvccpb.KeyValue` afterwards; empty for a deletion."""
         self.previous = previous
-        """The same before; empty for a creation."""
+        """The same before; empty for a creation. A reference (see `pair`) if its value was not cached."""
 
     def size(self) -> i64:
-        """Its bytes, about."""
-        return len(self.key) + len(self.pair) + len(self.previous) + _RECORD_BYTES
+        """Its bytes with both values, about."""
+        return len(self.key) + len(self.pair) + pairs.size(self.previous) + _RECORD_BYTES
 
 
 @mypyc_attr(acyclic=True)

@@ -12,6 +12,7 @@ from typing import Final
 
 from etcray_storage.commands import Child, Children, Level
 from etcray_storage.gil import EVERY, yield_gil
+from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.key_index import KeyIndex
 
 SIZES_READ_MAX: Final = 4_096
@@ -81,7 +82,7 @@ def _child(index: KeyIndex, level: Level, name: bytes, places: list[range], read
         for place in part[::step]:
             record = index.get(index.name_at(place))
             assert record is not None, f"{name!r} has a place and no record"
-            size += len(record.key) + len(record.value())
+            size += len(record.key) + pairs.value_size(record.key_value)
             mod_revision = record.mod_revision
             read += 1
             if read % EVERY == 0:

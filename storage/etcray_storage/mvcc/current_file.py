@@ -10,13 +10,17 @@ then it is closed and opened again.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from threading import Condition
+from typing import TypeVar
 
-from etcray_storage.engine import Engine, Row
+from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageFullError
+from etcray_storage.mvcc.rows import TablesClosedError
 from etcray_storage.mvcc.table_file import TableFile
+
+T = TypeVar("T")
 
 
 class CurrentFile:
@@ -25,8 +29,8 @@ class CurrentFile:
     def __init__(self, file: TableFile) -> None:
         self._file = file
         self._changed = Condition()
-        """Notified when a read has ended, or the file was opened again. Its lock is held to look at the
-        fields, and for reads with `query`."""
+        """Notified when a read has ended, or the file was opened again. Its lock is held only to look at
+        the fields."""
         self._is_reopening = False
         self._is_closed = False
 
@@ -39,19 +43,34 @@ class CurrentFile:
         with self._changed:  # a rewrite removes the file only after it is replaced
             return self._file.size_bytes()
 
-    def query(self, sql: str, parameters: Sequence[object]) -> list[Row]:
-        """A short read. It waits while the file is opened again."""
+    def read(self, job: Callable[[Engine], T]) -> T:
+        """A short read, beside any others. It waits while the file is reopened. Raises TablesClosedError."""
         while True:
             with self._changed:
                 self._changed.wait_for(lambda: not self._is_reopening)
+                if self._is_closed:
+                    raise TablesClosedError
                 file = self._file
-                try:
-                    return [row for batch in file.reader.query_batches(sql, parameters) for row in batch]
-                except StorageFullError:
-                    if file.is_usable():
-                        raise
-                    while self._file is file:
-                        self._changed.wait()
+                engine = file.idle.pop() if file.idle else file.new_cursor()
+                file.readers += 1
+            try:
+                return job(engine)
+            except StorageFullError:
+                if engine.is_usable():
+                    raise
+            finally:
+                with self._changed:
+                    file.idle.append(engine)
+                    self._end_read(file)
+            with self._changed:
+                while self._file is file and not self._is_closed:
+                    self._changed.wait()
+
+    def _end_read(self, file: TableFile) -> None:
+        file.readers -= 1
+        if file.is_retired and not file.readers:
+            file.close(checkpoint=False)
+        self._changed.notify_all()
 
     @contextmanager
     def reading(self) -> Iterator[Engine | None]:
@@ -72,10 +91,7 @@ class CurrentFile:
         finally:
             engine.close()
             with self._changed:
-                file.readers -= 1
-                if file.is_retired and not file.readers:
-                    file.close(checkpoint=False)
-                self._changed.notify_all()
+                self._end_read(file)
 
     def replace(self, file: TableFile) -> None:
         """Go on with another one."""

@@ -7,7 +7,6 @@ fifth of reading them as rows. A piece ends with a whole revision, because a cop
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import closing
 from typing import Final, NamedTuple
 
 import pyarrow as pa
@@ -16,6 +15,7 @@ from etcray_storage.engine import Engine
 from etcray_storage.limits import MIB
 from etcray_storage.mvcc.columns import CHUNK_ROWS, Rows
 from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.layout import revision_after
 from etcray_storage.mvcc.schema import REVISIONS, REVISIONS_ARROW
 from etcray_storage.mvcc.staged import as_arrow
 
@@ -34,36 +34,11 @@ class FeedRows(NamedTuple):
 
 
 def read_feed(engine: Engine, first: int, last: int, bytes_max: int) -> FeedRows:
-    """The rows of some revisions until `bytes_max` are reached; at least one revision. A plain scan: it is in
-    order, and holds no more than it hands out. The connection is free again afterwards."""
-    sql = f"{REVISIONS} main BETWEEN {first:d} AND {last:d}"
-    batches: list[pa.RecordBatch] = []
-    size = 0
-    with closing(engine.stream(sql, CHUNK_ROWS)) as stream:
-        for batch in stream:
-            if not batch.num_rows:
-                continue
-            batches.append(batch)
-            size += batch.get_total_buffer_size()
-            if size >= bytes_max:
-                cut = _whole_revisions(batches)
-                if cut is not None:
-                    return cut
-    return FeedRows(pa.Table.from_batches(batches, REVISIONS_ARROW), last)
-
-
-def _whole_revisions(batches: list[pa.RecordBatch]) -> FeedRows | None:
-    """Without the last revision, which may go on in the next batch; None if it is the only one."""
-    mains = batches[-1].column(0)
-    last = mains[-1].as_py()
-    if batches[0].column(0)[0].as_py() == last:
-        return None
-    table = pa.Table.from_batches(batches, REVISIONS_ARROW)
-    length = table.num_rows
-    column = table.column(0)
-    while column[length - 1].as_py() == last:
-        length -= 1
-    return FeedRows(table.slice(0, length), last - 1)
+    """The rows of some revisions until `bytes_max` are reached; at least one revision."""
+    reached = revision_after(engine, first, bytes_max)
+    through = last if reached is None else min(last, reached)
+    batches = engine.stream(f"{REVISIONS} main BETWEEN {first:d} AND {through:d}", CHUNK_ROWS)
+    return FeedRows(pa.Table.from_batches(batches, REVISIONS_ARROW), through)
 
 
 def feed_staged(staged: Sequence[Flush], first: int, last: int, bytes_max: int) -> FeedRows:

@@ -24,8 +24,9 @@ import pyarrow as pa
 
 from etcray_storage.disk_space import check_free_space
 from etcray_storage.engine import Engine, translated
+from etcray_storage.mvcc.layout import choose_compression, insert_revisions, large_bytes
 from etcray_storage.mvcc.pieces import pieces
-from etcray_storage.mvcc.schema import CREATE_TABLES
+from etcray_storage.mvcc.schema import CREATE_COMPRESSED_TABLES, CREATE_TABLES
 from etcray_storage.syncing import sync_directory, sync_file
 
 _NAME: Final = re.compile(r"mvcc-(\d{8})\.duckdb")
@@ -107,11 +108,12 @@ class Builder:
     Nothing is synced while it grows. Ends with `finish` or `abandon`; a crash is like `abandon`.
     """
 
-    def __init__(self, directory: Path, purpose: str) -> None:
+    def __init__(self, directory: Path, purpose: str, compress_all: bool = False) -> None:
+        """`compress_all`: large values too, now and when the file is in use (see `layout`)."""
         self.path = directory / f"{_PREFIX}{purpose}{BUILDING}"
         self._remove_files()
         self.engine = Engine.open(self.path, BUILD_MEMORY_LIMIT_MIB, scratch=True)
-        for statement in CREATE_TABLES:
+        for statement in CREATE_COMPRESSED_TABLES if compress_all else CREATE_TABLES:
             self.engine.execute(statement)
         self.engine.execute("CHECKPOINT")
 
@@ -122,7 +124,11 @@ class Builder:
         rows = 0
         for piece in pieces(batches):
             check_free_space(self.path.parent, piece.nbytes)
-            self.engine.insert(table, piece)
+            choose_compression(self.engine, large_bytes(piece))
+            if table == "revisions":
+                insert_revisions(self.engine, piece)
+            else:
+                self.engine.insert(table, piece)
             self.engine.execute("CHECKPOINT")
             rows += piece.num_rows
         return rows

@@ -1,7 +1,8 @@
 # etcray: pure, compiled
 """The keys in memory: the newest pair of each, and which revisions it had before.
 
-Old values are not here; the index only knows that they exist, as (key, main) points, eight bytes for each.
+The newest pair is whole or a reference, as `cache` decides. Old values are not here; the index only knows
+that they exist, as (key, main) points, eight bytes for each.
 Of a key without such a past there is nothing but its newest pair: what else a reader wants to know of it is
 written there (`pair`). Most keys of a large store are of this kind, and it takes a third of the memory.
 
@@ -76,6 +77,11 @@ class KeyRecord:
         """In which revision the change at `main`, which is not the newest, was followed by another."""
         behind = _newest_at(self.history, main) + 1
         return self.history[behind] >> 1 if behind < len(self.history) else self.mod_revision
+
+
+def reference_of(row: RevisionRow) -> bytes:
+    """The reference to a row that is no tombstone."""
+    return pairs.reference(record_of(row).key_value)
 
 
 def record_of(row: RevisionRow) -> KeyRecord:
@@ -269,6 +275,21 @@ class KeyIndex:
             if lease:
                 self._attach(key, lease)
 
+    def swap(self, key: bytes, pair: bytes) -> None:
+        """Replace a key's newest pair with its reference, or the other way round."""
+        found = self._newest[key]
+        if isinstance(found, bytes):
+            self._newest[key] = pair
+        else:
+            found.key_value = pair
+
+    def replaced_in(self, key: bytes, main: i64) -> i64:
+        """The revision of the key's first change after `main`; 0 if the index knows of none."""
+        found = self._newest.get(key)
+        if isinstance(found, KeyRecord) and found.mod_revision > main:
+            return found.main_behind(main)
+        return 0
+
     def delete(self, key: bytes, range_end: bytes, main: i64) -> list[tuple[bytes, bytes]]:
         """End the life of all keys in a range; an empty `range_end` means the single key. Returns
         the keys, in order, each with its last pair."""
@@ -368,7 +389,7 @@ class KeyIndex:
         if record is not None and record.mod_revision == row.main:
             if row.tombstone:
                 return not record.key_value
-            return record_of(row).key_value == record.key_value
+            return record.key_value in (record_of(row).key_value, reference_of(row))
         if row.main <= compact_revision:
             return True  # it may be forgotten here and still be there
         if record is None:

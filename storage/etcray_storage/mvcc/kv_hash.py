@@ -20,6 +20,8 @@ from zlib_ng import zlib_ng as zlib
 from etcray_storage import errors
 from etcray_storage.engine import Engine
 from etcray_storage.errors import error_by_number
+from etcray_storage.mvcc.layout import row_ranges
+from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
 from etcray_storage.mvcc.schema import needed_revisions, read_meta
 
 _NUMBERS: Final = Struct(">qqqqqq?III")
@@ -45,10 +47,13 @@ def hash_revisions(engine: Engine, revision: int) -> KvHash:
         raise error_by_number(errors.FUTURE_REV.number)
     through = revision if revision > 0 else meta.revision
     crc = 0
-    for batch in engine.query_batches(needed_revisions(engine, through, through)):
+    needed = needed_revisions(engine, through, through)
+    for batch in (
+        one for among in row_ranges(engine) for one in engine.query_batches(f"{needed} AND {among}")
+    ):
         parts: list[bytes] = []
         for main, sub, key, value, create, version, lease, tombstone, time_ms, author in batch:
-            name = author.encode()
+            name = b"" if author == EXPIRY_AUTHOR else author.encode()
             sizes = (len(key), len(value), len(name))
             numbers = (main, sub, create, version, lease, time_ms, tombstone, *sizes)
             parts += (_NUMBERS.pack(*numbers), key, value, name)

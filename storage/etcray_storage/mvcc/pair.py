@@ -4,25 +4,32 @@
 Memory holds nothing beside the pair for a key that was written once, so whoever wants to know its version
 reads it here. The fields are as `wire.key_value` writes them: key, create revision, mod revision and version
 are always there, in this order, then value and lease if they are not empty.
+
+A *reference* is a pair whose value is on disk. It has the value's size in place of the value, under a tag
+that `mvccpb.KeyValue` does not use. Its key and mod revision name the row that holds the value. A pair that
+is no reference is *whole*; one with an empty value always is.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from librt.strings import BytesWriter
 from mypy_extensions import i64
 
+from etcray_storage import wire
 from etcray_storage.proto.kv_pb2 import KeyValue
 
 _VALUE_TAG: Final = 0x2A
 _LEASE_TAG: Final = 0x30
+_SIZE_TAG: Final = 0x38
 _NEGATIVE_BYTES: Final = 11
 """Of a field with a number below zero; all others are shorter."""
 
 
 def key(pair: bytes) -> bytes:
     """The key."""
-    start = _end_of_number(pair, 1)
+    start = end_of_number(pair, 1)
     return pair[start : start + number_at(pair, 1)]
 
 
@@ -33,7 +40,7 @@ def create_revision(pair: bytes) -> i64:
 
 def mod_revision(pair: bytes) -> i64:
     """In which revision this pair was written."""
-    return number_at(pair, _end_of_number(pair, _numbers_begin(pair) + 1) + 1)
+    return number_at(pair, end_of_number(pair, _numbers_begin(pair) + 1) + 1)
 
 
 def version(pair: bytes) -> i64:
@@ -42,9 +49,68 @@ def version(pair: bytes) -> i64:
 
 
 def value(pair: bytes) -> bytes:
-    """The value."""
+    """The value of a whole pair."""
+    assert not is_reference(pair), f"the value of {key(pair)!r} was not read"
     start, end = _value_place(pair)
     return pair[start:end]
+
+
+def held_bytes(pair: bytes) -> i64:
+    """The size of the value, negated if the pair is a reference."""
+    at = _value_field(pair)
+    if at == len(pair) or pair[at] == _LEASE_TAG:
+        return 0
+    return number_at(pair, at + 1) if pair[at] == _VALUE_TAG else -number_at(pair, at + 1)
+
+
+def is_reference(pair: bytes) -> bool:
+    """Whether the value is missing."""
+    at = _value_field(pair)
+    return at < len(pair) and pair[at] == _SIZE_TAG
+
+
+def value_size(pair: bytes) -> i64:
+    """The size of the value, wherever it is."""
+    held = held_bytes(pair)
+    return held if held >= 0 else -held
+
+
+def size(pair: bytes) -> i64:
+    """The length of the pair when it is whole; 0 for an empty one."""
+    held = held_bytes(pair) if pair else 0
+    return len(pair) - held if held < 0 else len(pair)
+
+
+def reference(pair: bytes) -> bytes:
+    """The reference to this pair; the pair itself if it holds no value."""
+    at = _value_field(pair)
+    if at == len(pair) or pair[at] != _VALUE_TAG:
+        return pair
+    start, end = _value_place(pair)
+    return pair[:at] + b"\x38" + pair[at + 1 : start] + pair[end:]
+
+
+def write_reference(
+    writer: BytesWriter, name: bytes, create: i64, main: i64, changes: i64, value_bytes: i64, attached: i64
+) -> bytes:
+    """The reference to the pair that `wire.write_key_value` makes with a value of this size."""
+    writer.truncate(0)
+    wire.write_number(writer, 0x0A, len(name))
+    writer.write(name)
+    wire.write_number(writer, 0x10, create)
+    wire.write_number(writer, 0x18, main)
+    wire.write_number(writer, 0x20, changes)
+    if value_bytes:
+        wire.write_number(writer, _SIZE_TAG, value_bytes)
+    if attached:
+        wire.write_number(writer, _LEASE_TAG, attached)
+    return writer.getvalue()
+
+
+def without_value(pair: bytes, keep_lease: bool) -> bytes:
+    """As a keys-only range returns it."""
+    numbers = pair[: _value_field(pair)]
+    return numbers + pair[_value_place(pair)[1] :] if keep_lease else numbers
 
 
 def lease(pair: bytes) -> i64:
@@ -60,12 +126,16 @@ def lease(pair: bytes) -> i64:
 
 
 def _value_place(pair: bytes) -> tuple[i64, i64]:
-    """Where the value begins and ends; nowhere, in front of the lease, if it is empty."""
-    at = _end_of_number(pair, _version_begins(pair))
-    if at == len(pair) or pair[at] != _VALUE_TAG:
+    """Where the value begins and ends; nowhere, in front of the lease, if it is empty or missing."""
+    at = _value_field(pair)
+    if at == len(pair) or pair[at] == _LEASE_TAG:
         return at, at
-    start = _end_of_number(pair, at + 1)
-    return start, start + number_at(pair, at + 1)
+    start = end_of_number(pair, at + 1)
+    return start, start if pair[at] == _SIZE_TAG else start + number_at(pair, at + 1)
+
+
+def _value_field(pair: bytes) -> i64:
+    return end_of_number(pair, _version_begins(pair))
 
 
 def number_at(data: bytes, position: i64) -> i64:
@@ -83,15 +153,16 @@ def number_at(data: bytes, position: i64) -> i64:
 
 def _numbers_begin(pair: bytes) -> i64:
     """Behind the key."""
-    return _end_of_number(pair, 1) + number_at(pair, 1)
+    return end_of_number(pair, 1) + number_at(pair, 1)
 
 
 def _version_begins(pair: bytes) -> i64:
-    at = _end_of_number(pair, _numbers_begin(pair) + 1)
-    return _end_of_number(pair, at + 1) + 1
+    at = end_of_number(pair, _numbers_begin(pair) + 1)
+    return end_of_number(pair, at + 1) + 1
 
 
-def _end_of_number(data: bytes, position: i64) -> i64:
+def end_of_number(data: bytes, position: i64) -> i64:
+    """Where the number that begins there ends."""
     while data[position] >= 128:
         position += 1
     return position + 1

@@ -14,7 +14,7 @@ etcd's sort leaves ties in any order; here ties stay in key order, because all m
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from etcray_storage import wire
 from etcray_storage.mvcc import pair as pairs
@@ -32,37 +32,74 @@ _SORT_KEYS: Final[dict[int, Callable[[bytes], Any]]] = {
 }
 
 
+class Selection(NamedTuple):
+    """The pairs of a range at one revision, before filters, sorting and the limit."""
+
+    request: RangeRequest
+    revision: int
+    """For the response's header."""
+    pairs: list[bytes]
+    """Whole or references (see `pair`); all whole if they are to be sorted by value."""
+    count: int  # type: ignore[assignment]  # the response's name for it
+
+
 def execute_range(store: Store, request: RangeRequest) -> bytes:
     """The body of the RangeResponse. The request has passed `validate.check_range`.
 
     Raises FUTURE_REV or COMPACTED.
     """
+    selection = select(store, request)
+    found, more = arrange(selection)
+    return wire.range_response(
+        found if request.keys_only else store.for_response(found), more, selection.count
+    )
+
+
+def select(store: Store, request: RangeRequest) -> Selection:
+    """The part of `execute_range` that needs the store. It copies no pair, and reads values only to sort by
+    them or if it needs a few old rows anyway."""
     revision = store.resolve_revision(request.revision)
-    filtered = bool(
+    ordered = request.sort_order != RangeRequest.NONE and not (
+        request.sort_order == RangeRequest.ASCEND and request.sort_target == RangeRequest.KEY
+    )
+    limit = _limit(request)
+    fetch = limit + 1 if limit is not None and not _is_filtered(request) and not ordered else None
+    found, count = _fetch(store, request, revision, fetch)
+    if request.count_only:
+        found = []
+    elif request.sort_target == RangeRequest.VALUE:
+        found = store.whole(found)
+    return Selection(request, store.visible_revision, found, count)
+
+
+def arrange(selection: Selection) -> tuple[list[bytes], bool]:
+    """The pairs of the response, and whether there are more. Needs no lock."""
+    request, found = selection.request, selection.pairs
+    if _is_filtered(request):
+        found = _filter(found, request)
+    if request.sort_target != RangeRequest.KEY or request.sort_order == RangeRequest.DESCEND:
+        found.sort(key=_SORT_KEYS[request.sort_target], reverse=request.sort_order == RangeRequest.DESCEND)
+    limit = _limit(request)
+    more = limit is not None and len(found) > limit
+    if more:
+        found = found[:limit]
+    if request.keys_only:
+        keep_lease = request.sort_target == RangeRequest.VALUE
+        found = [pairs.without_value(pair, keep_lease) for pair in found]
+    return found, more
+
+
+def _limit(request: RangeRequest) -> int | None:
+    return request.limit if 0 < request.limit < _INT64_MAX else None
+
+
+def _is_filtered(request: RangeRequest) -> bool:
+    return bool(
         request.min_mod_revision
         or request.max_mod_revision
         or request.min_create_revision
         or request.max_create_revision
     )
-    ordered = request.sort_order != RangeRequest.NONE and not (
-        request.sort_order == RangeRequest.ASCEND and request.sort_target == RangeRequest.KEY
-    )
-    limit = request.limit if 0 < request.limit < _INT64_MAX else None
-    fetch = limit + 1 if limit is not None and not filtered and not ordered else None
-    found, count = _fetch(store, request, revision, fetch)
-    if request.count_only:
-        return wire.range_response([], False, count)
-    if filtered:
-        found = _filter(found, request)
-    if request.sort_target != RangeRequest.KEY or request.sort_order == RangeRequest.DESCEND:
-        found.sort(key=_SORT_KEYS[request.sort_target], reverse=request.sort_order == RangeRequest.DESCEND)
-    more = limit is not None and len(found) > limit
-    if more:
-        del found[limit:]
-    if request.keys_only:
-        keep_lease = request.sort_target == RangeRequest.VALUE
-        return wire.range_response([_key_only(pair, keep_lease) for pair in found], more, count)
-    return wire.range_response(found, more, count)
 
 
 def _fetch(store: Store, request: RangeRequest, revision: int, fetch: int | None) -> tuple[list[bytes], int]:
@@ -75,7 +112,7 @@ def _fetch(store: Store, request: RangeRequest, revision: int, fetch: int | None
         count = len(found)
         if range_end and count == fetch:
             count = store.index.count_at(key, range_end, revision)
-        return ([] if request.count_only else store.pairs_at(found)), count
+        return ([] if request.count_only else store.pairs_at(found, not request.keys_only)), count
     if not range_end:
         pair = store.index.pair(key)
         return ([pair], 1) if pair else ([], 0)
@@ -98,14 +135,3 @@ def _filter(found: list[bytes], request: RangeRequest) -> list[bytes]:
     if bound := request.min_create_revision:
         found = [pair for pair in found if pairs.create_revision(pair) >= bound]
     return found
-
-
-def _key_only(pair: bytes, keep_lease: bool) -> bytes:
-    return wire.key_value(
-        pairs.key(pair),
-        pairs.create_revision(pair),
-        pairs.mod_revision(pair),
-        pairs.version(pair),
-        b"",
-        pairs.lease(pair) if keep_lease else 0,
-    )

@@ -17,19 +17,16 @@ piece by piece, and no more of the disk than can be spared.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+import pyarrow as pa
+
 from etcray_storage.engine import Engine
 from etcray_storage.mvcc.generations import Builder
-from etcray_storage.mvcc.schema import (
-    REVISIONS,
-    Meta,
-    current_items,
-    insert_meta,
-    needed_revisions,
-    read_meta,
-)
+from etcray_storage.mvcc.layout import first_row_from, scan
+from etcray_storage.mvcc.schema import Meta, current_items, insert_meta, is_needed, read_meta
 
 _BATCH_ROWS: Final = 2_048
 
@@ -43,11 +40,13 @@ CATCH_UP_ROUNDS_MAX: Final = 16
 class Rewrite:
     """One rewrite of the tables behind `source`, a connection that nobody else uses."""
 
-    def __init__(self, directory: Path, source: Engine, compact_revision: int) -> None:
+    def __init__(
+        self, directory: Path, source: Engine, compact_revision: int, compress_all: bool = False
+    ) -> None:
         """`compact_revision`: at which the copy is compacted; the tables' own, or one below it."""
         self._source = source
         self._compact_revision = compact_revision
-        self.builder = Builder(directory, "rewrite")
+        self.builder = Builder(directory, "rewrite", compress_all)
         self._reached: Meta | None = None
 
     def copy(self) -> None:
@@ -56,7 +55,7 @@ class Rewrite:
         meta = read_meta(source)
         if self._compact_revision != meta.compact_revision:  # the first row tells: `read_complete_from`
             insert_meta(self.builder.engine, meta._replace(compact_revision=self._compact_revision))
-        revisions = needed_revisions(source, self._compact_revision, meta.revision)
+        revisions = scan(source, is_needed(source, self._compact_revision, meta.revision))
         self._copy_rows(meta, revisions, current_items(source, meta.applied_index))
         for _ in range(CATCH_UP_ROUNDS_MAX):
             before = meta.revision
@@ -71,16 +70,17 @@ class Rewrite:
         meta = read_meta(self._source)
         assert meta.revision >= since.revision, f"revision {meta.revision} is behind {since.revision}"
         if meta.applied_index > since.applied_index:
+            first_row = first_row_from(self._source, since.revision + 1)
             self._copy_rows(
                 meta,
-                f"{REVISIONS} main > {since.revision} AND main <= {meta.revision}",
+                () if first_row is None else scan(self._source, f"main <= {meta.revision}", first_row),
                 f"""SELECT * FROM items
                     WHERE applied_index > {since.applied_index} AND applied_index <= {meta.applied_index}""",
             )
         return meta
 
-    def _copy_rows(self, meta: Meta, revisions: str, items: str) -> None:
-        for table, sql in (("revisions", revisions), ("items", items)):
-            self.builder.insert(table, self._source.stream(sql, _BATCH_ROWS))
+    def _copy_rows(self, meta: Meta, revisions: Iterable[pa.RecordBatch], items: str) -> None:
+        self.builder.insert("revisions", revisions)
+        self.builder.insert("items", self._source.stream(items, _BATCH_ROWS))
         insert_meta(self.builder.engine, meta)
         self._reached = meta

@@ -28,14 +28,19 @@ class RevisionRow(NamedTuple):
     """Who made it; empty if nobody said who he is, and for the cluster's own changes."""
 
 
+EXPIRY_AUTHOR: Final = "\0etcray"
+"""The author of the tombstones of an expired lease; no user can have this name (`commands.OWN`). Members of
+earlier versions write none, so it is part of neither the state hash nor HashKV."""
+
+
 class LoadedRows(NamedTuple):
     """Rows in order of (main, sub), as a start needs them: a list for each column."""
 
     mains: list[int]
     keys: list[bytes]
     pairs: list[bytes]
-    """The serialized `mvccpb.KeyValue` of a key's newest revision; SUPERSEDED for an older one; empty for a
-    tombstone."""
+    """The pair of a key's newest revision, whole or as a reference (see `pair`); SUPERSEDED for an older one;
+    empty for a tombstone."""
 
 
 SUPERSEDED: Final = b"?"
@@ -60,17 +65,36 @@ class Point(NamedTuple):
 class RowsNeededError(Exception):
     """Raised by a ValueReader that must not touch the disk: these rows have to be loaded first."""
 
-    def __init__(self, points: list[Point]) -> None:
+    def __init__(self, points: list[Point], with_values: bool = True) -> None:
         super().__init__(f"{len(points)} rows are needed")
         self.points = points
+        self.with_values = with_values
+        """False: their references are enough."""
+
+
+class TablesClosedError(Exception):
+    """The tables were closed: an installed snapshot has replaced them, or the member stops."""
+
+
+class NoRows:
+    """The ValueReader of a state machine that has no keys."""
+
+    def rows(self, points: list[Point]) -> list[RevisionRow]:
+        raise AssertionError(f"{len(points)} rows are asked for")
+
+    def references(self, points: list[Point]) -> list[bytes]:
+        raise AssertionError(f"{len(points)} rows are asked for")
 
 
 class ValueReader(Protocol):
-    """Reads old revisions, which are not kept in memory. Implemented by the tables on disk, and by
-    a dict in tests. Synchronous: called from reads and, for a transaction that reads an old
-    revision, from apply."""
+    """Reads what memory does not hold: old revisions, and values that are not cached. Implemented by the
+    tables on disk, and by a dict in tests. Synchronous."""
 
     def rows(self, points: list[Point]) -> list[RevisionRow]:
         """The rows at these points, in the same order. Each must exist: the key index knows which
         ones do. Rows that are handed to the tables but not yet flushed are found as well."""
+        ...
+
+    def references(self, points: list[Point]) -> list[bytes]:
+        """The same as references (see `pair`), without reading any value."""
         ...

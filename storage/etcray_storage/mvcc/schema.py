@@ -1,4 +1,4 @@
-"""The three tables, and every SQL statement that has to know their columns.
+"""The tables, and the SQL statements that select revisions and items from them.
 
 Rules for this file: no primary key, no index, no UPDATE, DELETE or ALTER (DuckDB's known faults in
 replaying a WAL live there), and all tables are created before the file counts. What is newer wins, and
@@ -13,8 +13,7 @@ gives them in their order and holds none. `rowid IN (SELECT max(rowid) ... GROUP
 DuckDB decides which side of it is kept in memory, and that has been the one with the values. The newest rows
 are found first, by their keys alone, and remembered as one bit for each row (`_newest_rows`).
 
-Values are stored with zstd. DuckDB's automatic choice costs several times the CPU at checkpoints, and
-compresses JSON less; lookups take the same time.
+`layout` chooses the compression, and describes `value_sizes`.
 """
 
 from __future__ import annotations
@@ -32,27 +31,39 @@ from etcray_storage.types import Index, Membership, Term
 
 FORMAT_VERSION: Final = 2
 """2: `items` may hold members and the state hash, and `meta` has the membership as of its applied index.
-Files of version 1 are read as they are."""
+Files of version 1 are read as they are. `value_sizes` needs no new version: see `layout`."""
+
+CREATE_SIZES: Final = "CREATE TABLE value_sizes (size INTEGER)"
 
 CREATE_TABLES: Final = (
     """CREATE TABLE revisions (
-        main BIGINT, sub INTEGER, key BLOB, value BLOB USING COMPRESSION zstd, create_revision BIGINT,
-        version BIGINT, lease BIGINT, tombstone BOOLEAN, time_ms BIGINT, author VARCHAR)""",
+        main BIGINT, sub INTEGER, key BLOB, value BLOB, create_revision BIGINT, version BIGINT, lease BIGINT,
+        tombstone BOOLEAN, time_ms BIGINT, author VARCHAR USING COMPRESSION dict_fsst)""",
+    CREATE_SIZES,
     "CREATE TABLE items (part VARCHAR, key BLOB, value BLOB, removed BOOLEAN, applied_index UBIGINT)",
     """CREATE TABLE meta (
         format_version INTEGER, applied_index UBIGINT, applied_term UBIGINT, revision BIGINT,
         compact_revision BIGINT, membership BLOB)""",
 )
 
+CREATE_COMPRESSED_TABLES: Final = (
+    CREATE_TABLES[0].replace("value BLOB", "value BLOB USING COMPRESSION zstd"),
+    *CREATE_TABLES[1:],
+)
+"""As earlier versions created them."""
+
 REVISION_COLUMNS: Final = ", ".join(RevisionRow._fields)
 
 REVISIONS: Final = f"SELECT {REVISION_COLUMNS} FROM revisions WHERE"
 """In order. A condition follows."""
 
-WITHOUT_VALUES: Final = "SELECT main, sub, key, create_revision, version, lease FROM revisions"
-"""All rows, in order."""
+SIZED: Final = """(
+    SELECT revisions.rowid AS rowid, main, sub, key, create_revision, version, lease, tombstone, size
+    FROM revisions POSITIONAL JOIN value_sizes)"""
+"""The revisions with the size of each value in place of the value."""
 
-READ_POINTS: Final = f"{REVISIONS} main IN (SELECT unnest(?))"
+WITHOUT_VALUES: Final = f"SELECT main, sub, key, create_revision, version, lease, size FROM {SIZED}"
+"""All rows, in order."""
 
 EVENTS: Final = f"{REVISIONS} main BETWEEN ? AND ?"
 """Narrowed to keys by `events_of`."""
@@ -130,11 +141,10 @@ def is_needed(engine: Engine, compact_revision: int, through: int) -> str:
     return _newest_rows(engine, "revisions", "key", among, keep, newer)
 
 
-def newest_rows(engine: Engine, revision: int) -> str:
-    """Select (main, sub, value) of each key's newest row, but not of a key that is deleted; in order.
-    `revision` is the last that is written. To be run on this connection."""
-    newest = _newest_rows(engine, "revisions", "key", f"main <= {revision}", "true")
-    return f"SELECT main, sub, value FROM revisions WHERE NOT tombstone AND {newest}"
+def is_newest(engine: Engine, revision: int) -> str:
+    """The condition that a row is its key's newest and no tombstone. `revision` is the last that is written.
+    It holds on this connection, for `revisions` and `value_sizes`."""
+    return _newest_rows(engine, "revisions", "key", f"main <= {revision}", "NOT arg_max(tombstone, rowid)")
 
 
 def current_items(engine: Engine, applied_index: Index) -> str:

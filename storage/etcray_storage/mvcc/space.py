@@ -25,7 +25,7 @@ from etcray_storage.engine import Engine
 from etcray_storage.limits import HISTORY_UNREAD_BYTES_MAX, MIB
 from etcray_storage.mvcc.columns import ROW_BYTES
 from etcray_storage.mvcc.flush import Flush
-from etcray_storage.mvcc.schema import Meta, current_items, is_needed
+from etcray_storage.mvcc.schema import SIZED, Meta, current_items, is_needed
 from etcray_storage.types import Index
 
 TABLES_GARBAGE_BYTES_MIN: Final = 32 * MIB
@@ -91,7 +91,7 @@ class Space:
     def count(self, engine: Engine) -> None:
         """Count what the newest compaction has freed, unless that is known."""
         if self._uncounted_through:
-            opened_with = _bytes_of(engine, f"revisions WHERE main <= {self._uncounted_through}")
+            opened_with = _revisions_bytes(engine, f"main <= {self._uncounted_through}")
             with self._lock:
                 self._revisions_bytes += opened_with
             self._uncounted_through = 0
@@ -101,7 +101,7 @@ class Space:
             return
         # A rewrite keeps these for watchers. They must not count: while puts are refused and all keys are
         # deleted, there is no later revision to compact at.
-        deletions = _bytes_of(engine, f"revisions WHERE main = {revision} AND tombstone")
+        deletions = _revisions_bytes(engine, f"main = {revision} AND tombstone")
         compacted = self._dropped_at(engine, revision) + deletions
         with self._lock:
             if revision == self._compact_revision:
@@ -114,9 +114,7 @@ class Space:
             return 0
         if revision not in self._dropped:
             needed = is_needed(engine, revision, revision)
-            self._dropped[revision] = _bytes_of(
-                engine, f"revisions WHERE main <= {revision} AND NOT {needed}"
-            )
+            self._dropped[revision] = _revisions_bytes(engine, f"main <= {revision} AND NOT {needed}")
         return self._dropped[revision]
 
     def garbage_share(self, engine: Engine, revision: int) -> float:
@@ -169,6 +167,12 @@ class Space:
         self._owed_revision = self._compact_revision if force and revision < self._compact_revision else 0
 
 
+def quota_needs_compression(live_bytes: int, size_bytes: int, quota_bytes: int) -> bool:
+    """Whether data that fits its quota in a compressed file of this size would not fit uncompressed. Earlier
+    versions compressed all values, and an upgrade must not raise the NOSPACE alarm."""
+    return 0 < quota_bytes * QUOTA_TIGHT_SHARE < live_bytes and size_bytes < live_bytes * QUOTA_TIGHT_SHARE
+
+
 def _is_worth_it(garbage: int, size_bytes: int, live_bytes: int, quota_bytes: int) -> bool:
     """Where values compress well, the quota counts the smaller size of the file, and garbage with it."""
     used = min(size_bytes, live_bytes)
@@ -176,6 +180,12 @@ def _is_worth_it(garbage: int, size_bytes: int, live_bytes: int, quota_bytes: in
     if 0 < quota_bytes * QUOTA_TIGHT_SHARE < used and gain >= quota_bytes * QUOTA_GAIN_SHARE_MIN:
         return True
     return garbage >= TABLES_GARBAGE_BYTES_MIN and garbage >= size_bytes // 2
+
+
+def _revisions_bytes(engine: Engine, condition: str) -> int:
+    """No value is read."""
+    sql = f"SELECT coalesce(sum({ROW_BYTES} + octet_length(key) + size), 0) FROM {SIZED} WHERE {condition}"
+    return sum(int(size) for batch in engine.query_batches(sql) for (size,) in batch)
 
 
 def _bytes_of(engine: Engine, rows: str) -> int:

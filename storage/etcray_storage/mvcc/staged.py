@@ -10,6 +10,7 @@ import pyarrow as pa
 from etcray_storage.engine import Engine
 from etcray_storage.mvcc.columns import Chunk, Rows
 from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.layout import LARGE_ROW_BYTES, append_revisions, insert_revisions
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.schema import REVISIONS_ARROW
 
@@ -56,6 +57,14 @@ def insert_staged(engine: Engine, staged: Sequence[Flush]) -> None:
     """Write the rows of flushes, in their order."""
     rows = Rows([chunk for flush in staged for chunk in flush.rows.chunks])
     if len(rows) > SMALL_INSERT_ROWS:
-        engine.insert("revisions", as_arrow(rows, 0, len(rows)))
+        insert_revisions(engine, as_arrow(rows, 0, len(rows)))
     elif rows:
-        engine.append("revisions", list(rows))
+        append_revisions(engine, list(rows))
+
+
+def large_bytes_of(staged: Sequence[Flush]) -> int:
+    """As `layout.large_bytes`."""
+    sizes = (
+        (chunk.bytes_before(chunk.count), chunk.count) for flush in staged for chunk in flush.rows.chunks
+    )
+    return sum(size for size, count in sizes if size >= count * LARGE_ROW_BYTES)

@@ -4,25 +4,30 @@
 A change happens between `begin` and `end`. All changes in between share one main revision and are
 numbered by sub revision; the counter moves at `end`, and only if something changed. Reads in between
 see the changes (a transaction reads its own writes).
+
+A pair from the index may be a reference (see `pair`). Code that needs its value passes it through `whole`,
+and code that puts it into a response through `for_response`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
 from etcray_storage import errors, wire
-from etcray_storage.errors import error_by_number
+from etcray_storage.errors import EtcdError, StorageCorruptError, error_by_number
 from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.limits import MIB
 from etcray_storage.mvcc import pair as pairs
+from etcray_storage.mvcc import references
+from etcray_storage.mvcc.cache import CACHE_BYTES, ValueCache
 from etcray_storage.mvcc.change import Changes, ChangeWriter, RecentChanges
 from etcray_storage.mvcc.columns import Rows, RowWriter
-from etcray_storage.mvcc.key_index import AHEAD, KeyIndex, KeyRecord, record_of
-from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, ValueReader
+from etcray_storage.mvcc.key_index import AHEAD, KeyIndex, KeyRecord, record_of, reference_of
+from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, SUPERSEDED, LoadedRows, Point, RevisionRow, ValueReader
 
 FIRST_REVISION: Final = 1
 NEVER_COMPACTED: Final = -1
@@ -34,12 +39,22 @@ RECENT_BYTES: Final = 16 * MIB
 what was replaced meanwhile: from the tables that costs milliseconds a page. A member keeps the same objects
 for its watchers."""
 
+WHOLE: Final = -1
+"""As `Store.inline_bytes`: responses hold no references."""
+FEW_ROWS: Final = 16
+"""So many old revisions are read with their values at once. More are first read as references."""
+
 
 class Store:
     """All keys with all their revisions. Not thread-safe."""
 
-    def __init__(self, reader: ValueReader) -> None:
+    def __init__(self, reader: ValueReader, cache_bytes: int = CACHE_BYTES) -> None:
         self.index = KeyIndex()
+        self.cache = ValueCache(self.index, cache_bytes)
+        self.inline_bytes: i64 = WHOLE
+        """How many more bytes of values responses may hold; beyond that they hold references."""
+        self.has_references = False
+        """The response under way holds one."""
         self.revision: i64 = FIRST_REVISION
         """Of the last change that ended."""
         self.compact_revision: i64 = NEVER_COMPACTED
@@ -49,6 +64,8 @@ class Store:
         self.deletes: i64 = 0
         self.author = ""
         """Who makes the changes that follow; empty for the cluster itself, and for nobody in particular."""
+        self.is_expiring = False
+        """The deletions that follow are those of an expired lease."""
         self._sub: i64 = 0
         """How many changes were made since `begin`."""
         self._time_ms: i64 = 0
@@ -81,13 +98,16 @@ class Store:
             raise error_by_number(errors.COMPACTED.number)
         return revision
 
-    def pairs_at(self, found: Sequence[tuple[KeyRecord, int]]) -> list[bytes]:
-        """Load what `KeyIndex.mains_at` found: newest pairs from memory, those that were replaced lately from
-        the changes that did it, and all others from their rows."""
+    def pairs_at(self, found: Sequence[tuple[KeyRecord, int]], with_values: bool) -> list[bytes]:
+        """The pairs that `KeyIndex.mains_at` found, whole or as references: newest pairs from the index,
+        those that were replaced lately from the changes that did it, and all others from their rows. No
+        value is read unless the caller will need it, `with_values`."""
         result: list[bytes] = []
         points: list[Point] = []
         positions: list[int] = []
         for record, main in found:
+            if len(result) % EVERY == 0:
+                yield_gil()
             if record.mod_revision == main:
                 result.append(record.key_value)
                 continue
@@ -97,20 +117,106 @@ class Store:
                 points.append(Point(record.key, main))
             result.append(replaced)
         if points:
-            for position, point, row in zip(positions, points, self._rows(points), strict=True):
-                assert (row.key, row.main) == point, f"row {row.key!r}@{row.main} for point {point}"
-                result[position] = record_of(row).key_value
+            with_values = with_values and (self.inline_bytes == WHOLE or len(points) <= FEW_ROWS)
+            for position, pair in zip(positions, self._read(points, with_values), strict=True):
+                result[position] = pair
         return result
 
-    def _rows(self, points: list[Point]) -> list[RevisionRow]:
-        """With at most one call of the reader."""
+    def _read(self, points: list[Point], with_values: bool) -> list[bytes]:
+        """The pairs of rows that the index says exist, with at most one call of the reader."""
         stored = [point for point in points if point.main <= self._taken_revision]
-        rows = self.reader.rows(stored) if stored else []
+        found: list[bytes] = []
+        try:
+            if stored and with_values:
+                found = [record_of(row).key_value for row in self.reader.rows(stored)]
+            elif stored:
+                found = self.reader.references(stored)
+        except EtcdError as error:  # must not become a response: other members have the row
+            raise missing_rows(stored) from error
         if len(stored) == len(points):
-            return rows
-        found = self._pending.so_far().find(points)
-        found.update(zip(stored, rows, strict=True))
-        return [found[point] for point in points]
+            return found
+        by_point = dict(zip(stored, found, strict=True))
+        for point, row in self._pending_rows(points).items():
+            by_point[point] = record_of(row).key_value if with_values else reference_of(row)
+        return [by_point[point] for point in points]
+
+    def _pending_rows(self, points: list[Point]) -> dict[Point, RevisionRow]:
+        pending = [point for point in points if point.main > self._taken_revision]
+        return self._pending.so_far().find(pending) if pending else {}
+
+    def in_memory(self, found: list[bytes]) -> list[bytes]:
+        """These pairs, each made whole if that needs no call of the reader. Any row that is still missing
+        afterwards has been handed to the tables."""
+        result = found.copy()
+        missing: list[int] = []
+        for place in range(len(found)):
+            if not found[place] or not pairs.is_reference(found[place]):
+                continue
+            key, main = pairs.key(found[place]), pairs.mod_revision(found[place])
+            replaced_in = self.index.replaced_in(key, main)
+            pair = self._recent.replaced(key, replaced_in) if replaced_in else self.index.pair(key)
+            if pair and pairs.mod_revision(pair) == main and not pairs.is_reference(pair):
+                result[place] = pair
+            elif main > self._taken_revision:
+                missing.append(place)
+        if missing:
+            points = [point_of(found[place]) for place in missing]
+            rows = self._pending_rows(points)
+            for place, point in zip(missing, points, strict=True):
+                result[place] = record_of(rows[point]).key_value
+        return result
+
+    def whole(self, found: list[bytes]) -> list[bytes]:
+        """These pairs with their values, which are read if necessary."""
+        for pair in found:
+            if pairs.is_reference(pair):
+                break
+        else:
+            return found
+        result = self.in_memory(found)
+        places = [place for place in range(len(result)) if pairs.is_reference(result[place])]
+        read = self._read([point_of(result[place]) for place in places], True)
+        for place, pair in zip(places, read, strict=True):
+            result[place] = checked(result[place], pair)
+        return result
+
+    def value(self, pair: bytes) -> bytes:
+        """The value of a pair, which is read if necessary."""
+        return pairs.value(self.whole([pair])[0] if pairs.is_reference(pair) else pair)
+
+    def for_response(self, found: list[bytes]) -> list[bytes]:
+        """These pairs as a response holds them: see `inline_bytes`. The response goes through `marked`."""
+        if self.inline_bytes == WHOLE:
+            return self.whole(found)
+        result: list[bytes] = []
+        for pair in found:
+            result.append(self.one_for_response(pair))
+            if len(result) % EVERY == 0:
+                yield_gil()
+        return result
+
+    def one_for_response(self, pair: bytes) -> bytes:
+        """As `for_response`."""
+        held = pairs.held_bytes(pair)
+        if self.inline_bytes == WHOLE:
+            return self.whole([pair])[0] if held < 0 else pair
+        if 0 <= held <= self.inline_bytes:
+            self.inline_bytes -= held
+            return pair
+        self.has_references = True
+        return pairs.reference(pair)
+
+    def marked(self, kind: i64, body: bytes) -> bytes:
+        """A finished response body, marked if it holds references (see `references`)."""
+        if not self.has_references:
+            return body
+        self.has_references = False
+        return references.mark(kind, body)
+
+    def is_readable(self, point: Point) -> bool:
+        """Whether a read at some revision can still return this row."""
+        found = self.index.mains_at(point.key, b"", max(point.main, self.compact_revision))
+        return len(found) > 0 and found[0][1] == point.main
 
     def previous_point(self, point: Point) -> Point | None:
         """What the key held at the revision before this change of it; None if nothing, or if that
@@ -165,8 +271,9 @@ class Store:
         main = self.revision + 1
         self.deletes += 1
         ended = self.index.delete(key, range_end, main)
+        author = EXPIRY_AUTHOR if self.is_expiring else self.author
         for name, previous in ended:
-            self._pending.add(main, self._sub, name, b"", 0, 0, 0, self._time_ms, self.author)
+            self._pending.add(main, self._sub, name, b"", 0, 0, 0, self._time_ms, author)
             self._changed(main, self._sub, name, b"", previous)
             self._sub += 1
             if self._sub % EVERY == 0:
@@ -175,10 +282,11 @@ class Store:
 
     def _changed(self, main: i64, sub: i64, key: bytes, pair: bytes, previous: bytes) -> None:
         self._changes.add(main, sub, self._time_ms, key, pair, previous, self.author)
+        self.cache.changed(key, previous, pair)
         if len(self.used):
             for prefix in self.used:
                 if key.startswith(prefix):
-                    self.used[prefix] += len(pair) - len(previous)
+                    self.used[prefix] += len(pair) - pairs.size(previous)
 
     def end(self) -> None:
         """Close the change; the revision moves if there was one."""
@@ -191,6 +299,7 @@ class Store:
         changes = self._changes.take()
         if len(changes):
             self._recent.append(changes)
+        self.cache.evict()
         return changes
 
     def compact(self, revision: int) -> None:
@@ -226,8 +335,40 @@ class Store:
         assert self.revision == FIRST_REVISION, f"restore into a store at revision {self.revision}"
         self.revision = self._taken_revision = revision
         self.compact_revision = compact_revision
-        self.index.restore(rows)
+        self.index.restore(self._cached(rows))
         self.index.trim(compact_revision)
+        self.cache.evict()
+
+    def _cached(self, batches: Iterable[LoadedRows]) -> Iterator[LoadedRows]:
+        for rows in batches:
+            keys, found = rows.keys, rows.pairs
+            for place in range(len(keys)):
+                if len(found[place]) > len(SUPERSEDED):
+                    self.cache.changed(keys[place], b"", found[place])
+            yield rows
+
+
+def point_of(pair: bytes) -> Point:
+    """The row of a pair."""
+    return Point(pairs.key(pair), pairs.mod_revision(pair))
+
+
+def checked(reference: bytes, pair: bytes) -> bytes:
+    """The pair that was read for a reference. Raises StorageCorruptError if it is another one."""
+    if pairs.reference(pair) != reference:
+        raise StorageCorruptError(
+            f"the stored revision {pairs.mod_revision(reference)} differs from the key index: "
+            "rebuild this member from its peers"
+        )
+    return pair
+
+
+def missing_rows(points: list[Point]) -> StorageCorruptError:
+    """The error for rows that must exist, of which the tables lack at least one."""
+    mains = [point.main for point in points]
+    return StorageCorruptError(
+        f"the tables lack a row of revisions {min(mains)} to {max(mains)}: rebuild this member from its peers"
+    )
 
 
 def _life(previous: bytes, main: i64) -> tuple[i64, i64]:

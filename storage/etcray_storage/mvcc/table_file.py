@@ -11,12 +11,21 @@ from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import OperatingError
 from etcray_storage.limits import FLUSH_ROWS, MIB
 from etcray_storage.mvcc.generations import generation_path, wal_path
+from etcray_storage.mvcc.layout import (
+    SLOW_BYTES_MIN,
+    choose_compression,
+    complete_sizes,
+    compresses_all,
+    create_sizes,
+    has_sizes,
+    large_values_bytes,
+)
 from etcray_storage.syncing import sync_directory
 
 
 class TableFile:
-    """One generation, open. `writer` belongs to whoever holds the tables' write lock, `reader` to whoever
-    holds their read lock; every other job takes a cursor of its own."""
+    """One generation, open. `writer` belongs to whoever holds the tables' write lock, every
+    other job takes a cursor of its own."""
 
     def __init__(self, directory: Path, number: int, memory_limit_mib: int = MEMORY_LIMIT_MIB) -> None:
         self.number = number
@@ -26,7 +35,12 @@ class TableFile:
             self.path, memory_limit_mib, wal_mib=self.wal_bytes() // MIB, row_group_rows=FLUSH_ROWS
         )
         self.writer = self._root.cursor()
-        self.reader = self._root.cursor()
+        self.idle: list[Engine] = []
+        """Connections that short reads reuse; changed under the tables' read lock."""
+        self._large_bytes = self.wal_bytes()
+        """Of the rows since the last checkpoint (see `layout`). What a WAL from before holds is not known."""
+        choose_compression(self.writer, self._large_bytes)
+        self.compresses_all = compresses_all(self.writer)
         self.readers = 0
         """Reads under way on connections of their own; changed under the tables' read lock."""
         self.is_retired = False
@@ -50,6 +64,26 @@ class TableFile:
     def wal_bytes(self) -> int:
         return _bytes_of(wal_path(self.path))
 
+    def will_write(self, large_bytes: int) -> None:
+        """Choose the compression for the rows since the last checkpoint, and these."""
+        self._large_bytes += large_bytes
+        choose_compression(self.writer, self._large_bytes)
+
+    def complete_sizes(self) -> None:
+        """Bring a file that an earlier version wrote up to date: see `layout`."""
+        if not has_sizes(self.writer):
+            create_sizes(self.writer)
+            self.checkpoint()
+        complete_sizes(self.writer)
+
+    @property
+    def has_slow_values(self) -> bool:
+        """Many large values are compressed, so that reading one of them is slow."""
+        if not self.compresses_all:
+            return False
+        with self.cursor() as engine:
+            return large_values_bytes(engine) >= SLOW_BYTES_MIN
+
     def checkpoint(self) -> None:
         """Nobody writes meanwhile. After a StorageFullError the file is as it was, but `is_usable` may say
         that it has to be opened again."""
@@ -57,6 +91,7 @@ class TableFile:
         with self.cursor() as engine:
             engine.execute("CHECKPOINT")
             engine.settle_memory()
+        self._large_bytes = 0
         sync_directory(self.path.parent)
 
     def is_usable(self) -> bool:
@@ -82,7 +117,7 @@ class TableFile:
                 self.checkpoint()
         with suppress(OperatingError):
             self._root.execute("PRAGMA disable_checkpoint_on_shutdown")
-        for engine in (self.reader, self.writer, self._root):
+        for engine in (*self.idle, self.writer, self._root):
             engine.close()
 
 

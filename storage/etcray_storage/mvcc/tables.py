@@ -1,4 +1,4 @@
-"""The MVCC tables of one member on disk: flushed in bulk, read for old values, loaded at start.
+"""The MVCC tables of one member on disk: flushed in bulk, read for what memory lacks, loaded at start.
 
 Who calls what, and from which thread:
 
@@ -22,11 +22,11 @@ A row that is staged must be found at any moment. The story of the race, told on
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, closing
 from pathlib import Path
 from threading import Lock
-from typing import Final
+from typing import Final, TypeVar
 
 from etcray_storage import errors
 from etcray_storage.disk_space import check_free_space
@@ -34,6 +34,8 @@ from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import StorageCorruptError, StorageFatalError
 from etcray_storage.limits import KIB, MIB
 from etcray_storage.mvcc import schema, snapshot
+from etcray_storage.mvcc.cache import CACHE_BYTES
+from etcray_storage.mvcc.columns import CHUNK_ROWS
 from etcray_storage.mvcc.current_file import CurrentFile
 from etcray_storage.mvcc.events import EventRows, in_range, take_piece
 from etcray_storage.mvcc.export import export_parquet
@@ -48,13 +50,15 @@ from etcray_storage.mvcc.generations import (
     work_directory,
 )
 from etcray_storage.mvcc.install import commit_install
+from etcray_storage.mvcc.key_index import reference_of
 from etcray_storage.mvcc.kv_hash import KvHash, hash_revisions
-from etcray_storage.mvcc.loading import NewestValues, loaded_rows
+from etcray_storage.mvcc.loading import NewestValues, loaded_rows, newest_rows
+from etcray_storage.mvcc.lookup import read_references, read_rows
 from etcray_storage.mvcc.rewrite import Rewrite
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem
 from etcray_storage.mvcc.schema import Meta
-from etcray_storage.mvcc.space import NOTHING_UNREAD, Space
-from etcray_storage.mvcc.staged import first_of, insert_staged, rows_between
+from etcray_storage.mvcc.space import NOTHING_UNREAD, Space, quota_needs_compression
+from etcray_storage.mvcc.staged import first_of, insert_staged, large_bytes_of, rows_between
 from etcray_storage.mvcc.table_file import TableFile
 from etcray_storage.mvcc.verification import FindDifference, Verifier
 from etcray_storage.syncing import sync_directory
@@ -73,8 +77,8 @@ _EMPTY_BYTES: Final = 12 * KIB
 """What DuckDB needs for a file without rows."""
 EVENTS_BATCH_ROWS: Final = 64
 """Rows fetched at once: a piece may end after any of them."""
-_LOAD_BATCH_ROWS: Final = 2_048
-"""DuckDB's own unit: no more values are in memory at once."""
+
+T = TypeVar("T")
 
 
 class Tables:
@@ -99,6 +103,7 @@ class Tables:
                 f"{file.path} holds revision {newest}, its meta row says {self._meta.revision}: "
                 "rebuild this member from its peers"
             )
+        file.complete_sizes()
         self._space = Space(file.writer, self._meta)
         if self.size_bytes <= COUNTED_AT_OPEN_BYTES:
             self._space.count(file.writer)
@@ -182,14 +187,12 @@ class Tables:
         """For the owner, and for whoever holds one of the locks."""
         return self._current.file
 
-    def load(self) -> Iterator[LoadedRows]:
-        """Every revision on disk. Values are read apart: a look at the rows that have them lets DuckDB
-        decompress no others, and few at once."""
+    def load(self, cache_bytes: int = CACHE_BYTES) -> Iterator[LoadedRows]:
+        """Every revision on disk, with no more values than a cache of this size holds."""
         last = 0
         with self._file.cursor() as engine, self._file.cursor() as of_values:
-            query = schema.newest_rows(of_values, self.revision)
-            newest = NewestValues(of_values.stream(query, _LOAD_BATCH_ROWS))
-            for batch in engine.stream(schema.WITHOUT_VALUES, _LOAD_BATCH_ROWS):
+            newest = NewestValues(newest_rows(of_values, self.revision, cache_bytes))
+            for batch in engine.stream(schema.WITHOUT_VALUES, CHUNK_ROWS):
                 rows = loaded_rows(batch, newest)
                 if rows.mains and rows.mains[0] < last:
                     raise StorageCorruptError(
@@ -249,6 +252,7 @@ class Tables:
         newest = staged[-1]
         meta = Meta(*newest[:4], newest.membership)
         engine = self._file.writer
+        self._file.will_write(large_bytes_of(staged))
         with engine.transaction(size_bytes, self._file.wal_bytes()):
             insert_staged(engine, staged)
             for flush in staged:
@@ -269,29 +273,31 @@ class Tables:
         Raises COMPACTED for a missing one at or below the compact revision, which a reader outside
         of the state lock can meet; above it, StorageCorruptError: the key index knows what exists.
         """
-        found: dict[Point, RevisionRow] = {}
+        return self._find(points, lambda row: row, read_rows)
+
+    def references(self, points: list[Point]) -> list[bytes]:
+        """The same as references (see `pair`), without reading any value."""
+        return self._find(points, reference_of, read_references)
+
+    def _find(
+        self,
+        points: list[Point],
+        of_row: Callable[[RevisionRow], T],
+        read: Callable[[Engine, set[Point]], dict[Point, T]],
+    ) -> list[T]:
+        found: dict[Point, T] = {}
         for flush in self._staged:  # before the disk: see the story above
-            found |= flush.rows.find(points)
+            found.update((point, of_row(row)) for point, row in flush.rows.find(points).items())
         missing = set(points) - found.keys()
         if missing:
-            found.update(self._rows_on_disk(missing))
-        return [found[point] for point in points]
-
-    def _rows_on_disk(self, points: set[Point]) -> Iterable[tuple[Point, RevisionRow]]:
-        mains = sorted({main for _, main in points})
-        found: dict[Point, RevisionRow] = {}
-        # Only `main` is looked up in SQL: with the key in the join it costs 3 to 60 times as much.
-        for columns in self._current.query(schema.READ_POINTS, [mains]):
-            point = Point(columns[2], columns[0])
-            if point in points:
-                found[point] = RevisionRow._make(columns)
-        for _, main in sorted(points - found.keys()):
+            found |= self._current.read(lambda engine: read(engine, missing))
+        for _, main in sorted(missing - found.keys()):
             if main <= self.compact_revision:
                 raise errors.error_by_number(errors.COMPACTED.number)
             raise StorageCorruptError(
                 f"revision {main} is not in {self.name}: rebuild this member from its peers"
             )
-        return found.items()
+        return [found[point] for point in points]
 
     def events(
         self, key: bytes, range_end: bytes, first: int, last: int, *, revisions_max: int, bytes_max: int
@@ -360,33 +366,47 @@ class Tables:
         with self._maintenance_lock, self._file.cursor() as engine:
             self._space.count(engine)
 
-    def maintain(self, force: bool = False, read_through: int = NOTHING_UNREAD, quota_bytes: int = 0) -> None:
+    def maintain(
+        self,
+        force: bool = False,
+        read_through: int = NOTHING_UNREAD,
+        quota_bytes: int = 0,
+        pinned: int = NOTHING_UNREAD,
+    ) -> None:
         """Checkpoint, or give space back to the disk, if either is worth its work; `force` gives back
         what there is at once. What follows revision `read_through` stays, although it was compacted, for
-        whoever copies all revisions (see `space`).
+        whoever copies all revisions (see `space`). What a read at revision `pinned` returns always stays.
 
         Writes wait for a checkpoint (about 4 ms a MiB of WAL) and for the end of a rewrite; reads only
         for the instant in which the file changes. On StorageFullError the old file stays in use.
         """
+        if self._file.compresses_all:
+            self.count_space()
         with self._maintenance_lock:
-            read_through = max(read_through, self._complete_from)
+            compress_all = self._file.compresses_all and quota_needs_compression(
+                self.live_bytes, self.size_bytes - self._file.wal_bytes(), quota_bytes
+            )
+            force = force or (self._file.has_slow_values and not compress_all)
+            read_through = max(min(read_through, pinned), self._complete_from)
             with self._file.cursor() as engine:
                 compact_revision = self._space.rewrite_at(
                     engine, self.size_bytes, read_through, quota_bytes, force
                 )
-            if compact_revision is not None:
-                self._rewrite(compact_revision, force)
+            if compact_revision is not None and compact_revision <= max(pinned, self._complete_from):
+                self._rewrite(compact_revision, force, compress_all)
             elif self._file.wal_bytes() >= TABLES_WAL_BYTES:
                 with self._write_lock:
                     self._current.checkpoint()
 
-    def _rewrite(self, compact_revision: int, force: bool) -> None:
+    def _rewrite(self, compact_revision: int, force: bool, compress_all: bool) -> None:
         old = self._file
         with old.cursor() as source:
             size_bytes = old.size_bytes() - old.wal_bytes()
+            if old.compresses_all and not compress_all:
+                size_bytes = max(size_bytes, self.live_bytes)
             left = 1.0 - self._space.garbage_share(source, compact_revision)
             check_free_space(self._directory, int(left * size_bytes))
-            rewrite = Rewrite(self._directory, source, compact_revision)
+            rewrite = Rewrite(self._directory, source, compact_revision, compress_all)
             try:
                 rewrite.copy()
                 with self._write_lock:
