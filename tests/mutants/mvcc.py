@@ -190,7 +190,7 @@ MUTANTS = (
         "M7",
         (
             Edit(
-                "range.select",
+                "range.fetch_limit",
                 " and not ordered else None",
                 " else None",
             ),

@@ -218,13 +218,13 @@ class Applier:
                 loaded.load(needed, self.values)
         return answers
 
-    def select(self, kind: int, request: bytes) -> Selection | None:
+    def select(self, kind: int, request: bytes, with_count: bool = True) -> Selection | None:
         """As `StateMachine.select`; rows are loaded as by `read`."""
         loaded = FetchedRows(0)
         while True:
             try:
                 with self.state:
-                    return self.machine.select(kind, request, loaded)
+                    return self.machine.select(kind, request, loaded, with_count)
             except RowsNeededError as needed:
                 loaded.load(needed, self.values)
 

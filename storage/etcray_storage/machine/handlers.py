@@ -258,7 +258,7 @@ class Handlers:
             return errors.MALFORMED_REQUEST.number, b""
         return self._answer_as(by, self._reads, by.kind, by.request)
 
-    def select(self, kind: int, data: bytes) -> Selection | None:
+    def select(self, kind: int, data: bytes, with_count: bool) -> Selection | None:
         """The pairs of a read of kind RANGE. None for any other read, and for one that `read` refuses."""
         by = _decode_by_user(data) if kind == ReadKind.AS_USER else None
         if (kind if by is None else by.kind) != ReadKind.RANGE:
@@ -269,7 +269,7 @@ class Handlers:
             if self._auth.is_enabled:
                 self._access.range(request)
             validate.check_range(request)
-            selection = select(self._store, request)
+            selection = select(self._store, request, with_count)
         except (DecodeError, EtcdError):
             return None
         finally:

@@ -311,12 +311,12 @@ class StateMachine:
             self._store.has_references = False
         return Answer(0 if kind == ReadKind.MEMBER_LIST else self.revision, number, body)
 
-    def select(self, kind: int, request: bytes, reader: ValueReader) -> Selection | None:
+    def select(self, kind: int, request: bytes, reader: ValueReader, with_count: bool) -> Selection | None:
         """The first half of a read of a range, for a caller that serializes the response itself. None for
         any other read, and for one that fails: `read` answers those."""
         own = self._begin_read(reader, 0)
         try:
-            return self._handlers.select(kind, request)
+            return self._handlers.select(kind, request, with_count)
         finally:
             self._store.reader = own
 

@@ -55,16 +55,11 @@ def execute_range(store: Store, request: RangeRequest) -> bytes:
     )
 
 
-def select(store: Store, request: RangeRequest) -> Selection:
+def select(store: Store, request: RangeRequest, with_count: bool = True) -> Selection:
     """The part of `execute_range` that needs the store. It copies no pair, and reads values only to sort by
-    them or if it needs a few old rows anyway."""
+    them or if it needs a few old rows anyway. Without `with_count`, keys beyond the limit are not counted."""
     revision = store.resolve_revision(request.revision)
-    ordered = request.sort_order != RangeRequest.NONE and not (
-        request.sort_order == RangeRequest.ASCEND and request.sort_target == RangeRequest.KEY
-    )
-    limit = _limit(request)
-    fetch = limit + 1 if limit is not None and not _is_filtered(request) and not ordered else None
-    found, count = _fetch(store, request, revision, fetch)
+    found, count = _fetch(store, request, revision, fetch_limit(request), with_count)
     if request.count_only:
         found = []
     elif request.sort_target == RangeRequest.VALUE:
@@ -89,6 +84,15 @@ def arrange(selection: Selection) -> tuple[list[bytes], bool]:
     return found, more
 
 
+def fetch_limit(request: RangeRequest) -> int | None:
+    """How many of the range's first pairs decide the response; None for all."""
+    ordered = request.sort_order != RangeRequest.NONE and not (
+        request.sort_order == RangeRequest.ASCEND and request.sort_target == RangeRequest.KEY
+    )
+    limit = _limit(request)
+    return limit + 1 if limit is not None and not _is_filtered(request) and not ordered else None
+
+
 def _limit(request: RangeRequest) -> int | None:
     return request.limit if 0 < request.limit < _INT64_MAX else None
 
@@ -102,7 +106,9 @@ def _is_filtered(request: RangeRequest) -> bool:
     )
 
 
-def _fetch(store: Store, request: RangeRequest, revision: int, fetch: int | None) -> tuple[list[bytes], int]:
+def _fetch(
+    store: Store, request: RangeRequest, revision: int, fetch: int | None, with_count: bool
+) -> tuple[list[bytes], int]:
     """The range's pairs at `revision`, at most `fetch` of them, and how many there are in all."""
     key, range_end = request.key, request.range_end
     if revision != store.visible_revision:
@@ -110,7 +116,7 @@ def _fetch(store: Store, request: RangeRequest, revision: int, fetch: int | None
             return [], store.index.count_at(key, range_end, revision)
         found = store.index.mains_at(key, range_end, revision, fetch)
         count = len(found)
-        if range_end and count == fetch:
+        if range_end and count == fetch and with_count:
             count = store.index.count_at(key, range_end, revision)
         return ([] if request.count_only else store.pairs_at(found, not request.keys_only)), count
     if not range_end:
@@ -119,7 +125,7 @@ def _fetch(store: Store, request: RangeRequest, revision: int, fetch: int | None
     if request.count_only:
         return [], store.index.count(key, range_end)
     newest = store.index.pairs(key, range_end, fetch)
-    if fetch is None or len(newest) < fetch:
+    if fetch is None or len(newest) < fetch or not with_count:
         return newest, len(newest)
     return newest, store.index.count(key, range_end)
 
