@@ -103,6 +103,8 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One `CommandKind` a command."""
     requests: list[bytes]
     """etcd's own request messages, one a command, validated by the gateway."""
+    takes_pieces: bool = False
+    """The gateway can fetch large answers in pieces. The state machine ignores it."""
 
 
 class Payload(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -155,7 +155,7 @@ MUTANTS = (
     Mutant(
         "linearizable reads go to any member",
         "R12",
-        (Edit("Reads.call_of", "            self._linearizable, bytes(", "            False, bytes("),),
+        (Edit("Reads.call_of", "(self._linearizable, bytes(", "(False, bytes("),),
         (_READS + "linearizable_reads_follow_the_leader",),
     ),
     Mutant(

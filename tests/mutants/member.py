@@ -123,8 +123,8 @@ MUTANTS = (
         (
             Edit(
                 "Calls.read",
-                "        if request.linearizable:\n            try:\n",
-                "        if False:\n            try:\n",
+                "            if request.linearizable:\n                try:\n",
+                "            if False:\n                try:\n",
             ),
         ),
         ("tests/member/test_member.py::test_a_deposed_leader_answers_no_linearizable_read",),
@@ -272,7 +272,7 @@ MUTANTS = (
                 "        return True\n",
             ),
             Edit(
-                "Calls.keep_alive",
+                "Calls._keep_alive",
                 "            return self._keep_alive_reply(e.leader)\n        yield",
                 "            return self._keep_alive_reply(e.leader, 1, [60 for _ in request.leases])\n"
                 "        yield",

@@ -178,5 +178,6 @@ class Gateway:
 
     def _heard(self, status: api.MemberStatus | None) -> None:
         if status is not None and not self.is_dead:
+            self.delivery.working(self._world.now, status.member, status.working_on)
             self.delivery.heard(status.member, status.leader, status.term)
             self._schedule()

@@ -37,7 +37,8 @@ Modules (placing members is the supervisor's job, and authenticating callers the
 - Consensus: `driver` performs the core's effects; `peers`, `peer_links` and `exchange` carry
   messages, and `fence` drops stale ones. `reconfiguration` checks membership changes, `snapshots` catches up
   a lagging member, and `applier` applies entries.
-- Requests: `calls` serves proposals and reads, `values` reads uncached values. `lessor` and `leases` expire
+- Requests: `calls` serves proposals and reads, and `values` reads uncached values. `answers` bounds a reply,
+  `held_answers` keeps large ones, and `range_reader` reads a range in slices. `lessor` and `leases` expire
   leases, `renewals` authorizes keep-alives, `token_table` tracks auth tokens in use. `event_ring`, `history`
   and `watching` feed watchers, `row_feed` the history actor, `log_reads` serves `raft_log()`, and `backups`
   writes etcd snapshots.

@@ -1,7 +1,8 @@
 # etcray: compiled
-"""What a member answers gateways, up to the point where it has to wait.
+"""The calls of gateways: proposals, reads, lease renewals and leadership transfers.
 
-Each call is a generator, which yields what it waits for: see `waiters`.
+Each call is a generator, which yields what it waits for: see `waiters`. While it runs, its id is in
+`Calls.working`, which the member's status reports.
 
 How a change of members is proposed, and why in this order:
 
@@ -22,6 +23,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from etcray.member import cluster_version
+from etcray.member.answers import Answers, Columns
 from etcray.member.applier import Applier, BatchId
 from etcray.member.driver import Driver
 from etcray.member.leases import LeaseKeeper, Renewed
@@ -31,13 +33,17 @@ from etcray.member.token_table import TokenTable
 from etcray.protocol.member import (
     SLOW_CALL_SECONDS,
     KeepAliveReply,
+    KeepAliveRequest,
     Outcome,
+    PieceReply,
     ProposeReply,
     ReadReply,
     ReadRequest,
     Stages,
     TransferReply,
+    call_of_batch,
     decode_keep_alive_request,
+    decode_piece_request,
     decode_read_request,
     decode_transfer_request,
 )
@@ -57,7 +63,6 @@ from etcray_storage.commands import (
     inner_kinds,
     is_reconfiguration,
 )
-from etcray_storage.mvcc.rows import ValueReader
 from etcray_storage.types import NOBODY, EntryKind, MemberId
 
 TRANSFER_BEFORE_STOP_SECONDS: Final = 1.0
@@ -75,7 +80,6 @@ BRIEF_READS_MAX: Final = 512
 """So many keys are read by whoever is at hand. More, and everything but single keys, is worth a thread."""
 
 
-_KEY: Final = bytes([ReadKind.KEY])
 _KEYS: Final = bytes([ReadKind.KEY, ReadKind.KEY_AS_USER])
 _MAY: Final = bytes([ReadKind.MAY])
 
@@ -97,7 +101,6 @@ class Calls:
         applier: Applier,
         driver: Driver,
         leases: LeaseKeeper,
-        tables: Callable[[], ValueReader],
         clock: Callable[[], float],
         time_ms: Callable[[], int],
         election_seconds: float,
@@ -106,11 +109,14 @@ class Calls:
         self._applier = applier
         self._driver = driver
         self._leases = leases
-        self._tables = tables
         self._clock = clock
         self._time_ms = time_ms
         self._election_seconds = election_seconds
         self._tokens = TokenTable()
+        self._answers = Answers(applier)
+        self.held = self._answers.held
+        self.working: set[int] = set()
+        """See `MemberStatus.working_on`. Single operations on a set are atomic."""
         self.failed_proposals = 0
         """Those that were refused for their number, and those that lost their leader."""
 
@@ -123,17 +129,26 @@ class Calls:
         Raises msgspec.DecodeError for bytes that are no batch; nothing has entered the log then.
         """
         batch = decode_batch(encoded_batch)
-        batch_id = (batch.session, batch.sequence)
-        refused = cluster_version.too_new(batch, self._applier.machine.cluster_version)
-        if refused:
-            return (yield from self._propose_without(batch, refused, settles))
-        if len(batch.kinds) == 1 and is_reconfiguration(batch):
-            refusal = yield from self._examine(batch)
-            if refusal is not None:
-                return refusal
-            return (yield from self._propose(batch_id, encoded_batch, EntryKind.MEMBERSHIP, False))
-        del batch  # while its requests are in the processor's cache
-        return (yield from self._propose(batch_id, encoded_batch, EntryKind.COMMANDS, settles))
+        batch_id, takes_pieces = (batch.session, batch.sequence), batch.takes_pieces
+        call = call_of_batch(batch.session, batch.sequence)
+        self.working.add(call)
+        try:
+            refused = cluster_version.too_new(batch, self._applier.machine.cluster_version)
+            if refused:
+                return (yield from self._propose_without(batch, refused, settles))
+            if len(batch.kinds) == 1 and is_reconfiguration(batch):
+                refusal = yield from self._examine(batch)
+                if refusal is not None:
+                    return refusal
+                return (yield from self._propose(batch_id, encoded_batch, EntryKind.MEMBERSHIP, False))
+            if (yield from self._applier.values.fetch_ahead(batch)):
+                settles = False
+            del batch  # while its requests are in the processor's cache
+            return (
+                yield from self._propose(batch_id, encoded_batch, EntryKind.COMMANDS, settles, takes_pieces)
+            )
+        finally:
+            self.working.discard(call)
 
     def _propose_without(self, batch: Batch, refused: list[int], settles: bool) -> Steps[ProposeReply]:
         """Commands that not every member knows never enter the log."""
@@ -145,7 +160,12 @@ class Calls:
         return self._propose_reply(reply.outcome, answer=cluster_version.refusing(reply.answer, refused))
 
     def _propose(
-        self, batch_id: BatchId, encoded_batch: bytes, kind: EntryKind, settles: bool
+        self,
+        batch_id: BatchId,
+        encoded_batch: bytes,
+        kind: EntryKind,
+        settles: bool,
+        takes_pieces: bool = False,
     ) -> Steps[ProposeReply]:
         begun = time.monotonic()
         waiter = self._applier.expect(batch_id)
@@ -170,7 +190,14 @@ class Calls:
         if now - begun > SLOW_CALL_SECONDS:
             committed = max(logged, waiter.committed_at)
             stages = {"log": logged - begun, "sync": committed - logged, "apply": now - committed}
-        return self._propose_reply(Outcome.ANSWERED, answer=waiter.value, stages=stages)
+        answer = waiter.value
+        if not any(answer.bodies):
+            return self._propose_reply(Outcome.ANSWERED, answer=answer, stages=stages)
+        columns = yield from self._answers.of_commands(answer, takes_pieces)
+        answer = BatchAnswer(
+            answer.session, answer.sequence, columns.revisions, columns.errors, columns.bodies
+        )
+        return self._propose_reply(Outcome.ANSWERED, answer=answer, stages=stages, held=columns.held or None)
 
     def _examine(self, batch: Batch) -> Steps[ProposeReply | None]:
         """What is answered to a change of members instead of proposing it; None: propose it."""
@@ -211,10 +238,11 @@ class Calls:
         leader: MemberId | None = None,
         answer: BatchAnswer | None = None,
         stages: Stages | None = None,
+        held: dict[int, int] | None = None,
     ) -> ProposeReply:
         state = self._driver.soft_state
         known = state.leader if leader is None else leader
-        return ProposeReply(outcome, known, state.term, self._member, answer, stages)
+        return ProposeReply(outcome, known, state.term, self._member, answer, stages, held)
 
     # --- reads --------------------------------------------------------------------------------
 
@@ -223,54 +251,63 @@ class Calls:
         begun = time.monotonic()
         request = decode_read_request(encoded_request)
         is_brief = _is_brief(request)
-        if request.linearizable:
-            try:
-                waiter = self._driver.read_index()
-            except NotLeaderError as e:
-                return self._no_reads(e.leader)
-            yield Wait(waiter, ANSWER_TIMEOUT_SECONDS, is_brief_then=is_brief)
-            if waiter.value is None:
+        self.working.add(request.call)
+        try:
+            if request.linearizable:
+                try:
+                    waiter = self._driver.read_index()
+                except NotLeaderError as e:
+                    return self._no_reads(e.leader)
+                yield Wait(waiter, ANSWER_TIMEOUT_SECONDS, is_brief_then=is_brief)
+                if waiter.value is None:
+                    return self._no_reads(self._driver.soft_state.leader)
+            if self._applier.state.locked() if is_brief else not request.linearizable:
+                elsewhere = ReadWaiter()  # whoever is here now has other messages to look after
+                elsewhere.resolve(True)
+                yield Wait(elsewhere, ANSWER_TIMEOUT_SECONDS)
+            confirmed = time.monotonic()
+            columns = yield from self._answers.of_reads(request)
+            if request.linearizable and not self._fill_in_remaining(request, columns):
                 return self._no_reads(self._driver.soft_state.leader)
-        if self._applier.state.locked() if is_brief else not request.linearizable:
-            elsewhere = ReadWaiter()  # whoever is here now has other messages to look after
-            elsewhere.resolve(True)
-            yield Wait(elsewhere, ANSWER_TIMEOUT_SECONDS)
-        return self._answer_reads(request, begun)
+            return self._read_reply(columns, begun, confirmed)
+        finally:
+            self.working.discard(request.call)
 
-    def _answer_reads(self, request: ReadRequest, begun: float) -> ReadReply:
-        confirmed = time.monotonic()
-        if not request.kinds.strip(_KEY):
-            found = self._applier.read_keys(request.requests)
-            if found is not None:
-                revision, bodies = found
-                count = len(bodies)
-                return self._read_reply([revision] * count, [0] * count, bodies, begun, confirmed)
-        answers = self._applier.read(request.kinds, request.requests, self._tables())
-        kinds = inner_kinds(request.kinds, request.requests)
-        if request.linearizable and ReadKind.LEASE_TIME_TO_LIVE in kinds:
-            filled = self._leases.fill_in_remaining(kinds, answers)
-            if filled is None:
-                return self._no_reads(self._driver.soft_state.leader)
-            answers = filled
-        return self._read_reply(
-            [answer.revision for answer in answers],
-            [answer.error for answer in answers],
-            [answer.body for answer in answers],
-            begun,
-            confirmed,
-        )
+    def piece(self, encoded_request: bytes) -> PieceReply:
+        """A piece of a held answer. May wait for the disk."""
+        request = decode_piece_request(encoded_request)
+        self.working.add(request.number)
+        try:
+            return self.held.piece(request)
+        finally:
+            self.working.discard(request.number)
 
-    def _read_reply(
-        self, revisions: list[int], errors: list[int], bodies: list[bytes], begun: float, confirmed: float
-    ) -> ReadReply:
+    def _fill_in_remaining(self, request: ReadRequest, columns: Columns) -> bool:
+        """Put the leader's remaining seconds into answers about leases. False if it no longer leads."""
+        if not request.kinds.strip(_KEYS):
+            return True
+        kinds = inner_kinds(request.kinds, request.requests)[: len(columns.bodies)]
+        if ReadKind.LEASE_TIME_TO_LIVE not in kinds:
+            return True
+        answers = [
+            Answer(*one) for one in zip(columns.revisions, columns.errors, columns.bodies, strict=True)
+        ]
+        filled = self._leases.fill_in_remaining(kinds, answers)
+        if filled is not None:
+            columns.errors = [answer.error for answer in filled]
+            columns.bodies = [answer.body for answer in filled]
+        return filled is not None
+
+    def _read_reply(self, columns: Columns, begun: float, confirmed: float) -> ReadReply:
         now = time.monotonic()
         stages: Stages | None = None
         if now - begun > SLOW_CALL_SECONDS:
             stages = {"confirm": confirmed - begun, "read": now - confirmed}
         state = self._driver.soft_state
         return ReadReply(
-            Outcome.ANSWERED, state.leader, state.term, self._member, revisions, errors, bodies, stages
-        )
+            Outcome.ANSWERED, state.leader, state.term, self._member, columns.revisions, columns.errors,
+            columns.bodies, stages, columns.held or None,
+        )  # fmt: skip
 
     def _no_reads(self, leader: MemberId) -> ReadReply:
         return ReadReply(Outcome.NOT_LEADER, leader, self._driver.soft_state.term, self._member, [], [], [])
@@ -280,6 +317,13 @@ class Calls:
     def keep_alive(self, encoded_request: bytes) -> Steps[KeepAliveReply]:
         """Renew leases, once a majority has confirmed that this member leads. Auth tokens need no leader."""
         request = decode_keep_alive_request(encoded_request)
+        self.working.add(request.call)
+        try:
+            return (yield from self._keep_alive(request))
+        finally:
+            self.working.discard(request.call)
+
+    def _keep_alive(self, request: KeepAliveRequest) -> Steps[KeepAliveReply]:
         if request.tokens:
             state = self._driver.soft_state
             valid = self._tokens.exchange(request.tokens, time.monotonic())
@@ -299,7 +343,7 @@ class Calls:
         return self._keep_alive_reply(self._driver.soft_state.leader, renewed, errors if any(errors) else [])
 
     def _read_now(self, kinds: bytes, requests: Sequence[bytes]) -> list[Answer]:
-        return self._applier.read(kinds, requests, self._tables())
+        return self._applier.read(kinds, requests)
 
     def _keep_alive_reply(
         self, leader: MemberId, renewed: Renewed | None = None, errors: Sequence[int] = ()

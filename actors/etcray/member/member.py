@@ -188,6 +188,11 @@ class Member:
         with self._in_use() as opened:
             return (yield from opened.replica.calls.read(encoded_request))
 
+    def piece(self, encoded_request: bytes) -> api.PieceReply:
+        """Give a piece of a large answer; see `held_answers`."""
+        with self._in_use() as opened:
+            return opened.replica.calls.piece(encoded_request)
+
     def history(self, encoded_request: bytes) -> HistoryReply:
         """Read what changed in the past; see `history`."""
         with self._in_use() as opened:
@@ -225,7 +230,8 @@ class Member:
                 begun = time.monotonic()
                 try:
                     opened.flush()
-                    opened.tables.maintain(force=True, read_through=opened.read_by_history)
+                    quota, pinned = opened.cluster.upkeep.quota_bytes, opened.applier.values.pinned
+                    opened.tables.maintain(True, opened.read_by_history, quota, pinned)
                     opened.defragmentations.note(time.monotonic() - begun)
                     outcome = Outcome.ANSWERED
                 except StorageFullError as e:
@@ -252,9 +258,8 @@ class Member:
         if opened is None:
             return _closed_status(self)
         status = opened.status()
-        if self._server is not None:
-            return msgspec.structs.replace(status, stream=self._server.address)
-        return status
+        stream = None if self._server is None else self._server.address
+        return msgspec.structs.replace(status, stream=stream, working_on=tuple(opened.replica.calls.working))
 
 
 def _closed_status(member: Member) -> MemberStatus:
@@ -298,6 +303,7 @@ class Serving:
             Kind.BACKUP: _encoded(member.backup),
             Kind.HISTORY_ROWS: _encoded(member.history_rows),
             Kind.LOG_ENTRIES: _encoded(self._log_entries),
+            Kind.PIECE: _encoded(member.piece),
         }
         calls = opened.replica.calls
         self.waiting_calls: dict[int, Callable[[bytes], Steps[Any]]] = {

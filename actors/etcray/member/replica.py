@@ -161,7 +161,6 @@ class Replica:
             self.applier,
             self.driver,
             self.leases,
-            surroundings.tables,
             clock,
             surroundings.time_ms,
             config.election_s,
@@ -209,8 +208,9 @@ class Replica:
         self.driver.begin(self.peers)
 
     def look(self) -> None:
-        """What a leader does by itself. To be called often, by one thread."""
+        """Periodic work, most of it a leader's. To be called often, by one thread."""
         self.alarms.do_round()
+        self.calls.held.expire()
         machine = self.applier.machine
         self._limit_prefixes(machine)
         self._raise_version(machine)

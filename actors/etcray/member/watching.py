@@ -62,14 +62,16 @@ class WatchServer:
         state = self._driver.soft_state
         if answer is None or state.leader == NOBODY:
             return self._no_events(Outcome.NOT_LEADER)
+        columns = columns_of(answer.changes, poll.with_previous)
+        previous = yield from self._owner.applier.values.complete_pairs(columns.previous)
         return WatchEvents(
             Outcome.ANSWERED,
             self._member,
             state.term,
             answer.revision,
             answer.compact_revision,
-            answer.missed,
-            *columns_of(answer.changes, poll.with_previous),
+            answer.missed or previous is None,  # compacted away
+            *(NO_EVENTS if previous is None else columns._replace(previous=previous)),
             self._owner.applier.machine.auth_changes,
         )
 

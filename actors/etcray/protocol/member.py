@@ -46,6 +46,9 @@ class ProposeReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     answer: BatchAnswer | None
     stages: Stages | None = None
     """None if it was quick."""
+    held: dict[int, int] | None = None
+    """Bodies that are too large for this reply, and are empty in it: by position, the number under which
+    the member holds each for `PieceRequest`s. Only for a batch that `takes_pieces`."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -57,6 +60,10 @@ class ReadRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     kinds: bytes
     """One `commands.ReadKind` a request."""
     requests: list[bytes]
+    call: int = 0
+    """Identifies it in `MemberStatus.working_on`."""
+    takes_pieces: bool = False
+    """The reply may have `held` bodies, and may answer only the first requests, at least one."""
 
 
 class ReadReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -70,7 +77,44 @@ class ReadReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     errors: list[int]
     bodies: list[bytes]
     stages: Stages | None = None
-    """As in `ProposeReply`."""
+    """As in `ProposeReply`, and so is `held`."""
+    held: dict[int, int] | None = None
+
+
+def call_of_batch(session: int, sequence: int) -> int:
+    """Identifies a proposal in `MemberStatus.working_on`."""
+    return session ^ sequence
+
+
+PIECE_BYTES: Final = 2 * 1024 * 1024
+"""A larger body is held by its member, and fetched in pieces of this size, or of one larger value."""
+
+HELD_SECONDS: Final = 20.0
+"""A member drops a held body that no `PieceRequest` has named for this long."""
+
+
+class PieceRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Asks for a part of a held body. Asking twice is harmless."""
+
+    number: int = 0
+    """0: only `keep` and `drop`."""
+    offset: int = 0
+    """Below 0: only the size."""
+    keep: list[int] = []
+    """Held bodies that are still wanted,"""
+    drop: list[int] = []
+    """and those that are not."""
+
+
+class PieceReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """NOT_LEADER: the member does not hold this body any more. BUSY: it waits for memory."""
+
+    outcome: Outcome
+    size: int = -1
+    """Of the whole body. Below 0: the member has done a step towards knowing it; ask again."""
+    data: bytes = b""
+    revision: int = 0
+    """For the response header, if it is above that of the first reply: the range was read again."""
 
 
 class KeepAliveRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -81,6 +125,8 @@ class KeepAliveRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Who renews each of them. Empty: nobody said who."""
     tokens: dict[bytes, float] = {}
     """In place of leases, to any member: auth tokens by their ID, and how many seconds each stays valid."""
+    call: int = 0
+    """As in `ReadRequest`."""
 
 
 class KeepAliveReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -371,12 +417,16 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     supported_version: int = versions.FIRST
     disk_use: dict[str, int] = {}
     """Bytes on its disk by what takes them; empty while the disk has much free space. See `disk_use`."""
+    working_on: tuple[int, ...] = ()
+    """Calls of gateways that have arrived and are not answered yet; a gateway does not send these again."""
 
 
 encode = msgspec.msgpack.Encoder().encode
 decode_propose_reply = msgspec.msgpack.Decoder(ProposeReply).decode
 decode_read_request = msgspec.msgpack.Decoder(ReadRequest).decode
 decode_read_reply = msgspec.msgpack.Decoder(ReadReply).decode
+decode_piece_request = msgspec.msgpack.Decoder(PieceRequest).decode
+decode_piece_reply = msgspec.msgpack.Decoder(PieceReply).decode
 decode_keep_alive_request = msgspec.msgpack.Decoder(KeepAliveRequest).decode
 decode_keep_alive_reply = msgspec.msgpack.Decoder(KeepAliveReply).decode
 decode_watch_poll = msgspec.msgpack.Decoder(WatchPoll).decode

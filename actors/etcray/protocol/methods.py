@@ -33,4 +33,5 @@ class Kind(IntEnum):
     HISTORY_ROWS = 27
     BACKUP = 28
     LOG_ENTRIES = 29
+    PIECE = 30
     """The calls of a member, as `member.api` has them."""

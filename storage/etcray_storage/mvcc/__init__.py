@@ -12,7 +12,8 @@ Memory and disk
 - *Memory* (`key_index`, `store`, `range`) answers clients. For each key it holds the newest pair, serialized
   as a response needs it, and the numbers of its older revisions. A bounded `cache` decides which pairs
   include their value; the others are references to their rows (`pair`), which may also stand in for pairs in
-  a response until it is sent (`references`). `children` presents the keys as a tree.
+  a response until it is sent (`references`); `listing` cuts a large one into pieces. `children` presents the
+  keys as a tree.
 - *Disk* (`tables`, `schema`, `layout`) has a row with the value for each revision that is not compacted;
   `lookup` reads single ones. A member starts from it. Rows that wait to be written are `staged`;
   `table_file`, `current_file` and `generations` decide which file is current while a new one replaces it.

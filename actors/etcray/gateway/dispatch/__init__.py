@@ -7,6 +7,7 @@ chooses the member for a batch, and when to retry. All of these are pure: they t
 and return what to send.
 
 `dispatcher` is their asyncio shell: it sends over a link to each member (`etcray.transport`) and runs the
-timers. `slow_requests` logs where slow requests spent their time. `leader_guard` ends the streams of clients
-that require a leader while there is none.
+timers, and hands answers to `tickets`. `large_answers` fetches responses above 2 MiB in pieces, within a
+`budget` of memory. `slow_requests` logs where slow requests spent their time. `leader_guard` ends the streams
+of clients that require a leader while there is none.
 """

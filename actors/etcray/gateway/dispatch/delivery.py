@@ -14,7 +14,9 @@ applies a batch once. So the rules are simple:
 - NOT_LEADER, or a call that failed: the parcel goes to the leader that is known next;
 - no reply for `SILENCE_SECONDS`: the caller looks around with status polls (`should_probe`), and when
   another member leads in a higher term, the parcel goes there without waiting for the old call;
-- no reply for `RESEND_SECONDS` although the addressee leads: sent there again (the call may be lost).
+- a status names the calls that its member is working on. That counts as a sign of life for them, so a slow
+  call is never sent again;
+- no sign of life for `RESEND_SECONDS` although the addressee leads: the call is lost, and is sent again.
 
 A serializable read has a floor: the highest revision that the gateway had returned when the read left. An
 answer below it is dropped, and the read goes to the next member. Only when no member has reached the floor
@@ -34,11 +36,14 @@ from typing import Final, NamedTuple
 from etcray_storage.types import NOBODY, MemberId, Term
 
 REQUEST_SECONDS: Final = 7.0
-"""How long a request may take: etcd's 5 s plus twice its election timeout."""
+"""How long a write may take, and a read while no member works on reads: etcd's 5 s plus twice its election
+timeout."""
 SILENCE_SECONDS: Final = 0.25
 """A healthy round takes some milliseconds; after this much silence something is wrong or stuck."""
 PROBE_INTERVAL_SECONDS: Final = 0.05
 RESEND_SECONDS: Final = 2.0
+SENT_BYTES_PER_SECOND_MIN: Final = 2 * 1024 * 1024
+"""A large call gets as much more time to arrive as it needs at this rate."""
 BEHIND_SECONDS: Final = 0.25
 """A member on this host that was behind is not asked for so long: by then it has heard what is committed."""
 AWAY_SECONDS: Final = 5.0
@@ -47,6 +52,7 @@ CATCH_UP_SECONDS: Final = 2.0
 """How long reads wait for a member that has the gateway's highest revision: enough for an election."""
 PAUSE_SECONDS: Final = 0.02
 """Before a parcel goes again to a member that refused it: busy, or not the leader it was said to be."""
+NEVER: Final = -1e18
 
 
 class Lane(Enum):
@@ -69,10 +75,13 @@ class Send(NamedTuple):
 
 
 class _Parcel:
-    __slots__ = ("attempt", "data", "floor", "lane", "member", "not_before", "number", "sent_at")
+    __slots__ = (
+        "attempt", "call", "data", "floor", "lane", "member", "not_before", "number", "sent_at", "worked_at",
+    )  # fmt: skip
 
-    def __init__(self, number: int, lane: Lane, data: bytes, floor: int) -> None:
+    def __init__(self, number: int, lane: Lane, data: bytes, floor: int, call: int) -> None:
         self.number = number
+        self.call = call
         self.floor = floor
         self.lane = lane
         self.data = data
@@ -81,13 +90,21 @@ class _Parcel:
         """Where the newest attempt went; nobody while it waits to be sent."""
         self.attempt = 0
         self.sent_at = 0.0
+        self.worked_at = NEVER
+        """When a member last said that it is working on it."""
         self.not_before = 0.0
+
+    def silence(self, now: float) -> float:
+        """Seconds since the newest attempt left, or since its last sign of life."""
+        return now - max(self.sent_at, self.worked_at)
 
 
 class Delivery:
     """The parcels under way, and what is known about the leader."""
 
-    def __init__(self, members: Iterable[MemberId]) -> None:
+    def __init__(self, members: Iterable[MemberId], first_call: int = 0) -> None:
+        """`first_call`: random, so that the calls of two gateways have different ids."""
+        self._first_call = first_call
         self.request_seconds = REQUEST_SECONDS
         """After so long a request is answered with a timeout. More where elections take longer."""
         self._members: tuple[MemberId, ...] = tuple(sorted(members))
@@ -127,11 +144,15 @@ class Delivery:
 
     # --- parcels ----------------------------------------------------------------------------------
 
-    def add(self, lane: Lane, data: bytes) -> int:
-        """Returns its number."""
+    def next_call(self) -> int:
+        """An id for the parcel that is added next."""
+        return self._first_call + self.next_number
+
+    def add(self, lane: Lane, data: bytes, call: int = 0) -> int:
+        """Returns its number. `call`: its id in `MemberStatus.working_on`."""
         number = self.next_number
         self.next_number += 1
-        parcel = _Parcel(number, lane, data, self.highest_revision)
+        parcel = _Parcel(number, lane, data, self.highest_revision, call)
         self._parcels[number] = parcel
         self._waiting[number] = parcel
         return number
@@ -142,6 +163,10 @@ class Delivery:
     def sent_at(self, number: int) -> float:
         """When its newest attempt left."""
         return self._parcels[number].sent_at
+
+    def worked_at(self, number: int) -> float:
+        """When a member last said that it is working on it."""
+        return self._parcels[number].worked_at
 
     def remove(self, number: int) -> None:
         """The parcel is answered, or nobody waits for it any more. Late reports about it are ignored."""
@@ -239,6 +264,12 @@ class Delivery:
             self.highest_revision = revision
         return self.highest_revision
 
+    def working(self, now: float, member: MemberId, calls: Sequence[int]) -> None:
+        """A member's status says that it is working on these calls."""
+        for parcel in self._parcels.values():
+            if parcel.member == member and parcel.call in calls:
+                parcel.worked_at = now
+
     def unreachable(self, now: float, send: Send) -> None:
         """The call failed. Whether the member received it is unknown."""
         self._suspect(send.member)
@@ -311,15 +342,18 @@ class Delivery:
         if parcel.member == NOBODY:
             is_retried_read = parcel.lane is Lane.READ_SERIALIZABLE and parcel.attempt > 0
             return is_retried_read or self._addressee(parcel.lane) == NOBODY
-        return now - parcel.sent_at >= SILENCE_SECONDS
+        if parcel.lane is Lane.READ_SERIALIZABLE and parcel.worked_at < parcel.sent_at:
+            return parcel.silence(now) >= SILENCE_SECONDS / 3  # the status has to be back before `tick` acts
+        return parcel.silence(now) >= SILENCE_SECONDS
 
     def tick(self, now: float) -> None:
         """Time passed: give up on silent calls."""
         for parcel in self._parcels.values():
             if parcel.member == NOBODY:
                 continue
-            silence = now - parcel.sent_at
-            if parcel.lane is Lane.READ_SERIALIZABLE and silence >= SILENCE_SECONDS:
+            silence = parcel.silence(now) - len(parcel.data) // SENT_BYTES_PER_SECOND_MIN
+            patience = SILENCE_SECONDS if parcel.worked_at < parcel.sent_at else RESEND_SECONDS
+            if parcel.lane is Lane.READ_SERIALIZABLE and silence >= patience:
                 self._suspect(parcel.member)
                 if parcel.member == self._near:
                     self._leave_near(now, AWAY_SECONDS)

@@ -14,16 +14,17 @@ from __future__ import annotations
 
 import asyncio
 import random
+import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from typing import Any, Final, final
-
-from mypy_extensions import mypyc_attr
+from typing import Any, Final
 
 from etcray.gateway.dispatch.delivery import REQUEST_SECONDS, Delivery, Lane, Send
 from etcray.gateway.dispatch.keep_alives import KeepAlives
+from etcray.gateway.dispatch.large_answers import LargeAnswers
 from etcray.gateway.dispatch.proposals import Proposals, Reply, Settled
 from etcray.gateway.dispatch.reads import Reads
 from etcray.gateway.dispatch.slow_requests import Oldest, look
+from etcray.gateway.dispatch.tickets import FutureTicket, Ticket, is_over
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import DEFAULT_TIMING, Timing
@@ -42,43 +43,6 @@ LEADER_CONFIRMED_SECONDS = 1.0
 """For how long an answer of the leader proves that there is one. Not final, because tests shorten it."""
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
-class Ticket:
-    """Who waits for an answer. It is settled from within a callback of the loop, so its methods must neither
-    raise nor submit anything."""
-
-    __slots__ = ()
-
-    def is_over(self) -> bool:
-        """Nobody waits any more."""
-        raise NotImplementedError
-
-    def answered(self, reply: Reply) -> None:
-        raise NotImplementedError
-
-    def failed(self, error: EtcdError) -> None:
-        raise NotImplementedError
-
-
-@final
-class _FutureTicket(Ticket):
-    """For somebody in a task."""
-
-    __slots__ = ("_future",)
-
-    def __init__(self, future: asyncio.Future[Reply]) -> None:
-        self._future = future
-
-    def is_over(self) -> bool:
-        return self._future.done()
-
-    def answered(self, reply: Reply) -> None:
-        self._future.set_result(reply)
-
-    def failed(self, error: EtcdError) -> None:
-        self._future.set_exception(error)
-
-
 class Dispatcher:
     """Carries commands and reads of one gateway to the cluster and the answers back."""
 
@@ -94,7 +58,7 @@ class Dispatcher:
         """For all patience with the cluster."""
         self._links = dict(links)
         self.election_seconds = timing.election_seconds
-        self.delivery = Delivery(links)
+        self.delivery = Delivery(links, secrets.randbits(62))
         self.delivery.request_seconds = max(REQUEST_SECONDS, 5.0 + 2 * self.election_seconds)
         self.proposals = Proposals(self.delivery, rng, tuning)
         self.reads = {
@@ -109,6 +73,9 @@ class Dispatcher:
             *self.reads.values(),
             self.keep_alives,
         )
+        for source in self._sources:
+            source.is_over = is_over
+        self.large_answers = LargeAnswers(self)
         self._advance_scheduled = False
         self._turn_at = 0.0
         """When something was first submitted in this turn of the loop: the clock is not read for each."""
@@ -153,7 +120,7 @@ class Dispatcher:
     def propose(self, kind: CommandKind, request: bytes, by: By | None = None) -> asyncio.Future[Reply]:
         """As `submit`. The future fails with `EtcdError`."""
         future: asyncio.Future[Reply] = self._loop.create_future()
-        self.submit(kind, request, _FutureTicket(future), by)
+        self.submit(kind, request, FutureTicket(future), by)
         return future
 
     def read(
@@ -161,7 +128,7 @@ class Dispatcher:
     ) -> asyncio.Future[Reply]:
         """As `submit_read`. The future fails with `EtcdError`."""
         future: asyncio.Future[Reply] = self._loop.create_future()
-        self.submit_read(kind, request, _FutureTicket(future), by, serializable=serializable)
+        self.submit_read(kind, request, FutureTicket(future), by, serializable=serializable)
         return future
 
     def submit_keep_alive(self, lease: int, ticket: Ticket, by: By | None = None) -> None:
@@ -178,6 +145,10 @@ class Dispatcher:
         """To a member, for calls that are not about a batch."""
         return self._links.get(member)
 
+    def returned(self, revision: int) -> None:
+        """A client is told of this revision."""
+        self.delivery.returned(revision)
+
     @property
     def highest_revision(self) -> int:
         """The highest that this gateway has returned to any client. A new watch starts after it."""
@@ -190,7 +161,7 @@ class Dispatcher:
     @property
     def pending_count(self) -> int:
         """Requests that wait for the cluster."""
-        return sum(source.pending_count for source in self._sources)
+        return sum(source.pending_count for source in self._sources) + self.large_answers.count
 
     async def has_leader(self) -> bool:
         """Whether a leader is known, asking around when the newest proof is old."""
@@ -287,11 +258,12 @@ class Dispatcher:
             self._end(error)
         self._advance()
 
-    def start(self, work: Coroutine[Any, Any, None]) -> None:
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run this in the background. An exception in it ends the dispatcher."""
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._task_done)
+        return task
 
     def _task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
@@ -309,6 +281,7 @@ class Dispatcher:
             self.failed.set_exception(error)
         for source in self._sources:
             self._settle(source.tick(float("inf")))
+        self.large_answers.stop()
 
     def _perform(self, send: Send) -> None:
         """Make the call, and come back with its answer."""
@@ -357,11 +330,8 @@ class Dispatcher:
             assert reply.answer is not None, "ANSWERED without an answer"
             self._confirm_leader()
             self._watch_slow(send, self.proposals.oldest(send.parcel), reply.stages)
-            self._settle(
-                self.proposals.answered(
-                    self.clock(), send.parcel, reply.answer, reply.member, reply.leader, reply.term
-                )
-            )
+            about = (reply.member, reply.leader, reply.term, reply.held)
+            self._settle(self.proposals.answered(self.clock(), send.parcel, reply.answer, *about))
         else:
             self._not_answered(send, reply)
 
@@ -408,9 +378,11 @@ class Dispatcher:
             self.delivery.returned(one.revision)
             ticket: Ticket = one.ticket
             one.ticket = None  # it may keep the reply, and would keep itself
-            if ticket.is_over():
+            if one.held is not None:
+                self.large_answers.fetch(ticket, one, one.held)
+            elif ticket.is_over():
                 continue  # its client left
-            if one.error is None:
+            elif one.error is None:
                 ticket.answered(one)
             else:
                 ticket.failed(one.error)
@@ -440,6 +412,7 @@ class Dispatcher:
             status = api.decode_status(await self.clock.within(seconds, link.call(Kind.STATUS, b"")))
         except (MemberUnreachableError, TimeoutError):
             return None
+        self.delivery.working(self.clock(), member, status.working_on)
         self.delivery.heard(status.member, status.leader, status.term)
         if status.role == "leader":
             self._confirm_leader()

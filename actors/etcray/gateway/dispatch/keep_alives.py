@@ -54,10 +54,10 @@ class KeepAlives(Questions[_KeepAlive]):
         """Take a renewal. Raises `EtcdError` when too many wait already."""
         self.ask(_KeepAlive(lease, by, ticket, now + self._delivery.request_seconds))
 
-    def call_of(self, batch: list[_KeepAlive]) -> bytes:
+    def call_of(self, batch: list[_KeepAlive], call: int) -> bytes:
         leases = [keep_alive.lease for keep_alive in batch]
         by = [keep_alive.by for keep_alive in batch]
-        return api.encode(api.KeepAliveRequest(leases, by if any(by) else []))
+        return api.encode(api.KeepAliveRequest(leases, by if any(by) else [], {}, call))
 
     def answered(self, now: float, parcel: int, reply: api.KeepAliveReply) -> list[Settled]:
         """The leader answered; a second answer to the same parcel changes nothing."""

@@ -8,7 +8,8 @@ A batch, once encoded, never changes: `Delivery` may send it to several leaders,
 knows it by (session, sequence). Its commands wait for their answers here, each with a deadline. A
 command whose deadline passed is answered with a timeout, but its batch stays until it is answered
 itself, because only then may the state machine forget it (`Batch.acknowledged`). A change of members is
-alone in its batch: the leader puts it into an entry of its own kind.
+alone in its batch: the leader puts it into an entry of its own kind. A command whose client leaves while it
+waits for a batch is not sent.
 
 The session is opened with sequence 0 before the first batch. When the state machine has forgotten it
 (very many gateways came and went), a batch is refused as a whole. If it was sent once only, it certainly
@@ -19,17 +20,19 @@ applied: its commands get an error that says so, as a timeout does.
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from itertools import takewhile
-from typing import Any, final
+from typing import Any, NamedTuple, final
 
 from mypy_extensions import i64, mypyc_attr
 
-from etcray.gateway.dispatch.delivery import Delivery, Lane
+from etcray.gateway.dispatch.delivery import SILENCE_SECONDS, Delivery, Lane
 from etcray.gateway.dispatch.gathering import FURTHER_COMMANDS_MIN, Gathering
 from etcray.gateway.dispatch.slow_requests import Oldest
+from etcray.protocol.member import call_of_batch
 from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
 from etcray_storage import commands, limits
-from etcray_storage.commands import BatchAnswer, CommandKind
+from etcray_storage.commands import BatchAnswer, CommandKind, ReadKind
 from etcray_storage.errors import (
     REQUEST_TOO_MANY_REQUESTS,
     SESSION_EXPIRED,
@@ -53,11 +56,24 @@ class Reply:
         self.term = term
 
 
+class Held(NamedTuple):
+    """A body that stays at its member, to be fetched in pieces; and the read that it answers, if any."""
+
+    number: int
+    kind: ReadKind | None = None
+    request: bytes = b""
+    serializable: bool = False
+
+
+def is_never_over(ticket: Any) -> bool:
+    return False
+
+
 @final
 class Settled(Reply):
     """What one command or read came to: a reply, if there is no error."""
 
-    __slots__ = ("error", "ticket")
+    __slots__ = ("error", "held", "ticket")
 
     def __init__(
         self, ticket: Any, error: EtcdError | None, revision: int, body: bytes, member: MemberId, term: Term
@@ -66,6 +82,7 @@ class Settled(Reply):
         self.ticket = ticket
         """What the submitter gave to know it by."""
         self.error = error
+        self.held: Held | None = None
 
 
 @mypyc_attr(acyclic=True)
@@ -124,6 +141,10 @@ class Proposals:
         self._acknowledged = 0
         """Every batch of this session up to this sequence is answered."""
         self._answered_ahead: set[int] = set()
+        self._pending_bytes = 0
+        """Of those in `_pending`."""
+        self.is_over: Callable[[Any], bool] = is_never_over
+        """Whether the client of a ticket has left."""
         self.batch_count = 0
         self.command_count = 0
 
@@ -141,6 +162,7 @@ class Proposals:
         if self.pending_count >= limits.PROPOSALS_PENDING_MAX or waiting_bytes > limits.PENDING_BYTES_MAX:
             raise error_by_number(REQUEST_TOO_MANY_REQUESTS.number)
         self._waiting_bytes = waiting_bytes
+        self._pending_bytes += len(request)
         self._pending.append(_Command(kind, request, ticket, now + self._delivery.request_seconds))
 
     def advance(self, now: float) -> None:
@@ -151,7 +173,25 @@ class Proposals:
             self._open_session()
             return
         while self._pending and self._may_send(now):
-            self._send_batch(now)
+            if now - (self._pending[0].deadline - self._delivery.request_seconds) >= SILENCE_SECONDS:
+                self._drop_abandoned()
+            if self._pending:
+                self._send_batch(now)
+
+    def _drop_abandoned(self) -> None:
+        """Of the next batch, those whose clients have left: after an overload these are nearly all."""
+        wanted: list[_Command] = []
+        looked = 0
+        for command in self._pending:
+            looked += 1
+            if self.is_over(command.ticket):
+                self._waiting_bytes -= len(command.request)
+                self._pending_bytes -= len(command.request)
+            else:
+                wanted.append(command)
+                if len(wanted) >= self._tuning.gateway_batch_requests:
+                    break
+        self._pending[:looked] = wanted
 
     def _open_session(self) -> None:
         if self._opening is None:
@@ -159,11 +199,14 @@ class Proposals:
             self._next_sequence, self._acknowledged = 1, 0
             self._answered_ahead.clear()
             opening = commands.Batch(self._session, 0, 0, b"", [])
-            self._opening = self._delivery.add(Lane.PROPOSE, commands.encode_batch(opening))
+            call = call_of_batch(self._session, 0)
+            self._opening = self._delivery.add(Lane.PROPOSE, commands.encode_batch(opening), call)
 
     def _may_send(self, now: float) -> bool:
         if self._next_sequence - self._acknowledged >= limits.SESSION_ANSWERS_MAX:
             return False  # one batch is stuck; its session must not remember more than it can
+        if self._pending_bytes >= self._tuning.gateway_batch_bytes:  # a full batch gains nothing by waiting
+            return len(self._in_flight) < self._tuning.gateway_batches_in_flight
         return self.gathering.may_send(now, pending=len(self._pending), in_flight=len(self._in_flight))
 
     def _send_batch(self, now: float) -> None:
@@ -172,15 +215,16 @@ class Proposals:
         size: i64 = 0
         commands_max, bytes_max = self._tuning.gateway_batch_requests, self._tuning.gateway_batch_bytes
         for command in pending:
-            size += len(command.request)
             alone = command.kind in reconfigurations
-            if count and (alone or size > bytes_max or count >= commands_max):
+            if count and (alone or size + len(command.request) > bytes_max or count >= commands_max):
                 break
+            size += len(command.request)
             count += 1
             if alone:
                 break
         batch = pending[:count]
         del pending[:count]
+        self._pending_bytes -= size
         encoded = commands.encode_batch(
             commands.Batch(
                 self._session,
@@ -188,9 +232,10 @@ class Proposals:
                 self._acknowledged,
                 bytes([command.kind for command in batch]),
                 [command.request for command in batch],
+                True,
             )
         )
-        number = self._delivery.add(Lane.PROPOSE, encoded)
+        number = self._delivery.add(Lane.PROPOSE, encoded, call_of_batch(self._session, self._next_sequence))
         self._in_flight[number] = _InFlight(self._session, self._next_sequence, batch, now)
         self._next_sequence += 1
         self._unanswered += len(batch)
@@ -207,8 +252,9 @@ class Proposals:
         return Oldest(command.kind, command.request, submitted_at, flight.sent_at, len(flight.commands))
 
     def answered(
-        self, now: float, parcel: int, answer: BatchAnswer, member: MemberId, leader: MemberId, term: Term
-    ) -> list[Settled]:
+        self, now: float, parcel: int, answer: BatchAnswer, member: MemberId, leader: MemberId, term: Term,
+        held: dict[int, int] | None = None,
+    ) -> list[Settled]:  # fmt: skip
         """A batch was applied, or refused because its session is unknown. A second answer to the same
         parcel, from an older attempt, changes nothing."""
         if not self._delivery.is_open(parcel):
@@ -241,7 +287,12 @@ class Proposals:
                 return []
         else:
             self._acknowledge(flight)
-        return self._settle(flight, answer, member, term)
+        settled = self._settle(flight, answer, member, term)
+        if held is not None:
+            for at, number in held.items():
+                if at >= flight.expired:
+                    settled[at - flight.expired].held = Held(number)
+        return settled
 
     def _settle(self, flight: _InFlight, answer: BatchAnswer, member: MemberId, term: Term) -> list[Settled]:
         errors, revisions, bodies = answer.errors, answer.revisions, answer.bodies
@@ -268,11 +319,13 @@ class Proposals:
     def _requeue(self, flight: _InFlight) -> None:
         """Never applied: the commands go first into the next session's batches."""
         self._pending = flight.waiting + self._pending
+        self._pending_bytes += sum(len(command.request) for command in flight.waiting)
 
     def tick(self, now: float) -> list[Settled]:
         """The commands whose time is over."""
         expired = list(takewhile(lambda command: command.deadline <= now, self._pending))
         del self._pending[: len(expired)]
+        self._pending_bytes -= sum(len(command.request) for command in expired)
         for flight in self._in_flight.values():
             while flight.expired < len(flight.commands) and flight.commands[flight.expired].deadline <= now:
                 expired.append(flight.commands[flight.expired])

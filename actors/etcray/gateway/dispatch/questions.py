@@ -3,16 +3,20 @@
 
 Pure: `now` is given. A batch that is lost is simply sent again, to whoever `Delivery` finds. What gathers
 while batches are on their way leaves together, as with proposals.
+
+A request waits for as long as its client does, provided that members answer this sort of request or work on
+it. It times out only if they have not for `Delivery.request_seconds`, as when there is no leader.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from etcray.gateway.dispatch.delivery import Delivery, Lane
+from etcray.gateway.dispatch.delivery import NEVER, SILENCE_SECONDS, Delivery, Lane
 from etcray.gateway.dispatch.gathering import FURTHER_READS_MIN, Gathering
-from etcray.gateway.dispatch.proposals import Settled, timed_out
+from etcray.gateway.dispatch.proposals import Settled, is_never_over, timed_out
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, error_by_number
 from etcray_storage.limits import PENDING_BYTES_MAX
 
@@ -54,11 +58,15 @@ class Questions(Generic[Asked]):
         """By parcel number."""
         self._unanswered = 0
         self._waiting_bytes = 0
+        self._served_at = NEVER
+        """When a batch was last answered, or known to be worked on."""
+        self.is_over: Callable[[Any], bool] = is_never_over
+        """Whether the client of a ticket has left."""
         self.batch_count = 0
         self.count = 0
 
-    def call_of(self, batch: list[Asked]) -> bytes:
-        """The call with which a batch leaves."""
+    def call_of(self, batch: list[Asked], call: int) -> bytes:
+        """The call with which a batch leaves, and that has this id."""
         raise NotImplementedError
 
     @property
@@ -88,18 +96,42 @@ class Questions(Generic[Asked]):
         ):
             count = min(len(self._pending), self.gathering.batch_max)
             batch = [self._pending.popleft() for _ in range(count)]
-            self._in_flight[self._delivery.add(self._lane, self.call_of(batch))] = Flight(batch, now)
-            self._unanswered += count
+            first: Question = batch[0]
+            if now - (first.deadline - self._delivery.request_seconds) >= SILENCE_SECONDS:
+                batch = self._still_wanted(batch)
+                if not batch:
+                    continue
+            call = self._delivery.next_call()
+            parcel = self._delivery.add(self._lane, self.call_of(batch, call), call)
+            self._in_flight[parcel] = Flight(batch, now)
+            self._unanswered += len(batch)
             self.batch_count += 1
-            self.count += count
+            self.count += len(batch)
+
+    def _still_wanted(self, batch: list[Asked]) -> list[Asked]:
+        """Without those whose clients have left: after an overload these are nearly all."""
+        wanted: list[Asked] = []
+        for question in batch:
+            if self.is_over(question.ticket):
+                self._waiting_bytes -= question.size
+            else:
+                wanted.append(question)
+        return wanted
 
     def take(self, now: float, parcel: int, answers: int) -> list[Asked]:
-        """The batch that has these answers. None of it if it had some before."""
+        """The first requests of a batch, which have these answers; the others leave again. Nothing if the
+        batch was answered before."""
         flight = self._in_flight.pop(parcel, None)
         if flight is None:
             return []
         batch: list[Asked] = flight.batch
-        assert answers == len(batch), f"{answers} answers for {len(batch)} requests"
+        assert 0 < answers <= len(batch), f"{answers} answers for {len(batch)} requests"
+        self._served_at = now
+        if answers < len(batch):
+            self._pending.extendleft(reversed(batch[answers:]))
+            self._unanswered -= len(batch) - answers
+            self.count -= len(batch) - answers
+            batch = batch[:answers]
         self._let_go(batch)
         self.gathering.answered(
             now,
@@ -112,6 +144,10 @@ class Questions(Generic[Asked]):
 
     def tick(self, now: float) -> list[Settled]:
         """Those whose time is over. A batch all of which are over is given up."""
+        for parcel in self._in_flight:
+            self._served_at = max(self._served_at, self._delivery.worked_at(parcel))
+        if now - self._served_at < self._delivery.request_seconds:
+            return []
         expired: list[Asked] = []
         while self._pending and self._pending[0].deadline <= now:
             expired.append(self._pending.popleft())

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, Final, final
 
 from etcray.gateway.dispatch.delivery import Delivery, Lane
-from etcray.gateway.dispatch.proposals import Settled
+from etcray.gateway.dispatch.proposals import Held, Settled
 from etcray.gateway.dispatch.questions import Question, Questions
 from etcray.gateway.dispatch.slow_requests import Oldest
 from etcray.protocol import member as api
@@ -53,11 +53,10 @@ class Reads(Questions[_Read]):
         """Take a validated read. Raises `EtcdError` when too many wait already."""
         self.ask(_Read(kind, request, ticket, now + self._delivery.request_seconds))
 
-    def call_of(self, batch: list[_Read]) -> bytes:
+    def call_of(self, batch: list[_Read], call: int) -> bytes:
+        requests = [read.request for read in batch]
         return api.encode(
-            api.ReadRequest(
-                self._linearizable, bytes([read.kind for read in batch]), [read.request for read in batch]
-            )
+            api.ReadRequest(self._linearizable, bytes([read.kind for read in batch]), requests, call, True)
         )
 
     def oldest(self, parcel: int) -> Oldest | None:
@@ -83,4 +82,7 @@ class Reads(Questions[_Read]):
         for at, number in enumerate(reply.errors):
             error = error_by_number(number) if number else None
             settled.append(Settled(batch[at].ticket, error, revisions[at], bodies[at], member, term))
+        if reply.held is not None:
+            for at, number in reply.held.items():
+                settled[at].held = Held(number, batch[at].kind, batch[at].request, not self._linearizable)
         return settled

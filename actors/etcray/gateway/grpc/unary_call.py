@@ -5,6 +5,7 @@ A unary handler gets the request's bytes and returns the response's. A direct ha
 runs in no task: it starts the work and gives its answer to the call later, from a callback. The calls that
 come by the thousand are such ones, because a task with its coroutines and its future costs a third of all
 that a call costs here. It is told nothing when the client leaves, but its answer is dropped.
+A large answer is written in pieces, to a `MessageStream`.
 """
 
 from __future__ import annotations
@@ -16,16 +17,51 @@ from typing import final
 from mypy_extensions import trait
 
 from etcray.gateway.grpc.calls import Call, CallStream, Gate
-from etcray.gateway.grpc.framing import Decompressor, whole_message
+from etcray.gateway.grpc.framing import HEADERS, Decompressor, whole_message
 from etcray.gateway.grpc.tally import OK
 from etcray.gateway.http.http2 import Http2
+from etcray.gateway.http.http2_streams import GRPC_SUCCESS
 from etcray_storage.commands import By
 from etcray_storage.errors import Code, EtcdError
 
 
+@final
+class MessageStream:
+    """One response message, written in pieces; see `dispatch.tickets.AnswerStream`."""
+
+    __slots__ = ("_call", "_start")
+
+    def __init__(self, call: CallStream, start: bytes) -> None:
+        """`start`: of the message, in front of the pieces."""
+        self._call = call
+        self._start = start
+
+    def begin(self, size: int) -> None:
+        call = self._call
+        call.sent_bytes = size = size + len(self._start)
+        call.head_sent = True
+        call.send_head(HEADERS)
+        call.send_data(b"\0" + size.to_bytes(4, "big") + self._start)
+
+    def write(self, piece: bytes) -> None:
+        self._call.send_data(piece)
+
+    async def drained(self) -> None:
+        await self._call.drained()
+
+    def end(self) -> None:
+        self._call.ended()
+        self._call.count_end(OK)
+        self._call.send_trailers(GRPC_SUCCESS)
+
+    def abort(self) -> None:
+        self._call.reset()
+        self._call.finish()
+
+
 @trait
 class Responder:
-    """Where a direct handler's answer goes. It is given once, by one of the last two methods, or never when
+    """Where a direct handler's answer goes. It is given once, by `respond`, `fail` or a stream, or never when
     the call is over already."""
 
     __slots__ = ()
@@ -43,6 +79,10 @@ class Responder:
 
     def fail(self, error: EtcdError) -> None:
         raise NotImplementedError
+
+    def stream(self, start: bytes) -> MessageStream | None:
+        """For a message that begins with these bytes. None: it takes only a whole message."""
+        return None
 
 
 UnaryHandler = Callable[[bytes, Call], Awaitable[bytes]]
@@ -154,6 +194,11 @@ class UnaryCall(CallStream, Responder):
         try:
             if admission is not None:
                 await admission
+            direct = self._method.direct
+            if direct is not None:
+                self.task = None
+                direct(request, self)
+                return
             response = await self._method.handler(request, self.call)
         except EtcdError as error:
             self.ended()
@@ -180,6 +225,9 @@ class UnaryCall(CallStream, Responder):
 
     def fail(self, error: EtcdError) -> None:
         super().fail(error)
+
+    def stream(self, start: bytes) -> MessageStream | None:
+        return MessageStream(self, start)
 
     def finish(self) -> None:
         self._is_over = True

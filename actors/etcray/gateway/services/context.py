@@ -8,8 +8,9 @@ from collections.abc import Awaitable
 from typing import Final, final
 
 from etcray.gateway.auth.callers import Callers
-from etcray.gateway.dispatch.dispatcher import Dispatcher, Ticket
+from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.gateway.dispatch.proposals import Reply
+from etcray.gateway.dispatch.tickets import AnswerStream, Ticket
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.unary_call import Responder
 from etcray.gateway.http.messages import HttpRequest
@@ -142,6 +143,9 @@ class ResponseTicket(Ticket):
 
     def failed(self, error: EtcdError) -> None:
         self._answer.fail(error)
+
+    def stream(self, reply: Reply) -> AnswerStream | None:
+        return self._answer.stream(self._context.answer(reply))
 
 
 def check_size(request: bytes) -> None:

@@ -14,9 +14,9 @@ import math
 import random
 from typing import Final, final
 
-from etcray.gateway.dispatch.dispatcher import Ticket
 from etcray.gateway.dispatch.leader_guard import LeaderGuard
 from etcray.gateway.dispatch.proposals import Reply
+from etcray.gateway.dispatch.tickets import Ticket
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.direct_stream import Conversation, Responses
 from etcray.gateway.grpc.framing import parse_message

@@ -1,0 +1,186 @@
+# etcray: compiled
+"""Turns what the state machine returns into a reply of bounded size.
+
+Values that a body only refers to are read. A body above `PIECE_BYTES` stays here (`held_answers`). A batch of
+reads is answered only as far as `REPLY_BYTES` and `REPLY_SECONDS` allow, and the gateway sends the rest
+again. A gateway of an older version can do neither, and gets everything whole.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Final, final
+
+from etcray.member.applier import Applier
+from etcray.member.held_answers import HeldAnswers
+from etcray.member.range_reader import RangeReader, reader_of
+from etcray.member.values import BRIEF_BYTES_MAX
+from etcray.protocol.member import PIECE_BYTES, ReadRequest
+from etcray.support.waiters import Steps
+from etcray_storage import errors, wire
+from etcray_storage.commands import Answer, BatchAnswer, ReadKind, inner_kinds
+from etcray_storage.limits import KIB, MIB
+from etcray_storage.mvcc import references
+from etcray_storage.mvcc.listing import total_size
+from etcray_storage.mvcc.range import Selection, arrange
+from etcray_storage.proto.rpc_pb2 import RangeRequest
+
+REPLY_BYTES: Final = 4 * MIB
+REPLY_SECONDS: Final = 0.1
+COMMAND_REPLY_BYTES: Final = 16 * MIB
+"""Commands cannot be sent again, so beyond this their bodies are held if they have `HELD_BYTES_MIN`."""
+HELD_BYTES_MIN: Final = 32 * KIB
+
+_KEY: Final = bytes([ReadKind.KEY])
+_KEYS: Final = bytes([ReadKind.KEY, ReadKind.KEY_AS_USER])
+
+
+@final
+class Columns:
+    """Answers as a reply carries them."""
+
+    __slots__ = ("bodies", "errors", "held", "revisions")
+
+    def __init__(self, revisions: list[int], numbers: list[int], bodies: list[bytes]) -> None:
+        self.revisions = revisions
+        self.errors = numbers
+        self.bodies = bodies
+        self.held: dict[int, int] = {}
+
+    def append(self, answer: Answer) -> None:
+        self.revisions.append(answer.revision)
+        self.errors.append(answer.error)
+        self.bodies.append(answer.body)
+
+    def set_held(self, place: int, number: int) -> None:
+        """0: the member refused to hold it."""
+        self.bodies[place] = b""
+        if number:
+            self.held[place] = number
+        else:
+            self.errors[place] = errors.REQUEST_TOO_MANY_REQUESTS.number
+
+    def cut(self, count: int) -> None:
+        del self.revisions[count:], self.errors[count:], self.bodies[count:]
+
+
+@final
+class Answers:
+    """Thread-safe."""
+
+    def __init__(self, applier: Applier) -> None:
+        self._applier = applier
+        self.held = HeldAnswers(applier)
+
+    def of_commands(self, answer: BatchAnswer, takes_pieces: bool) -> Steps[Columns]:
+        """The session keeps `answer`, so it is not changed."""
+        columns = Columns(answer.revisions, answer.errors.copy(), answer.bodies.copy())
+        total = 0
+        for place in range(len(columns.bodies) if takes_pieces else 0):
+            size = _size(columns.bodies[place])
+            if size > (PIECE_BYTES if total <= COMMAND_REPLY_BYTES else HELD_BYTES_MIN):
+                number = self.held.hold_body(
+                    columns.bodies[place], columns.revisions[place] - 1, may_refuse=False
+                )
+                columns.set_held(place, number)
+            else:
+                total += size
+        columns.bodies, lost = yield from self._applier.values.complete(columns.bodies)
+        for place in lost:
+            columns.errors[place] = errors.TIMEOUT.number
+        return columns
+
+    def of_reads(self, request: ReadRequest) -> Steps[Columns]:
+        """Each is answered from one state."""
+        kinds, requests = request.kinds, request.requests
+        found = None if kinds.strip(_KEY) else self._applier.read_keys(requests, True)
+        if found is not None:
+            columns = Columns([found[0]] * len(requests), [0] * len(requests), found[1])
+        elif request.takes_pieces and kinds.strip(_KEYS):
+            return (yield from self._one_by_one(kinds, requests))
+        else:
+            columns = Columns([], [], [])
+            for answer in self._applier.read(kinds, requests, None, True):
+                columns.append(answer)
+        if request.takes_pieces:
+            self._bound(columns)
+        if _has_references(columns.bodies):
+            yield from self._complete(columns, kinds, requests)
+        return columns
+
+    def _bound(self, columns: Columns) -> None:
+        total = 0
+        for place in range(len(columns.bodies)):
+            if total >= REPLY_BYTES:
+                columns.cut(place)
+                return
+            total += self._hold_if_large(columns, place)
+
+    def _hold_if_large(self, columns: Columns, place: int) -> int:
+        """Returns the bytes that the read adds to the reply."""
+        body = columns.bodies[place]
+        size = _size(body)
+        if size <= PIECE_BYTES:
+            return size
+        columns.set_held(place, self.held.hold_body(body, columns.revisions[place], may_refuse=True))
+        return 0
+
+    def _complete(self, columns: Columns, kinds: bytes, requests: list[bytes]) -> Steps[None]:
+        columns.bodies, lost = yield from self._applier.values.complete(columns.bodies)
+        for place in lost:  # a compaction came in between
+            answer = self._applier.read(kinds[place : place + 1], [requests[place]])[0]
+            columns.revisions[place], columns.errors[place] = answer.revision, answer.error
+            columns.bodies[place] = answer.body
+
+    def _one_by_one(self, kinds: bytes, requests: list[bytes]) -> Steps[Columns]:
+        """Writes are applied between them."""
+        columns = Columns([], [], [])
+        total, end = 0, time.monotonic() + REPLY_SECONDS
+        for place in range(len(requests)):
+            reader = reader_of(self._applier, kinds[place], requests[place])
+            if reader is not None and (yield from self._range(reader, columns)):
+                total += len(columns.bodies[place])
+            else:
+                columns.append(self._applier.read(kinds[place : place + 1], [requests[place]], None, True)[0])
+                kind = inner_kinds(kinds[place : place + 1], [requests[place]])[0]
+                if kind != ReadKind.LEASE_TIME_TO_LIVE:  # whose body the leader still changes
+                    total += self._hold_if_large(columns, place)
+            if total >= REPLY_BYTES or time.monotonic() >= end:
+                break
+        yield from self._complete(columns, kinds, requests)
+        return columns
+
+    def _range(self, reader: RangeReader, columns: Columns) -> Steps[bool]:
+        """Append its answer. False: the state machine is to answer it, because it fails or is small."""
+        first = reader.first_slice()
+        if first is None:
+            return False
+        if reader.is_all(first):
+            if reader.request.sort_target == RangeRequest.VALUE:
+                if total_size(first.pairs) <= PIECE_BYTES:
+                    return False
+            else:
+                found, more = arrange(Selection(reader.request, first.revision, first.pairs, first.count))
+                if total_size(found) <= PIECE_BYTES:
+                    whole = yield from self._applier.values.complete_pairs(found)
+                    if whole is None:
+                        return False
+                    columns.append(Answer(first.revision, 0, wire.range_response(whole, more, first.count)))
+                    return True
+        columns.append(Answer(first.revision, 0, b""))
+        columns.set_held(len(columns.bodies) - 1, self.held.hold_range(reader))
+        return True
+
+
+def _has_references(bodies: list[bytes]) -> bool:
+    for body in bodies:  # noqa: SIM110  # a loop is compiled
+        if references.is_marked(body):
+            return True
+    return False
+
+
+def _size(body: bytes) -> int:
+    """With its values. A marked body that takes long to measure counts as large."""
+    if not references.is_marked(body):
+        return len(body)
+    return references.split(body).size if len(body) <= BRIEF_BYTES_MAX else max(len(body), PIECE_BYTES + 1)
