@@ -249,11 +249,11 @@ class Cluster(Membership):
         with nullcontext(client) if client else self.client(MAP_TIMEOUT_SECONDS) as store:
             delete_map(store, name)
 
-    def backup(self, directory: str | PathLike[str]) -> BackupReply:
-        """Back up the history into a directory on its machine, after the backups that are there. The
-        reply's `warnings` list damage found in earlier ones. See `etcray.launching.backing_up`."""
+    def backup(self, directory: str | PathLike[str], *, keep: int | None = None) -> BackupReply:
+        """Back up the history into a directory on its machine. With `keep`, remove all but so many of the
+        newest backups there. The reply's `warnings` list damage found in earlier ones."""
         with ray_connection.calls(self._session):
-            return back_up(self.name, str(directory))
+            return back_up(self.name, str(directory), keep)
 
     def status(self) -> ClusterStatus:
         """The status of all actors. Raises ClusterNotFoundError if the cluster was stopped."""

@@ -127,7 +127,7 @@ def test_a_cluster_that_was_rolled_back_does_not_get_the_old_rows(model: Model, 
 
 
 def test_the_command_prints_warnings(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = SimpleNamespace(backup=lambda _: BackupReply(warnings=["a part is damaged"]))
+    cluster = SimpleNamespace(backup=lambda _, keep: BackupReply(warnings=["a part is damaged"]))
     backups.make("b", SimpleNamespace(connected=lambda: nullcontext(cluster), answer=lambda *_: None))
     assert capsys.readouterr().err == "Warning: a part is damaged\n"
 

@@ -36,7 +36,8 @@ Modules
     migration    the output of `etcray migrate`; `migration_commands` has its options
     recover      offline recovery from the loss of a quorum
     sql          one query; `sql_prompt`: the interactive prompt; `tables` formats results
-    history      log and diff; `history_export`, `history_restore`, `history_status`, `history_prune`
+    history      log and diff; `history_export`, `history_restore`, `history_status`, `history_prune`,
+                 `history_erase`
 
 Importing `main` imports neither Ray nor DuckDB, which would take longer than a whole `get`.
 """

@@ -9,6 +9,7 @@ import typer
 from etcray.cli.migration_commands import migrate
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import Running
+from etcray.errors import OptionsError
 
 app = Commands()
 
@@ -19,6 +20,12 @@ def backup(
     check: Annotated[
         bool, typer.Option("--check", help="Verify the backups in DIR instead of making one.")
     ] = False,
+    keep: Annotated[
+        int | None,
+        typer.Option(
+            "--keep", metavar="N", min=1, help="Afterwards remove all but the newest N backups in DIR."
+        ),
+    ] = None,
     *,
     at: Running,
 ) -> None:
@@ -29,10 +36,12 @@ def backup(
     """
     from etcray.cli import backups
 
+    if check and keep is not None:
+        raise OptionsError("--keep cannot be used with --check")
     if check:
         backups.check(directory, at)
     else:
-        backups.make(directory, at)
+        backups.make(directory, at, keep)
 
 
 app.command()(migrate)

@@ -13,10 +13,10 @@ from etcray.support.quantities import show_size, show_time
 from etcray.support.terminal import say
 
 
-def make(directory: str, at: Running) -> None:
+def make(directory: str, at: Running, keep: int | None = None) -> None:
     """Raises ClusterNotFoundError, or CommandFailedError."""
     with at.connected() as cluster:
-        reply = cluster.backup(directory)
+        reply = cluster.backup(directory, keep=keep)
     line = (
         f"backup {reply.number} has revisions up to {reply.revision}, until {show_time(reply.time_ms)}: "
         f"{show_size(reply.written_bytes)} new of {show_size(reply.size_bytes)}, in {reply.directory} on "

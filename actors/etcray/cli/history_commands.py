@@ -30,7 +30,7 @@ RowsMax = Annotated[int, typer.Option("--rows-max", help="Fail if the result has
 
 app = Commands()
 history_app = Commands(
-    help="Inspect, export and prune the history, and restore values from it.", no_args_is_help=True
+    help="Inspect, export, prune and erase the history, and restore values from it.", no_args_is_help=True
 )
 app.add_typer(history_app, name="history")
 
@@ -162,6 +162,32 @@ def prune(
     from etcray.cli import history_prune
 
     history_prune.prune(keep, everything, data_dir, at)
+
+
+@history_app.command()
+def erase(
+    key: Key,
+    prefix: Prefix = False,
+    before: Annotated[
+        str | None,
+        typer.Option(
+            "--before",
+            metavar="REVISION|TIME",
+            help="Only values written before this revision, or this time: '2026-12-20 11:55'.",
+        ),
+    ] = None,
+    data_dir: DataDirectory = "./etcray-data",
+    *,
+    at: Running,
+) -> None:
+    """Remove the past values of a key from the history, for good.
+
+    The current value stays, and so does who changed the key and when. The output says where copies remain,
+    and how to remove them. If the history is not running, it is changed in --data-dir on this machine.
+    """
+    from etcray.cli import history_erase
+
+    history_erase.erase(key, prefix, before, data_dir, at)
 
 
 @history_app.command()

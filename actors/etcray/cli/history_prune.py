@@ -10,7 +10,7 @@ import msgspec
 from etcray.cli.options import Running
 from etcray.errors import ClusterNotFoundError, CommandFailedError, OptionsError
 from etcray.protocol.history import PruneReply, decode_prune_reply
-from etcray.protocol.spec import HISTORY_NAME, history_actor_name
+from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, history_actor_name
 from etcray.runtime import ray_runtime, state_file
 from etcray.support.quantities import parse_bytes, show_size
 
@@ -20,32 +20,44 @@ def prune(keep: str | None, everything: bool, data_dir: str, at: Running) -> Non
     if everything == (keep is not None):
         raise OptionsError("give either --keep SIZE or --all")
     keep_bytes = None if keep is None else parse_bytes(keep)
-    reply = _by_actor(keep_bytes, at) or _in_directory(keep_bytes, Path(data_dir).expanduser(), at.name)
+    answer = ask_history(at, "prune", keep_bytes)
+    if answer is None:
+        reply = _in_directory(keep_bytes, Path(data_dir).expanduser(), at.name)
+    else:
+        reply = decode_prune_reply(answer)
     if reply.problem:
         raise CommandFailedError(reply.problem)
     at.answer(msgspec.to_builtins(reply), _lines(reply, keep_bytes))
 
 
-def _by_actor(keep_bytes: int | None, at: Running) -> PruneReply | None:
-    """None if the cluster or its history is not running."""
+def ask_history(at: Running, method: str, argument: object) -> bytes | None:
+    """Call the history actor. None if the cluster or its history is not running."""
     try:
         with at.connected() as cluster:
             report = cluster.status().history
             history = ray_runtime.find_actor(history_actor_name(at.name))
             if report is None or report.phase != "serving" or history is None:
                 return None
-            answer = ray_runtime.answer_of(history.prune.remote(keep_bytes))
+            if not hasattr(history, method):
+                raise CommandFailedError("the history runs an older version: `etcray restart` upgrades it")
+            answer: bytes | None = ray_runtime.answer_of(getattr(history, method).remote(argument))
     except ClusterNotFoundError:
         return None
     if answer is None:
-        raise CommandFailedError("the history stopped while it was pruned. Try again in a moment")
-    return decode_prune_reply(answer)
+        raise CommandFailedError("the history stopped before it had finished. Try again in a moment")
+    return answer
 
 
 def _in_directory(keep_bytes: int | None, data_dir: Path, name: str) -> PruneReply:
     """The store's lock refuses this if a history actor has the directory open after all."""
     from etcray.history.pruning import prune_directory
 
+    directory, spec = stopped_history(data_dir, name)
+    return prune_directory(directory, f"{spec.cluster_id:x}", keep_bytes)
+
+
+def stopped_history(data_dir: Path, name: str) -> tuple[Path, ClusterSpec]:
+    """Its directory, and its cluster. Raises CommandFailedError if there is none."""
     directory = data_dir / name / HISTORY_NAME
     spec = state_file.load(directory.parent, name) if directory.is_dir() else None
     if spec is None:
@@ -53,7 +65,7 @@ def _in_directory(keep_bytes: int | None, data_dir: Path, name: str) -> PruneRep
             f"no history of cluster {name!r} is running, and there is none in {directory}: check --name, or "
             "run this on the history's machine with the cluster's --data-dir"
         )
-    return prune_directory(directory, f"{spec.cluster_id:x}", keep_bytes)
+    return directory, spec
 
 
 def _lines(reply: PruneReply, keep_bytes: int | None) -> Iterator[str]:

@@ -52,6 +52,10 @@ def parse(text: str) -> tuple[bytes, int]:
 def _value_at(client: Client, key: bytes, revision: int) -> bytes | None:
     asked = Asked(stale=False, rows_max=1, timeout_seconds=client.timeout)
     rows = ask(client, f"SELECT value FROM kv_at({revision}) WHERE key = ?", [key], asked).fetchall()
+    if rows and rows[0][0] is None:
+        raise CommandFailedError(
+            f"the value of {text_of(key)} at revision {revision} was erased or redacted: nothing was written"
+        )
     return bytes(rows[0][0]) if rows else None
 
 

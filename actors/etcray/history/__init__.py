@@ -44,7 +44,7 @@ Leases and members have no history. Their tables show the leader's state when th
 
 Modules: `follower` decides what to request from which member, `following` is the thread that does it,
 `links` connects to the members, `cluster_reads` gets the read index, leases and members, `member_logs` gets
-entries for `raft_log()`, `backups` makes backups, and `pruning` frees disk space on request. `service`
-combines them with the store and the pool of `etcray_storage.history`, and `actor` is
-the Ray shell.
+entries for `raft_log()`, `backups` makes backups, `current_values` reads redacted values for them, `pruning`
+frees disk space on request, and `erasing` removes past values. `service` combines them with the store and the
+pool of `etcray_storage.history`, and `actor` is the Ray shell.
 """

@@ -10,6 +10,7 @@ import os
 from typing import TYPE_CHECKING
 
 from etcray.protocol import history as api
+from etcray.protocol.erasing import decode_erase_request
 from etcray.protocol.spec import decode_spec
 from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Address, Links
@@ -45,7 +46,7 @@ class HistoryActor:
         self._service.set_links(self._links.by_member)
 
     def configure(self, spec: bytes) -> None:
-        """Take the retention and the backup schedule of a newer spec."""
+        """Take the retention, the redacted prefixes and the backup schedule of a newer spec."""
         self._service.configure(decode_spec(spec))
 
     def member_died(self, member: int) -> None:
@@ -64,9 +65,13 @@ class HistoryActor:
         """Stop a query. False if it is not known."""
         return self._service.cancel(query_id)
 
-    def backup(self, directory: str) -> bytes:
+    def backup(self, directory: str, keep: int | None = None) -> bytes:
         """Back up into a directory of this machine. An encoded `api.BackupReply`."""
-        return api.encode(self._service.backup(directory))
+        return api.encode(self._service.backup(directory, keep))
+
+    def erase(self, request: bytes) -> bytes:
+        """Give an encoded `EraseRequest`, get an encoded `EraseReply`."""
+        return api.encode(self._service.erase(decode_erase_request(request)))
 
     def prune(self, keep_bytes: int | None) -> bytes:
         """Drop the oldest revisions, or with None all. An encoded `api.PruneReply`."""

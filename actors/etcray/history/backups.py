@@ -14,18 +14,28 @@ from pathlib import Path
 from typing import Final
 
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError
+from etcray.history.current_values import current_values
 from etcray.history.following import Following
 from etcray.protocol.history import BackupReply, BackupStatus
 from etcray.protocol.spec import BackupPlan
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.backup.files import Lease, read_backups
 from etcray_storage.backup.writing import Origin, write_backup
-from etcray_storage.errors import DataDirectoryError, OperatingError, StorageCorruptError, StorageFullError
+from etcray_storage.errors import (
+    COMPACTED,
+    DataDirectoryError,
+    EtcdError,
+    OperatingError,
+    StorageCorruptError,
+    StorageFullError,
+)
 from etcray_storage.history.store import HistoryStore
 
 FRESH_SECONDS: Final = 30.0
 """How long the history may take to catch up."""
 CLOSE_SECONDS: Final = 5.0
+ATTEMPTS: Final = 5
+"""Of one backup, if the members compact its revision before the redacted values are read."""
 RETRY_SECONDS: Final = 30.0
 """Until the next attempt, after a scheduled backup that failed."""
 
@@ -77,7 +87,15 @@ class Backups:
     def make(self, directory: str, keep: int | None = None) -> BackupReply:
         """Make a backup now. Errors are returned in the reply."""
         try:
+            for _ in range(ATTEMPTS - 1):
+                try:
+                    return self._make(Path(directory), keep)
+                except EtcdError as error:
+                    if error.number != COMPACTED.number:
+                        raise
             return self._make(Path(directory), keep)
+        except EtcdError as error:
+            return BackupReply(problem=f"the redacted values cannot be read from the members: {error}")
         except NoAnswerError as error:
             return BackupReply(problem=str(error))
         except StorageCorruptError as error:
@@ -95,10 +113,7 @@ class Backups:
         )
         users = self._reads.users(deadline, self._closing.is_set)
         if not self._following.wait_for(present.revision, deadline, self._closing.is_set):
-            return BackupReply(
-                problem=f"the history is at revision {self._following.position}, the cluster at "
-                f"{present.revision}: {self._following.problem or 'it is catching up'}"
-            )
+            return BackupReply(problem=self._following.why_not_at(present.revision))
         try:
             snapshot = self._store.snapshot_to_copy()
         except StorageFullError:
@@ -107,8 +122,11 @@ class Backups:
             self._on_failure(error)  # it is the history's own disk that failed
             raise
         try:
+            if snapshot.is_erasing:  # since the wait
+                return BackupReply(problem="the history is erasing values: try again in a moment")
+            values = current_values(self._reads, snapshot.erasures, snapshot.position, self._closing.is_set)
             leases = [Lease(lease["id"], lease["ttl_seconds"]) for lease in present.sides.leases.to_pylist()]
-            written = write_backup(directory, self._cluster, snapshot, time_ms, leases, users, keep)
+            written = write_backup(directory, self._cluster, snapshot, time_ms, leases, users, keep, values)
         finally:
             snapshot.release()
         backup = written.backup

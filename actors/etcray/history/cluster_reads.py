@@ -19,6 +19,7 @@ from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.backup.files import Users
 from etcray_storage.commands import OWN, ReadKind, decode_credentials, read_by
+from etcray_storage.errors import error_by_number
 from etcray_storage.history.rows import LEASES_SCHEMA, MEMBERS_SCHEMA, SideTables, empty_sides
 from etcray_storage.machine.auth import ROOT
 from etcray_storage.proto.auth_pb2 import Role, User
@@ -37,6 +38,7 @@ from etcray_storage.proto.rpc_pb2 import (
     MemberListRequest,
     MemberListResponse,
     RangeRequest,
+    RangeResponse,
 )
 from etcray_storage.types import NOBODY, MemberId
 
@@ -114,6 +116,15 @@ class ClusterReads:
             members = MemberListResponse.FromString(reply.bodies[-1])
             sides = sides._replace(members=_member_table(members, reply.leader))
         return Present(0 if stale else reply.revisions[0], sides)
+
+    def range(
+        self, request: RangeRequest, deadline: float, is_cancelled: Callable[[], bool]
+    ) -> RangeResponse:
+        """Raises NoAnswerError or EtcdError."""
+        reply = self._read([(ReadKind.RANGE, request.SerializeToString())], True, deadline, is_cancelled)
+        if reply.errors[0]:
+            raise error_by_number(reply.errors[0])
+        return RangeResponse.FromString(reply.bodies[0])
 
     def users(self, deadline: float, is_cancelled: Callable[[], bool]) -> Users:
         """All users and roles, with what their passwords are checked by. Raises NoAnswerError."""

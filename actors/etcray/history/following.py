@@ -10,6 +10,8 @@ because any of them may be the next to be asked. Members that do not answer hold
 
 The *forgetter* drops what retention does not keep, which may take minutes if there is much.
 
+Erasures run in the follower thread, so that no rows arrive meanwhile. Queries wait for them.
+
 A full disk is waited out, and said: what is stored can be asked meanwhile.
 """
 
@@ -32,6 +34,8 @@ from etcray.support.tick_clock import wall_ms
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.history.base import BaseBuilder
+from etcray_storage.history.erasing import due, erase_due
+from etcray_storage.history.erasures import redacted
 from etcray_storage.history.rows import Compaction, HistoryBatch
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.limits import WATCH_POLL_SECONDS
@@ -78,6 +82,7 @@ class Following:
         self.source = NOBODY
         self._is_damaged = False
         """A part could not be read: the follower has the store look for damage."""
+        self._storage_failures = 0
         self._clearings: list[Future[None]] = []
         """Requests to drop everything, which only the follower may do. One for each caller that waits."""
         self._threads = [
@@ -123,10 +128,10 @@ class Following:
             return self._follower.lag_revisions
 
     def wait_for(self, revision: int, deadline: float, is_cancelled: Callable[[], bool]) -> bool:
-        """Wait until the store holds a revision; False if it does not by then, or if it closes. Whoever
-        cancels calls `wake`."""
+        """Wait until the store holds a revision, and no value that has to be erased; False if it does not by
+        then, or if it closes. Whoever cancels calls `wake`."""
         with self._moved:
-            while self._follower.position < revision:
+            while self._follower.position < revision or self._store.is_erasing:
                 remaining = deadline - time.monotonic()
                 if remaining <= 0 or self._closed or is_cancelled():
                     return False
@@ -135,6 +140,36 @@ class Following:
                     self._moved.notify_all()
                 self._moved.wait(remaining)
             return True
+
+    def why_not_at(self, revision: int) -> str:
+        """After `wait_for` has failed."""
+        if self._store.is_erasing:
+            return f"the history is erasing values{': ' if self.problem else ''}{self.problem}"
+        position = self.position
+        reason = self.problem or "it is catching up"
+        return f"the history is at revision {position}, the cluster at {revision}: {reason}"
+
+    def wait_until_erased(self) -> str:
+        """Returns why the recorded erasures cannot be finished now; empty once they are."""
+        with self._moved:
+            self._moved.notify_all()
+            failures = self._storage_failures
+            while self._store.is_erasing and not self._closed and self._storage_failures == failures:
+                if self.problem and not due(self._store):
+                    break  # it needs rows that no member sends
+                self._moved.wait(WATCH_POLL_SECONDS)
+        if not self._store.is_erasing:
+            return ""
+        return "the history is stopping" if self._closed else self.problem
+
+    def tell_position(self, skipped: MemberId = NOBODY) -> None:
+        """Tell the members which rows they need not keep for the history any more."""
+        with self._moved:
+            tidings = encode(self._follower.tidings())
+        for member in self._links.members:
+            if member != skipped:
+                with suppress(MemberUnreachableError):
+                    self._links.call(member, Kind.HISTORY_ROWS, tidings, CALL_TIMEOUT_SECONDS)
 
     def suspect_damage(self) -> None:
         """A query could not read a part. What is damaged is dropped, and fetched from the members again."""
@@ -167,12 +202,7 @@ class Following:
             raise
 
     def _tell(self) -> None:
-        with self._moved:
-            tidings = encode(self._follower.tidings())
-        for member in self._links.members:
-            if member != self.source:
-                with suppress(MemberUnreachableError):
-                    self._links.call(member, Kind.HISTORY_ROWS, tidings, CALL_TIMEOUT_SECONDS)
+        self.tell_position(skipped=self.source)
         self._wait(TELL_SECONDS)
 
     def _forget(self) -> None:
@@ -200,15 +230,26 @@ class Following:
                 self._store.verify()
                 self._is_damaged = False
                 self._advance()
+            if due(self._store):
+                self._erase()
             self._follow()
         except (StorageFullError, StorageCorruptError) as error:
             self._is_damaged = isinstance(error, StorageCorruptError)
             self._drop_base()
-            with self._moved:
-                self._follower.base_revision = 0
             advice = "" if self._is_damaged else "; `etcray history prune` frees space"
             self.problem = f"the history cannot be written: {error}{advice}"
+            with self._moved:
+                self._follower.base_revision = 0
+                self._storage_failures += 1
+                self._moved.notify_all()
             self._wait(STORAGE_SECONDS)
+
+    def _erase(self) -> None:
+        self._drop_base()  # its files may hold values that are redacted now
+        with self._moved:
+            self._follower.base_revision = 0
+        erase_due(self._store, lambda: self._closed)
+        self.wake()
 
     def _clear(self) -> None:
         self._drop_base()
@@ -264,7 +305,7 @@ class Following:
             assert self._base is not None, "rows of a base that was not begun"
             rows = _table(reply.rows)
             if rows.num_rows:
-                self._base.add(rows)
+                self._base.add(redacted(rows, self._store.manifest.erasures))
             if step is Step.FINISH_BASE:
                 self._base.finish()
                 self._base = None
@@ -296,12 +337,12 @@ class Following:
         self._pause(pause, problem)
 
     def _pause(self, seconds: float, problem: str) -> None:
-        """Shorter if somebody waits for rows that may be there already."""
+        """Shorter if somebody waits for rows that may be there already, or for an erasure."""
         if problem:
             self.problem = problem
         deadline = time.monotonic() + seconds
         with self._moved:
-            while not self._closed:
+            while not self._closed and not due(self._store):
                 remaining = deadline - time.monotonic()
                 if remaining <= 0 or (not problem and self._wanted > self._follower.position):
                     return

@@ -14,6 +14,7 @@ from etcray.protocol.log_entries import LogEntriesRequest, decode_reply
 from etcray.protocol.member import encode
 from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
+from etcray_storage.history.erasures import Erasure, without_payloads
 from etcray_storage.history.messages import (
     CANCELLED,
     INVALID,
@@ -60,7 +61,9 @@ class LogFetch:
         revision: int,
         deadline: float,
         is_cancelled: Callable[[], bool],
+        erasures: Sequence[Erasure] = (),
     ) -> None:
+        self._erasures = erasures
         self._links = links
         self._members = members
         self._revision = revision
@@ -92,7 +95,10 @@ class LogFetch:
                 raise LogFetchError(INVALID, f"there is no member {wanted.member!r}: the members are {known}")
             bytes_left = LOG_QUERY_BYTES_MAX - sum(table.nbytes for table in tables)
             tables += self._entries(wanted, with_payload, bytes_left)
-        return MemberLogs(pa.concat_tables(tables), with_payload)
+        entries = pa.concat_tables(tables)
+        return MemberLogs(
+            without_payloads(entries, self._erasures) if with_payload else entries, with_payload
+        )
 
     def _entries(self, wanted: LogRange, with_payload: bool, bytes_max: int) -> list[pa.Table]:
         """Up to the entry that was the member's newest at the first call, and all of one state of its log."""

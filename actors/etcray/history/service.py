@@ -23,14 +23,17 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+import msgspec
 import pyarrow as pa
 
 from etcray.history.backups import Backups
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
+from etcray.history.erasing import erase_running
 from etcray.history.following import Following
 from etcray.history.links import MemberLinks
 from etcray.history.member_logs import LogFetch
 from etcray.history.pruning import prune_store
+from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import (
     EVERYTHING,
     BackupReply,
@@ -42,11 +45,13 @@ from etcray.protocol.history import (
 )
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
 from etcray.support.event_log import FILE_NAME, EventLog, own_output
+from etcray.support.quantities import show_key
 from etcray.support.tick_clock import wall_ms
 from etcray.transport.link import Link
 from etcray_storage.backup.writing import Origin
 from etcray_storage.disk_space import directory_bytes, free_bytes
 from etcray_storage.errors import DataDirectoryError
+from etcray_storage.history.erasing import set_redacted
 from etcray_storage.history.messages import BUSY, CANCELLED, INVALID, TIMEOUT, UNAVAILABLE, Query, QueryAnswer
 from etcray_storage.history.parts import may_be_damage
 from etcray_storage.history.pool import QueryPool
@@ -111,7 +116,7 @@ class HistoryService:
             self._opened.following.set_members(list(links))
 
     def configure(self, newer: ClusterSpec) -> None:
-        """Take over its retention and its backup schedule."""
+        """Take over its retention, its redacted prefixes and its backup schedule."""
         spec, opened = newer.history, self._opened
         if spec is None or opened is None:
             raise RuntimeError("the history is not open")
@@ -120,6 +125,7 @@ class HistoryService:
             spec.retention_seconds, spec.retention_revisions, spec.retention_bytes
         )
         opened.backups.set_plan(spec.backups)
+        set_redacted(opened.store, [prefix.encode() for prefix in spec.redact], wall_ms())
 
     def member_died(self, member: MemberId) -> None:
         if self._opened is not None:
@@ -206,9 +212,11 @@ class HistoryService:
             return QueryAnswer(UNAVAILABLE, f"{error}. A stale query does not need it", 0)
         following = opened.following
         if not following.wait_for(present.revision, ready_by, cancelled.is_set):
-            return (
-                _CANCELLED if cancelled.is_set() else _behind(following.position, following.problem, present)
-            )
+            if cancelled.is_set():
+                return _CANCELLED
+            if opened.store.is_erasing:
+                return QueryAnswer(UNAVAILABLE, f"{following.why_not_at(present.revision)}. Retry later", 0)
+            return _behind(following.position, following.problem, present)
         remaining_ms = int((deadline - time.monotonic()) * 1000)
         if remaining_ms <= 0:
             return QueryAnswer(TIMEOUT, f"the query timed out after {timeout_ms} ms, before it could run", 0)
@@ -221,6 +229,8 @@ class HistoryService:
             time_zone=request.time_zone,
             readable=readable,
             readable_through=readable_through,
+            only_columns=request.only_columns,
+            postgres=request.postgres,
         )
         sides = present.sides
         if "requests" in request.sql.lower():
@@ -229,12 +239,13 @@ class HistoryService:
         try:
             if snapshot.position < present.revision:  # damaged rows were dropped since the wait
                 return _behind(snapshot.position, "", present)
+            if snapshot.is_erasing:
+                return QueryAnswer(UNAVAILABLE, "the history is erasing values: retry in a moment", 0)
             answer = opened.pool.run(query, snapshot, sides, cancelled)
             if answer.wanted_logs and readable is None:  # payloads hold password hashes: trust no worker
                 run = partial(opened.pool.run, snapshot=snapshot, cancelled=cancelled)
-                fetch = LogFetch(
-                    self._links, self._member_ids(deadline), present.revision, deadline, cancelled.is_set
-                )
+                members, erasures = self._member_ids(deadline), snapshot.erasures
+                fetch = LogFetch(self._links, members, present.revision, deadline, cancelled.is_set, erasures)
                 answer = fetch.run_query(query, sides, answer.wanted_logs, run)
         finally:
             snapshot.release()
@@ -276,12 +287,25 @@ class HistoryService:
 
     # --- backups and status -----------------------------------------------------------------------
 
-    def backup(self, directory: str) -> BackupReply:
-        """Into a directory of this machine."""
+    def backup(self, directory: str, keep: int | None = None) -> BackupReply:
+        """Into a directory of this machine. With `keep`, only so many of the newest backups stay there."""
         opened = self._opened
         if opened is None:
             return BackupReply(problem="the history is starting: retry in a moment")
-        return opened.backups.make(directory)
+        return opened.backups.make(directory, keep)
+
+    def erase(self, request: EraseRequest) -> EraseReply:
+        """Remove past values for good."""
+        opened, plan = self._opened, self._spec.backups
+        if opened is None:
+            return EraseReply(problem="the history is starting: try again in a moment")
+        reply = erase_running(
+            request, opened.store, opened.following, self._reads, lambda: self._opened is not opened
+        )
+        if not reply.problem:
+            key, values = show_key(request.key), reply.erased_values
+            opened.log.note("erased", key=key, values=values, user=request.requested_by)
+        return msgspec.structs.replace(reply, backup_directory=plan.directory if plan else "")
 
     def prune(self, keep_bytes: int | None) -> PruneReply:
         """Drop the oldest revisions until so many bytes are left, or with None all."""
@@ -351,6 +375,7 @@ class _Opened:
             if self.keeps_requests or (directory / REQUESTS).is_dir():  # those of before can be asked, too
                 self.requests = RequestLog(directory, spec.audit_bytes or sys.maxsize)
             make_reserve(self.store)
+            set_redacted(self.store, [prefix.encode() for prefix in spec.redact], wall_ms())
             self.pool = QueryPool(directory)
         except BaseException:
             self.store.close()

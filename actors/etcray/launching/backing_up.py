@@ -4,21 +4,27 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from etcray.errors import CommandFailedError
+from etcray.errors import CommandFailedError, OptionsError
 from etcray.protocol.history import BackupReply, decode_backup_reply
 from etcray.protocol.spec import history_actor_name
 from etcray.runtime import ray_runtime
 
 
-def back_up(cluster: str, directory: str) -> BackupReply:
+def back_up(cluster: str, directory: str, keep: int | None = None) -> BackupReply:
     """Needs a connection to Ray. Waits until the backup is complete. Raises CommandFailedError."""
+    if keep is not None and keep < 1:
+        raise OptionsError(f"--keep must be at least 1, not {keep}")
     history = ray_runtime.find_actor(history_actor_name(cluster))
     if history is None:
         raise CommandFailedError(
             f"the history of cluster {cluster} is not running, and backups need it: see `etcray status`. "
             "`etcdctl snapshot save` works without the history"
         )
-    answer = ray_runtime.answer_of(history.backup.remote(str(Path(directory).expanduser().absolute())))
+    path = str(Path(directory).expanduser().absolute())
+    if keep is not None and not hasattr(history, "erase"):  # which came with `keep`
+        raise CommandFailedError("--keep needs a newer version of the history: `etcray restart` upgrades it")
+    call = history.backup.remote(path) if keep is None else history.backup.remote(path, keep)
+    answer = ray_runtime.answer_of(call)
     if answer is None:
         raise CommandFailedError("backup failed: the history stopped. Try again in a moment")
     reply = decode_backup_reply(answer)

@@ -1,7 +1,8 @@
-"""The options of the history: its retention, its audit log and its backups."""
+"""The options of the history: its retention, its redacted prefixes, its audit log and its backups."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -17,7 +18,7 @@ EVERY_SECONDS_MIN: Final = 10
 EVERY_SECONDS: Final = 3600
 KEEP: Final = 24
 """The default number of backups."""
-
+REDACTED_PREFIXES_MAX: Final = 64
 
 AS_STORED: Final = BackupOptions()
 
@@ -36,6 +37,8 @@ def check(options: LaunchOptions, *, has_history: bool) -> None:
         if limit is not None and not has_history:
             raise OptionsError(f"--{name} cannot be used with --no-history")
     _check_audit(options, has_history)
+    if _redacted((), options.history_redact) and not has_history:
+        raise OptionsError("--history-redact cannot be used with --no-history")
     every_seconds = options.backups.every_seconds
     if every_seconds is not None and every_seconds < EVERY_SECONDS_MIN:
         raise OptionsError(f"--backup-every must be at least {EVERY_SECONDS_MIN}s, not {every_seconds}s")
@@ -51,6 +54,23 @@ def _check_audit(options: LaunchOptions, has_history: bool) -> None:
         raise OptionsError(f"--audit must be at least {show_bytes(AUDIT_BYTES_MIN)}, or {OFF}")
     if isinstance(options.audit, int) and not has_history:
         raise OptionsError("--audit cannot be used with --no-history: the history stores the audit log")
+
+
+def _redacted(stored: tuple[str, ...], given: Sequence[str]) -> tuple[str, ...]:
+    """Prefixes add to the stored ones, so that naming another one exposes nothing. Raises OptionsError."""
+    prefixes = set(stored)
+    for word in (word for words in given for word in words.split(",")):
+        if word == OFF:
+            prefixes.clear()
+        elif word.endswith(f"={OFF}"):
+            prefixes.discard(word.removesuffix(f"={OFF}"))
+        elif not word or word != word.encode(errors="replace").decode():
+            raise OptionsError(f"--history-redact needs a prefix in UTF-8, such as /secrets/, not {word!r}")
+        else:
+            prefixes.add(word)
+    if len(prefixes) > REDACTED_PREFIXES_MAX:
+        raise OptionsError(f"--history-redact: at most {REDACTED_PREFIXES_MAX} prefixes, not {len(prefixes)}")
+    return tuple(sorted(prefixes))
 
 
 def with_history(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:
@@ -71,6 +91,7 @@ def compose_history(options: LaunchOptions, spec: ClusterSpec, directory: Path) 
         retention_revisions=options.history_retention_revisions,
         retention_bytes=options.history_retention_bytes,
         audit_bytes=options.audit,
+        redact=_redacted(stored.redact, options.history_redact),
     )
     backups = _plan(options.backups, stored.backups)
     return msgspec.structs.replace(history, pin=spec.members[0].pin, backups=backups)

@@ -313,6 +313,13 @@ class LaunchOptions:
     history_retention_bytes: Limit = option(
         types.SIZE_LIMIT, "Keep this much history: 500M, 20G, or off.", OFF, changeable=True
     )
+    history_redact: Sequence[str] = option(
+        types.PREFIXES,
+        "Keep no values under this prefix in the history, and remove those it has; may be repeated. Backups "
+        "still have the current values. PREFIX=off stops redacting one prefix, and off all.",
+        unset=(),
+        changeable=True,
+    )
     audit: Limit = option(
         types.SIZE_LIMIT,
         "Record client requests in the SQL table `requests`, keeping this much of the newest: 256M, or off.",

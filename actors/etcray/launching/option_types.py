@@ -95,6 +95,7 @@ SIZE_LIMIT: Final = Type("BYTES", parse_bytes, show_bytes, (int,), OFF)
 QUOTA: Final = Type("BYTES", _quota, show_bytes, (int,), OFF)
 PORTS: Final = Type("FIRST-LAST", _ports, lambda ports: f"{ports[0]}-{ports[1]}", reset=OFF)
 NUMBERS: Final = Type("NAME=VALUE", parse_numbers, python=(Mapping,), is_repeated=True)
+PREFIXES: Final = Type("PREFIX", tuple, is_repeated=True)
 PREFIX_SIZES: Final = Type("PREFIX=SIZE", tuple, is_repeated=True)
 
 

@@ -122,7 +122,9 @@ class Recovery:
             with closing(HistoryStore.open(history, old_id, Retention(), lambda: 0)) as store:
                 self.notes += (f"The history is damaged: {damage}" for damage in store.damage)
                 if store.position <= shared:
-                    write_manifest(history, msgspec.structs.replace(store.manifest, cluster_id=new_id))
+                    erasures = tuple(one.cut_at(shared) for one in store.manifest.erasures)
+                    renamed = msgspec.structs.replace(store.manifest, cluster_id=new_id, erasures=erasures)
+                    write_manifest(history, renamed)
                     return
                 store.seal()
                 manifest, position = (

@@ -26,7 +26,7 @@ import msgspec
 from etcray.errors import OptionsError
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, Founder, MemberSpec, peer_url
 from etcray.runtime import state_file
-from etcray.support.quantities import show_time
+from etcray.support.quantities import show_key, show_time
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.backup import Point
 from etcray_storage.data_directory import DataDirectory
@@ -215,6 +215,17 @@ def _fill_from_backup(
         f"{found.backup.number}"
     )
     yield from _bump_note(found.revision, options)
+    if not bump and (erased := restoring.erased_through(found)) > 0:
+        compacted = erased + restoring.bump_of(found, 0)
+        yield f"revisions before {compacted:,} are compacted, because values in them were erased or redacted"
+    redacted = {prefix.encode() for prefix in new.history.redact} if new.history else set()
+    for erasure in found.erasures:
+        if options.history and erasure.is_in_force and erasure.key not in redacted:
+            prefix = show_key(erasure.key)
+            yield (
+                f"warning: the original cluster redacted {prefix}, but this one keeps new values under it. "
+                f"To prevent that, run `etcray config set --name {new.name} history-redact={prefix}`"
+            )
     if found.revision + bump < found.newest.revision:
         yield (
             f"warning: the original cluster reached revision {found.newest.revision:,}. If its clients will "

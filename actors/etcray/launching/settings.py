@@ -58,6 +58,7 @@ def _retention(history: HistorySpec | None) -> dict[str, str]:
         "history-retention-age": OFF if seconds is None else show_seconds(seconds),
         "history-retention-revisions": OFF if revisions is None else str(revisions),
         "history-retention-bytes": OFF if size is None else show_bytes(size),
+        "history-redact": ",".join(history.redact if history else ()),
         "audit": OFF if audit is None else show_bytes(audit),
         **_backups(history.backups if history else None),
     }

@@ -282,9 +282,13 @@ class OpenMember:
         return waiting >= FLUSH_ROWS or self.log.first_within(most) - 1 > tables.applied_index
 
     def _compactable(self, stored: Index) -> Index:
-        """Up to where the log may forget: what the tables hold, less what lagging peers may want."""
+        """Up to where the log may forget: what the tables hold, less what lagging peers may want. After a
+        defragmentation it also forgets what every peer has, which may include erased values."""
         by_bytes = self.log.first_within(LOG_CATCH_UP_BYTES) - 1
-        return Index(min(stored, max(stored - LOG_CATCH_UP_ENTRIES, by_bytes)))
+        retired = self.log.retired_through
+        if retired > self.log.base_index:
+            retired = min([retired, *(peer.match_index for peer in self.driver.status().peers)])
+        return Index(min(stored, max(stored - LOG_CATCH_UP_ENTRIES, by_bytes, retired)))
 
     def _look(self) -> None:
         """What is short and has to be done often. First of all: a directory that another one has replaced

@@ -11,7 +11,7 @@ two versions serve together during a rolling upgrade, so messages only grow: see
     log_entries    those of `raft_log()`
     envelope       Raft messages and snapshot chunks between members
     gateway        a gateway's status
-    history        requests to the history actor, and its replies
+    history        requests to the history actor, and its replies; `erasing` has those of an erasure
     rpcs           the table of client RPCs
     http2_frames   HTTP/2 framing, for the gateway and the client
 """

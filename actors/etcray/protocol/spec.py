@@ -173,6 +173,8 @@ class HistorySpec(msgspec.Struct, frozen=True, kw_only=True):
     """None: only when somebody asks for one."""
     audit_bytes: int | None = None
     """Requests to gateways are noted, and so much of it is kept; None: they are not. Stays as well."""
+    redact: tuple[str, ...] = ()
+    """Prefixes whose values the history does not store."""
 
 
 class Timing(msgspec.Struct, frozen=True, kw_only=True):

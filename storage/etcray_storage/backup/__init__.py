@@ -15,13 +15,15 @@ On disk
     LOCK                               held while a backup is written
     backup-00000012.json               the manifest of one backup, with a checksum of its own
     parts/00000009-2-131073.parquet    rows of the history, in the format of its own parts
+    parts/00000012-0-140000.parquet    the current values of redacted keys, which the history does not have
     etcray-files.json                  the files that etcray may remove; not needed for a restore
 
 Backups share parts. Sealed parts of the history are copied unchanged, once, and its tail becomes one more
 part. A part is removed when no backup needs it any more.
 
 Modules: `files` reads manifests and chooses the backup for a point in time; `writing` makes a backup;
-`inventory` records which files etcray wrote; `restoring` builds the tables and the history of a new cluster.
+`inventory` records which files etcray wrote; `restoring` builds the tables and the history of a new cluster;
+`erased` reads rows whose values were erased or redacted.
 """
 
 from __future__ import annotations

@@ -13,12 +13,16 @@ import pyarrow.compute as compute
 import pyarrow.parquet as parquet
 
 from etcray_storage.backup import Point
+from etcray_storage.backup.erased import keys_without_value
 from etcray_storage.errors import DataDirectoryError, OperatingError, StorageCorruptError
+from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import PARTS, Part, read_checked
 from etcray_storage.history.parts import why_damaged
 from etcray_storage.history.rows import Compaction, Gap
 
-FORMAT: Final = 1
+FORMAT: Final = 2
+"""Format 2 added erasures and `current_values`. A backup without erasures is still written as format 1."""
+KEYS_NAMED_MAX: Final = 5
 
 _NAME: Final = re.compile(r"backup-(\d{8})\.json")
 _PART_NAME: Final = re.compile(r"(\d{8})-\d+-\d+\.parquet")
@@ -60,6 +64,13 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     """As of the end of the backup."""
     users: Users = Users()
     """As of the end of the backup."""
+    erasures: tuple[Erasure, ...] = ()
+    current_values: Part | None = None
+    """The values of redacted keys at `revision`, read from the members. In `parts` they are NULL."""
+
+    @property
+    def files(self) -> tuple[Part, ...]:
+        return self.parts if self.current_values is None else (*self.parts, self.current_values)
 
     @property
     def first_revision(self) -> int:
@@ -68,7 +79,7 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def bytes(self) -> int:
-        return sum(part.bytes for part in self.parts)
+        return sum(part.bytes for part in self.files)
 
 
 class Found(NamedTuple):
@@ -82,6 +93,20 @@ class Found(NamedTuple):
     newest: Backup
     """The newest readable manifest. Supplies users and roles, so that revoked access stays revoked."""
     warnings: tuple[str, ...] = ()
+    values: tuple[Part, ...] = ()
+    """Files with values of redacted keys."""
+    lost_keys: tuple[bytes, ...] = ()
+    """Keys that existed at the revision, but whose values are gone. They are not restored."""
+
+    @property
+    def erasures(self) -> tuple[Erasure, ...]:
+        """For the restored history. Those requested after the backup still have to be carried out."""
+        done = {one.id: one for one in self.backup.erasures}
+        later = {
+            one.id: one if one.id in done else msgspec.structs.replace(one, state="repeat")
+            for one in self.newest.erasures
+        }
+        return tuple(one for _, one in sorted((done | later).items()))
 
 
 def path_of(directory: Path, number: int) -> Path:
@@ -141,7 +166,7 @@ class Checker:
 
     def why_damaged(self, backup: Backup) -> str:
         """Empty if the backup is intact."""
-        return next(filter(None, map(self.check, backup.parts)), "")
+        return next(filter(None, map(self.check, backup.files)), "")
 
     def check(self, part: Part) -> str:
         """Empty if the part is intact."""
@@ -158,8 +183,8 @@ def find(
 ) -> Found:
     """Choose the backup to restore. `shown` formats a time.
 
-    Raises DataDirectoryError if no intact backup has the point, or if damage would cost newer data and that
-    was not accepted. The message says what can be restored instead."""
+    Raises DataDirectoryError if no intact backup has the point, or if damage or erased values would cost data
+    and that was not accepted. The message says what can be restored instead."""
     backups, damaged = read_backups(directory)
     warnings = [damaged_manifest(number) for number in damaged]
     if not backups:
@@ -191,7 +216,38 @@ def find(
             )
         warnings.append(fallback)
     warnings += _without_manifest(directory, max([newest.number, *damaged]))
+    found = _with_values(directory, backups, found)
+    if found.lost_keys:
+        gone = _values_gone(found)
+        if not accept_data_loss:
+            raise DataDirectoryError(
+                f"revision {found.revision} cannot be restored completely: {gone}. Restore the newest backup "
+                f"(revision {newest.revision}), or pass {_CONSENT} to restore without these keys"
+            )
+        warnings.append(f"{gone}. These keys are deleted at revision {found.revision + 1}")
     return found._replace(warnings=tuple(warnings))
+
+
+def _with_values(directory: Path, backups: list[Backup], found: Found) -> Found:
+    """A redacted value is in the backups that were made while it was current: for a point between two
+    backups, in one of these two or in none."""
+    if not found.backup.erasures:
+        return found
+    values = [found.backup.current_values]
+    before = [one for one in backups if one.number < found.backup.number and one.revision <= found.revision]
+    if before and found.revision < found.backup.revision:
+        earlier = before[-1].current_values
+        values.append(earlier if earlier is not None and not Checker(directory).check(earlier) else None)
+    files = tuple(filter(None, values))
+    lost = keys_without_value(directory, found.backup.parts, files, found.revision)
+    return found._replace(values=files, lost_keys=lost)
+
+
+def _values_gone(found: Found) -> str:
+    keys = found.lost_keys
+    named = ", ".join(repr(key.decode(errors="backslashreplace")) for key in keys[:KEYS_NAMED_MAX])
+    more = f" and {len(keys) - KEYS_NAMED_MAX:,} more" if len(keys) > KEYS_NAMED_MAX else ""
+    return f"the values that {named}{more} had then were erased or redacted"
 
 
 def _find_latest(directory: Path, backups: list[Backup], damage: list[str]) -> Found:

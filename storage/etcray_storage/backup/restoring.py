@@ -4,6 +4,9 @@ The tables get the revisions up to the chosen one, compacted as they were in the
 ordered by key and tables by revision, so DuckDB sorts each part, spilling to disk if needed. The history gets
 every row up to the chosen revision, including those that were compacted.
 
+Members cannot represent an erased value, so the tables are compacted past all of them. Keys whose values at
+the chosen revision are gone are left out, and the history records their deletion at the next revision.
+
 Leases have no history: a backup records those that existed at its end. Leases that keys refer to are granted
 again with their full TTL, or with `LEASE_SECONDS` if it is unknown. Alarms are not restored."""
 
@@ -19,11 +22,13 @@ import pyarrow as pa
 import pyarrow.compute as compute
 import pyarrow.parquet as parquet
 
+from etcray_storage.backup.erased import deletions, restorable_rows
 from etcray_storage.backup.files import Found, Users
 from etcray_storage.backup.writing import copy_part
 from etcray_storage.bbolt.restore import FirstState, attached_leases
 from etcray_storage.commands import SECRET_BYTES
 from etcray_storage.disk_space import check_free_space
+from etcray_storage.history.erasing import erase_due
 from etcray_storage.history.manifest import FORMAT, PARTS, Manifest, Part
 from etcray_storage.history.parts import write_part
 from etcray_storage.history.retention import Retention
@@ -32,7 +37,7 @@ from etcray_storage.history.store import HistoryStore
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.generations import Builder, work_directory
-from etcray_storage.mvcc.schema import REVISION_COLUMNS, needed_revisions
+from etcray_storage.mvcc.schema import needed_revisions
 from etcray_storage.proto.auth_pb2 import Role, User
 
 LEASE_SECONDS: Final = 600
@@ -60,7 +65,7 @@ def restore_backup(
     of rows read so far, and may raise. For `bump_revision` see `FirstState.publish`.
 
     Raises StorageCorruptError or StorageFullError; the directory's content is unusable then."""
-    compact_revision = _compacted_at(found)
+    compact_revision = max(_compacted_at(found), erased_through(found))
     loaded = Builder(tables, "backup")
     try:
         with work_directory(tables, "sort") as scratch:
@@ -68,7 +73,7 @@ def restore_backup(
             rows = 0
             for part in found.backup.parts:
                 if part.base or part.first_revision <= found.revision:
-                    rows += loaded.insert("revisions", _sorted(loaded, directory, part, found.revision))
+                    rows += loaded.insert("revisions", _sorted(loaded, directory, part, found))
                     tell(rows)
         builder = Builder(tables, "restore")
         try:
@@ -79,7 +84,7 @@ def restore_backup(
             leases = _leases(found, attached_leases(builder, found.revision))
             state.grant(leases)
             _fill_users(state.users, found.newest.users)
-            state.publish(builder, tables, found.revision, compact_revision, bump_revision)
+            state.publish(builder, tables, found.revision, compact_revision, bump_of(found, bump_revision))
         except BaseException:
             builder.abandon()
             raise
@@ -101,12 +106,27 @@ def restore_history(
 ) -> None:
     """Create the history of the new cluster in `history`, complete through its first revision. Revisions that
     a bump skips have no changes, so they are not a gap. Raises as `restore_backup` does."""
-    position = found.revision + bump_revision
+    position = found.revision + bump_of(found, bump_revision)
     compactions = _compactions(found)
-    if bump_revision:
+    if position > found.revision:
         compactions.append(Compaction(position, time_ms))
-    manifest = Manifest(FORMAT, cluster_id, 0, found.backup.parts, found.backup.gaps, tuple(compactions))
-    copy_history(directory, manifest, found.revision, history, position, tell)
+    elif erased_through(found) > _compacted_at(found):
+        compactions.append(Compaction(erased_through(found), time_ms))
+    backup = found.backup
+    manifest = Manifest(FORMAT, cluster_id, 0, backup.parts, backup.gaps, tuple(compactions), found.erasures)
+    deleted = deletions(found.lost_keys, found.revision + 1, time_ms)
+    copy_history(directory, manifest, found.revision, history, position, tell, deleted)
+
+
+def bump_of(found: Found, bump_revision: int) -> int:
+    """What is added to the restored revision. Deleting the keys whose values are gone takes one."""
+    return max(bump_revision, 1 if found.lost_keys else 0)
+
+
+def erased_through(found: Found) -> int:
+    """The revision from which on no state has an erased or redacted value; -1 if there are none."""
+    ends = (found.revision if one.removes_current_values else one.revision for one in found.erasures)
+    return min(found.revision, max(ends, default=-1))
 
 
 def copy_history(
@@ -116,9 +136,10 @@ def copy_history(
     history: Path,
     position: int,
     tell: Callable[[int], None] = lambda revisions: None,
+    later_rows: pa.Table | None = None,
 ) -> None:
-    """Create a history at `position` with the rows up to `revision`, which is in no gap. `manifest` has the
-    new cluster id, and names the parts in `source`."""
+    """Create a history at `position` with the rows up to `revision`, which is in no gap, and `later_rows`.
+    `manifest` has the new cluster id, and names the parts in `source`."""
     history.mkdir(mode=0o700)
     store = HistoryStore.open(history, manifest.cluster_id, Retention(), lambda: 0)
     try:
@@ -127,9 +148,13 @@ def copy_history(
             if part.first_revision <= revision:
                 parts += filter(None, [_copy_through(source, part, revision, history)])
                 tell(sum(one.rows for one in parts))
-        store.commit(tuple(parts), tuple(gap for gap in manifest.gaps if gap.last < revision), position)
+        store.commit(tuple(parts), tuple(gap for gap in manifest.gaps if gap.last < revision), revision)
+        with store.changing:
+            store.amend(erasures=tuple(one.cut_at(revision) for one in manifest.erasures))
         compactions = [one for one in manifest.compactions if one.revision <= position]
-        store.append(HistoryBatch(position, position, ROWS_SCHEMA.empty_table(), compactions))
+        rows = ROWS_SCHEMA.empty_table() if later_rows is None else later_rows
+        store.append(HistoryBatch(revision, position, rows, compactions))
+        erase_due(store)
     finally:
         store.close()
 
@@ -148,13 +173,13 @@ def _copy_through(directory: Path, part: Part, revision: int, history: Path) -> 
         return write_part(kept, history, name, part.first_revision, last, part.base)
 
 
-def _sorted(builder: Builder, directory: Path, part: Part, through: int) -> Iterator[pa.RecordBatch]:
-    path = str(directory / PARTS / part.name).replace("'", "''")
-    return builder.engine.cursor().stream(
-        f"SELECT {REVISION_COLUMNS} FROM read_parquet('{path}', hive_partitioning = false) "
-        f"WHERE main <= {through} ORDER BY main, sub",
-        _BATCH_ROWS,
-    )
+def _sorted(builder: Builder, directory: Path, part: Part, found: Found) -> Iterator[pa.RecordBatch]:
+    rows = restorable_rows(directory, part, found.values, found.revision)
+    batches = builder.engine.cursor().stream(f"{rows} ORDER BY main, sub", _BATCH_ROWS)
+    if not found.lost_keys:
+        return batches
+    lost = pa.array(found.lost_keys, pa.binary())
+    return (batch.filter(compute.invert(compute.is_in(batch["key"], lost))) for batch in batches)
 
 
 def _compactions(found: Found) -> list[Compaction]:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
+import pyarrow as pa
 import pyarrow.compute as compute
 from zlib_ng import zlib_ng as zlib
 
@@ -62,8 +63,10 @@ def write_backup(
     leases: Sequence[Lease],
     users: Users,
     keep: int | None = None,
+    current_values: Iterable[pa.Table] = (),
 ) -> Written:
-    """Add a backup, then remove all but the newest `keep`.
+    """Add a backup, then remove all but the newest `keep`. `current_values` are the rows of redacted keys at
+    the snapshot's position.
 
     Raises DataDirectoryError if the directory cannot be used, StorageCorruptError if the history's own files
     are damaged, StorageFullError. Earlier backups are unchanged then."""
@@ -79,8 +82,9 @@ def write_backup(
         inventory = Inventory(directory)
         inventory.add([*_files_of(backups), *_planned_files(number, snapshot)])
         copier = _Copier(directory, number, backups)
+        values = copier.copy_values(current_values, snapshot.position)  # first: members may compact them
         backup = Backup(
-            format=FORMAT,
+            format=FORMAT if snapshot.erasures else 1,
             number=number,
             cluster=cluster.name,
             cluster_id=cluster.id,
@@ -91,6 +95,8 @@ def write_backup(
             compactions=tuple(snapshot.compactions),
             leases=tuple(leases),
             users=users,
+            erasures=snapshot.erasures,
+            current_values=values,
         )
         write_checked(path_of(directory, number), backup)
         warnings = copier.warnings
@@ -99,9 +105,8 @@ def write_backup(
                 f"the cluster is at revision {backup.revision}, but backup {backups[-1].number} ends at "
                 f"{backups[-1].revision}: its data directory may have been replaced by an older copy"
             )
-        if (
-            damaged
-        ):  # which parts such a backup needs is unknown, and the user may have a copy of the manifest
+        # Which parts a damaged backup needs is unknown, and the user may have a copy of its manifest.
+        if damaged:
             warnings.append(
                 f"{'; '.join(map(damaged_manifest, damaged))}: no old backup is removed until you replace or "
                 "delete the damaged manifest"
@@ -147,14 +152,14 @@ def _tail_range(snapshot: Snapshot) -> tuple[int, int]:
 
 
 def _files_of(backups: Iterable[Backup]) -> set[str]:
-    return {f"{PARTS}/{part.name}" for backup in backups for part in backup.parts}
+    return {f"{PARTS}/{part.name}" for backup in backups for part in backup.files}
 
 
 def _planned_files(number: int, snapshot: Snapshot) -> Iterator[str]:
     """Every file that this backup may create besides its manifest, temporary ones included."""
     yield f"{path_of(Path(), number)}.new"
     ranges = [(part.first_revision, part.last_revision) for part in snapshot.sealed]
-    for first, last in (*ranges, _tail_range(snapshot)):
+    for first, last in (*ranges, _tail_range(snapshot), (0, snapshot.position)):
         path = Path(PARTS, _name(number, first, last))
         yield from (str(path), str(path.with_suffix(".new")))
 
@@ -182,6 +187,20 @@ class _Copier:
             parts.append(self._copy_tail(snapshot))
         return tuple(parts)
 
+    def copy_values(self, tables: Iterable[pa.Table], revision: int) -> Part | None:
+        """None if there are no rows. Shared with the previous backup if they have not changed."""
+        written = write_part(tables, self._directory, _name(self._number, 0, revision), 0, revision)
+        if written is None:
+            return None
+        known = self._earlier[-1].current_values if self._earlier else None
+        is_same = known is not None and (known.bytes, known.checksum) == (written.bytes, written.checksum)
+        if known is not None and is_same and self._is_intact(known):
+            with translated(f"remove {written.name}"):
+                (self._directory / PARTS / written.name).unlink()
+            return known
+        self.written_bytes += written.bytes
+        return written
+
     def _copy_sealed(self, source: Path, part: Part) -> Part:
         known = self._known.get(_content(part))
         if known is not None and self._is_intact(known):
@@ -200,7 +219,9 @@ class _Copier:
         wanted = (first, last, sum(table.num_rows for table in tables), newest_ms, False)
         same = [
             part
-            for part in self._known.values()
+            for backup in self._earlier
+            if backup.erasures == snapshot.erasures  # otherwise the same rows may have other values
+            for part in backup.parts
             if (part.first_revision, part.last_revision, part.rows, part.time_ms_max, part.base) == wanted
         ]
         if same and self._is_intact(same[-1]):
@@ -215,7 +236,7 @@ class _Copier:
     def _is_intact(self, part: Part) -> bool:
         why = self._checker.check(part)
         if why:
-            numbers = [str(backup.number) for backup in self._earlier if part in backup.parts]
+            numbers = [str(backup.number) for backup in self._earlier if part in backup.files]
             affected = f"backup {numbers[0]}" if len(numbers) == 1 else f"backups {', '.join(numbers)}"
             self.warnings.append(
                 f"{why}, so {affected} cannot be restored. Backup {self._number} has a new copy; check the "

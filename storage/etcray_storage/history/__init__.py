@@ -6,8 +6,8 @@ Guarantees
   batch of rows and the position that it reaches are stored atomically; a repeated batch changes nothing.
 - It may lose its newest rows (power loss, a damaged part), but never loses earlier ones without reporting a
   gap. None of the cluster's guarantees depends on it.
-- A query sees one snapshot, however long it runs. It cannot affect the store, the members, files or other
-  queries.
+- A request to remove values (`erasures`) is carried out (`erasing`) despite crashes and refetched rows.
+- A query sees one snapshot throughout. It cannot affect the store, the members, files or other queries.
 
 On disk
 -------

@@ -1,7 +1,7 @@
-"""The manifest: which files are the history. What it does not name does not count, and is removed.
+"""The manifest: the list of the history's files. Files that it does not list are removed.
 
-It is the only thing that is ever replaced, by rename: so every change of the history that touches several
-files takes effect in one instant, or not at all. Its last line is a checksum of the rest.
+It is the only file that is ever replaced, by rename, so a change that touches several files is atomic. Its
+last line is a checksum of the rest.
 """
 
 from __future__ import annotations
@@ -15,10 +15,12 @@ from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError
+from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.rows import Compaction, Gap
 from etcray_storage.syncing import sync_directory, sync_file
 
-FORMAT: Final = 1
+FORMAT: Final = 2
+"""Format 2 added erasures, and with them NULL values. A history without any is still written as format 1."""
 NAME: Final = "manifest.json"
 PARTS: Final = "parts"
 
@@ -52,6 +54,13 @@ class Manifest(msgspec.Struct, frozen=True):
     """In order, without overlap, all below the position."""
     compactions: tuple[Compaction, ...] = ()
     """Known when the tail was begun; later ones are in the tail."""
+    erasures: tuple[Erasure, ...] = ()
+    """Oldest first."""
+
+    @property
+    def is_erasing(self) -> bool:
+        """Whether the files may still hold values that have to be removed."""
+        return any(erasure.state != "done" for erasure in self.erasures)
 
     @property
     def tail_name(self) -> str:
@@ -69,6 +78,8 @@ class _Format(msgspec.Struct, frozen=True):
 
 def write_manifest(directory: Path, manifest: Manifest) -> None:
     """Replace it, durably."""
+    if manifest.format <= FORMAT:
+        manifest = msgspec.structs.replace(manifest, format=FORMAT if manifest.erasures else 1)
     write_checked(directory / NAME, manifest)
 
 

@@ -15,6 +15,7 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
+from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.rows import Gap
 from etcray_storage.limits import (
     HISTORY_QUERY_MILLISECONDS,
@@ -109,6 +110,8 @@ class Run(msgspec.Struct, frozen=True):
     knows_sides: bool = True
     has_logs: bool = False
     has_payloads: bool = False
+    erasures: list[Erasure] = []
+    """Those that the user may see, if the statement may name their table."""
 
 
 FRAME_BYTES_MAX: Final = HISTORY_RESULT_BYTES_MAX + 16 * MIB

@@ -111,7 +111,8 @@ def _groups_of(tables: list[pa.Table]) -> Iterator[pa.RecordBatch]:
     if not sum(table.num_rows for table in tables):
         return
     (rows,) = pa.concat_tables(tables).combine_chunks().to_batches()
-    ends = compute.cumulative_sum(compute.cast(compute.binary_length(rows["value"]), pa.int64()))
+    sizes = compute.binary_length(rows["value"]).fill_null(0)  # an erased value is null
+    ends = compute.cumulative_sum(compute.cast(sizes, pa.int64()))
     start, before = 0, 0
     while start < len(rows):
         end = bisect_right(ends, before + HISTORY_ROW_GROUP_BYTES, lo=start, key=methodcaller("as_py"))

@@ -1,4 +1,4 @@
-"""The history store: parts, tail and manifest as one thing that only grows at its end."""
+"""The history store: its parts, its tail and its manifest."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from etcray_storage.errors import (
     StorageFullError,
 )
 from etcray_storage.history.base import BaseBuilder
+from etcray_storage.history.erasures import Erasure, at_position, redacted
 from etcray_storage.history.manifest import FORMAT, NAME, PARTS, Manifest, Part, read_manifest, write_manifest
 from etcray_storage.history.merge import in_groups_by_key, newest_rows, side_by_side, without_deletions
 from etcray_storage.history.parts import remove_strangers, why_damaged, write_part
@@ -72,6 +73,8 @@ class Snapshot:
         self.gaps: Final = list(manifest.gaps)
         self.forgets: Final = store.retention != Retention()
         self.compactions: Final = [*manifest.compactions, *tail.compactions]
+        self.erasures: Final = manifest.erasures
+        self.is_erasing: Final = manifest.is_erasing
 
     def release(self) -> None:
         """Let the files go. Idempotent."""
@@ -166,7 +169,11 @@ class HistoryStore:
     @classmethod
     def _begin_anew(cls, directory: Path, lock: int, manifest: Manifest, damage: list[str]) -> HistoryStore:
         """Begin a new tail behind the parts of this manifest."""
-        manifest = msgspec.structs.replace(manifest, sequence=_free_sequence(directory, manifest))
+        manifest = msgspec.structs.replace(
+            manifest,
+            sequence=_free_sequence(directory, manifest),
+            erasures=at_position(manifest.erasures, manifest.sealed_through),
+        )
         tail = Tail.create(directory / manifest.tail_name, manifest.sealed_through)
         write_manifest(directory, manifest)
         remove_strangers(directory, manifest)
@@ -200,6 +207,7 @@ class HistoryStore:
         through = max(batch.through_revision, position)
         if through == position and not compactions:
             return 0
+        rows = redacted(rows, self._manifest.erasures)
         with self._mutex:
             self._tail.append(rows, through, compactions)
         if compactions or position < max(known, default=0):
@@ -235,8 +243,9 @@ class HistoryStore:
         """
         old = self._tail
         noted = (*self._manifest.compactions, *old.compactions)[-HISTORY_COMPACTIONS_MAX:]
+        erasures = at_position(self._manifest.erasures, position)
         manifest = Manifest(
-            FORMAT, self._manifest.cluster_id, self._manifest.sequence + 1, parts, gaps, noted
+            FORMAT, self._manifest.cluster_id, self._manifest.sequence + 1, parts, gaps, noted, erasures
         )
         tail = Tail.create(self.directory / manifest.tail_name, position)
         try:
@@ -246,6 +255,23 @@ class HistoryStore:
             raise
         old.remove()
         self._remove_doomed()
+
+    def amend(self, *, erasures: tuple[Erasure, ...], parts: tuple[Part, ...] | None = None) -> None:
+        """Atomically replace the erasures, and the parts by others with the same rows. The caller holds
+        `changing`."""
+        parts = self._manifest.parts if parts is None else parts
+        self._replace(msgspec.structs.replace(self._manifest, parts=parts, erasures=erasures), self._tail)
+        self._remove_doomed()
+
+    @property
+    def is_erasing(self) -> bool:
+        return self._manifest.is_erasing
+
+    @property
+    def replaced_parts(self) -> list[str]:
+        """Files that are no longer part of the history, but that a snapshot still reads."""
+        with self._mutex:
+            return sorted(self._doomed)
 
     def _replace(self, manifest: Manifest, tail: Tail) -> None:
         write_manifest(self.directory, manifest)
@@ -314,7 +340,7 @@ class HistoryStore:
         return parts_to_drop(self._manifest.parts, retention, self.position, self._now_ms())
 
     def clear(self) -> None:
-        """Drop everything, also on a disk without a free byte. The position goes back to the beginning."""
+        """Drop all revisions, also on a full disk. The position goes back to 1; the erasures stay."""
         with self.forgetting, self.changing:
             try:
                 self.commit((), (), 1)
@@ -389,12 +415,13 @@ class HistoryStore:
     def _remove_doomed(self) -> None:
         with self._mutex:
             free = {name for name in self._doomed if self._pins[name] <= 0}
-            self._doomed -= free
         with translated("remove old parts"):
             for name in free:
                 (self.directory / PARTS / name).unlink(missing_ok=True)
         if free:
             sync_directory(self.directory / PARTS)
+            with self._mutex:
+                self._doomed -= free
 
 
 def _intact(directory: Path, manifest: Manifest, damage: list[str], thorough: bool) -> tuple[Part, ...]:

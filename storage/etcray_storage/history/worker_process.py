@@ -14,6 +14,7 @@ import msgspec
 import pyarrow as pa
 
 from etcray_storage.child_environment import child_environment
+from etcray_storage.history.erasures import visible
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.messages import (
     FrameError,
@@ -107,6 +108,7 @@ class WorkerProcess:
             query, snapshot.position, snapshot.parts, snapshot.gaps, snapshot.epoch, sizes, memory_mib,
             snapshot.forgets, sides.requests.files, sides.requests.are_kept, sides.are_known,
             sides.logs is not None, sides.logs is not None and sides.logs.has_payloads,
+            visible(snapshot.erasures, query.readable) if "erasures" in query.sql.lower() else [],
         )  # fmt: skip
         try:
             with self._write_lock:

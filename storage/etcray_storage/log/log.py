@@ -80,6 +80,7 @@ class Log:
         self.segment_format = SEGMENT_FORMAT_COLUMNS
         """Of segments that are written from now on. Any thread may set it; all formats are always read."""
         self.journal_seconds = LOG_JOURNAL_SECONDS
+        self.retired_through = Index(0)
         self._segment_bytes = segment_bytes
         self._segment_rows = segment_rows
         self._is_synced = is_synced
@@ -191,17 +192,13 @@ class Log:
             return self._positions.term(index)
 
     def first_within(self, bytes_max: int) -> Index:
-        """The first of the newest entries that take at most `bytes_max`: what a compaction by size
-        keeps. After the last entry if that alone is larger."""
+        """The first of the newest entries that fit in `bytes_max`; past the last if that alone does not."""
         with self._lock:
             return self._positions.first_within(bytes_max)
 
     def entries(self, first: Index, last: Index, bytes_max: int) -> list[Entry]:
-        """Entries from `first` to at most `last`: at least one, then until their data would pass
-        bytes_max. Raises CompactedError if `first` is compacted.
-
-        All are of one moment: if a conflict replaces some while they are read, those read before it
-        are given, and none if that is none."""
+        """Entries from `first` to at most `last`: one or more, up to `bytes_max`. Raises CompactedError.
+        If a conflict replaces entries meanwhile, returns only those read before it, which may be none."""
         assert first <= last, f"no entries in {first}..{last}"
         with self._lock:
             self._check(first, self.first_index)
@@ -252,10 +249,8 @@ class Log:
     # --- writing --------------------------------------------------------------------------------
 
     def append(self, record: Record) -> None:
-        """Make a record durable, in one commit.
-
-        Raises StorageFullError: nothing was changed, and a later append may succeed. Raises
-        StorageFatalError: what is on disk is unknown, and so it does from then on."""
+        """Make a record durable, in one commit. After StorageFullError nothing changed, and a later append
+        may succeed. After StorageFatalError the files' contents are unknown, and every call raises it."""
         with self._append_lock:
             self._check_usable()
             entries = record.entries
@@ -285,8 +280,7 @@ class Log:
             self._rebase()
 
     def compact(self, through: Index) -> None:
-        """Forget all entries up to and including `through`, and remove the files that only held
-        such entries. Below the base there is nothing to do."""
+        """Drop the entries up to and including `through`, and remove the files that held only those."""
         self._check_usable()
         with self._lock:
             if through <= self.base_index:
@@ -294,6 +288,14 @@ class Log:
             assert through <= self.last_index, f"compaction through {through}, the last is {self.last_index}"
             self._positions.compact(through, self._positions.term(through))
         self._rebase()
+
+    def retire_files(self) -> None:
+        """Start a new file. A compaction at `retired_through` then leaves no byte of the earlier ones."""
+        with self._append_lock:
+            self._check_usable()
+            self._preallocated.discard(self._journal.path)
+            self._rotate()
+            self.retired_through = self.last_index
 
     def maintain(self) -> None:
         """Background work: sync the high-water mark, preallocate the next journal, close a journal that is
@@ -353,8 +355,7 @@ class Log:
 
     @contextmanager
     def reading_files(self) -> Iterator[list[Journal | Segment] | None]:
-        """All journals and segments, ascending; none is removed meanwhile. None if the log is closed. For the
-        verifier; reads of others wait."""
+        """For the verifier: all files, ascending, or None if the log is closed. Reads and removals wait."""
         with self._read_lock:
             with self._lock:
                 files = None if self._closed else list(self._files.values())
@@ -445,8 +446,7 @@ class Log:
             file.drop()
 
     def _has_space(self, needed_bytes: int) -> bool:
-        """A segment is not begun when it might find no space: a disk that is full soon is better left to the
-        appends."""
+        """No segment is started on a nearly full disk: appends need the space."""
         return shutil.disk_usage(self.directory).free > needed_bytes + LOG_FREE_BYTES_MIN
 
     # --- checks ---------------------------------------------------------------------------------

@@ -41,8 +41,10 @@ class PreallocatedFile:
         self._size = size
         self._making = threading.Lock()
         self._written = 0
+        self._retired = ""
+        """Journals up to this name are not reused."""
         self.is_ready = False
-        """There is one. Only `take` ends that."""
+        """There is one. Only `take` and `discard` end that."""
 
     def grow(self) -> None:
         """Write a little of a new one, durably, unless there is one. A full disk has none to give."""
@@ -66,7 +68,7 @@ class PreallocatedFile:
             journal.unlink()
             return
         try:
-            if journal.stat().st_size < self._size:
+            if journal.stat().st_size < self._size or journal.name <= self._retired:
                 journal.unlink()
                 return
             with translated(f"write {journal}"):
@@ -75,6 +77,13 @@ class PreallocatedFile:
             self._written, self.is_ready = 0, True
         finally:
             self._making.release()
+
+    def discard(self, journal: Path) -> None:
+        """Remove the file, which may hold old rows, and never reuse this journal or an earlier one. For
+        whoever appends."""
+        with self._making, translated(f"remove {self._path}"):
+            self._retired, self._written, self.is_ready = journal.name, 0, False
+            self._path.unlink(missing_ok=True)
 
     def take(self, journal: Path) -> int:
         """Give it the name of a new journal, and say how large it is; 0 if there is none. The caller syncs

@@ -1,0 +1,94 @@
+"""`etcray history erase`: remove past values from the history, whether or not it runs."""
+
+from __future__ import annotations
+
+import getpass
+import os
+import shlex
+import socket
+from collections.abc import Iterator
+from datetime import datetime
+from pathlib import Path
+
+import msgspec
+
+from etcray.cli.history_prune import ask_history, stopped_history
+from etcray.cli.options import Running
+from etcray.errors import CommandFailedError, OptionsError
+from etcray.protocol.erasing import EraseReply, EraseRequest, decode_erase_reply
+from etcray.protocol.history import encode
+from etcray.support.quantities import show_key
+
+
+def erase(key: str, prefix: bool, before: str | None, data_dir: str, at: Running) -> None:
+    """Raises OptionsError, CommandFailedError or DataDirectoryError."""
+    request = make_request(key, prefix, before)
+    answer = ask_history(at, "erase", encode(request))
+    reply = _in_directory(request, data_dir, at.name) if answer is None else decode_erase_reply(answer)
+    if reply.problem:
+        raise CommandFailedError(reply.problem)
+    at.answer(msgspec.to_builtins(reply), lines(request, reply, at.name, is_running=answer is not None))
+
+
+def make_request(key: str, prefix: bool, before: str | None) -> EraseRequest:
+    """Raises OptionsError."""
+    if not key:
+        raise OptionsError("KEY must not be empty. `etcray history prune --all` drops the whole history")
+    request = EraseRequest(key=os.fsencode(key), is_prefix=prefix, requested_by=_user())
+    if before is None:
+        return request
+    try:
+        if not before.isdecimal():
+            time_ms = int(datetime.fromisoformat(before).timestamp() * 1000)
+            return msgspec.structs.replace(request, before_ms=time_ms)
+        if 0 < int(before) < 2**63:
+            return msgspec.structs.replace(request, before_revision=int(before))
+    except (ValueError, OverflowError):
+        pass
+    raise OptionsError(f"--before takes a revision, or a time such as '2026-12-20 11:55', not {before!r}")
+
+
+def _user() -> str:
+    try:
+        name = getpass.getuser()
+    except (KeyError, OSError):  # a container's user may have no name
+        name = str(os.getuid())
+    return f"{name}@{socket.gethostname()}"
+
+
+def _in_directory(request: EraseRequest, data_dir: str, name: str) -> EraseReply:
+    from etcray.history.erasing import erase_directory
+
+    directory, spec = stopped_history(Path(data_dir).expanduser(), name)
+    reply = erase_directory(request, directory, f"{spec.cluster_id:x}")
+    plan = spec.history and spec.history.backups
+    return msgspec.structs.replace(reply, backup_directory=plan.directory if plan else "")
+
+
+def lines(request: EraseRequest, reply: EraseReply, name: str, *, is_running: bool) -> Iterator[str]:
+    what = f"{'under' if request.is_prefix else 'of'} {show_key(request.key)}"
+    erased = _values(reply.erased_values, "past")
+    yield f"erased {erased} {what}, written before revision {reply.before_revision}"
+    if reply.kept_values:
+        yield f"kept {_values(reply.kept_values, 'current')}: overwrite or delete a key before you erase it"
+    if not is_running:
+        yield (
+            f"the history is not running, and has only revisions up to {reply.revision}: if the key changed "
+            "later, erase it again when the history runs"
+        )
+    named = "" if name == "default" else f" --name {shlex.quote(name)}"
+    directory = shlex.quote(reply.backup_directory or "DIR")
+    compaction = f"etcdctl compact {reply.revision}; etcdctl defrag --cluster"
+    yield "Copies remain in:"
+    yield f"  the members' tables and Raft logs, until you run: {compaction}"
+    yield f"  older backups, until you run, for each directory: etcray backup{named} {directory} --keep 1"
+    yield "  exports, until you run `etcray history export` on them again"
+    yield "  snapshot files, and directories of removed members, until you delete them"
+    for path in reply.set_aside:
+        yield f"  {path} on {reply.host}, an earlier history, until you delete it"
+    for path in reply.files_in_use:
+        yield f"  {path} on {reply.host}, until the query or backup that reads it ends"
+
+
+def _values(count: int, kind: str) -> str:
+    return f"{count:,} {kind} value{'' if count == 1 else 's'}"

@@ -1,0 +1,42 @@
+"""The history actor's call `erase`: one bytes object each way."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class EraseRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """Remove the past values of a key, or of all keys with a prefix."""
+
+    key: bytes
+    is_prefix: bool = False
+    before_revision: int | None = None
+    """Only values that were written at a lower revision."""
+    before_ms: int | None = None
+    """Only values that were written before this time."""
+    requested_by: str = ""
+
+
+class EraseReply(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of `etcray history erase`."""
+
+    problem: str = ""
+    """Empty if it succeeded."""
+    erased_values: int = 0
+    kept_values: int = 0
+    """Current values, which are never erased."""
+    before_revision: int = 0
+    revision: int = 0
+    """The history's revision. Compacting there drops every erased value from the members' tables."""
+    host: str = ""
+    """Where the directories below are."""
+    backup_directory: str = ""
+    """Of the scheduled backups, if there are any."""
+    set_aside: list[str] = []
+    """Earlier copies of the history that were set aside, and were not changed."""
+    files_in_use: list[str] = []
+    """Old files that a running query or backup still reads."""
+
+
+decode_erase_request = msgspec.msgpack.Decoder(EraseRequest).decode
+decode_erase_reply = msgspec.msgpack.Decoder(EraseReply).decode

@@ -1,0 +1,212 @@
+"""Removing values from the history's files.
+
+1. The request is recorded in the manifest as pending. From then on it survives a crash, and queries and
+   backups wait for it.
+2. Each part that holds such a value is written again without it, and replaces the old one in the manifest.
+   The tail is sealed first if it holds one.
+3. The request is marked done. An old part is removed when the last query or backup that reads it ends.
+
+After a crash, step 2 starts over and skips the parts that are clean. Memory holds one row group, and the keys
+in the range.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from itertools import count, takewhile
+from operator import methodcaller
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as compute
+import pyarrow.parquet as parquet
+
+from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.history.erasures import NO_LIMIT, Erasure, within_limit, without_values
+from etcray_storage.history.manifest import PARTS, Part
+from etcray_storage.history.merge import KEYS_SCHEMA, newest_of_each, sorted_by_key
+from etcray_storage.history.parts import why_damaged, write_part
+from etcray_storage.history.rows import ROWS_SCHEMA
+from etcray_storage.history.store import HistoryStore, Snapshot
+
+_as_py = methodcaller("as_py")
+
+
+def request_erasure(
+    store: HistoryStore, key: bytes, *, is_prefix: bool, before: int, requested_by: str, now_ms: int
+) -> Erasure:
+    """Record it durably; `erase_due` does the work. Raises StorageFullError."""
+    with store.changing:
+        erasure = Erasure(
+            id=_next_id(store, now_ms),
+            kind="erase",
+            key=key,
+            is_prefix=is_prefix,
+            before=min(before, store.position + 1),
+            revision=store.position,
+            requested_by=requested_by,
+        )
+        store.amend(erasures=within_limit([*store.manifest.erasures, erasure]))
+    return erasure
+
+
+def set_redacted(store: HistoryStore, prefixes: Sequence[bytes], now_ms: int) -> None:
+    """Redact exactly these prefixes from now on; `erase_due` removes their stored values. Raises
+    StorageFullError."""
+    with store.changing:
+        known, position = store.manifest.erasures, store.position
+        in_force = {one.key for one in known if one.is_in_force}
+        if in_force == set(prefixes):
+            return
+        erasures = [
+            msgspec.structs.replace(one, before=position + 1)
+            if one.is_in_force and one.key not in prefixes
+            else one
+            for one in known
+        ]
+        erasures += [
+            Erasure(id=number, kind="redact", key=key, is_prefix=True, before=NO_LIMIT, revision=position)
+            for number, key in enumerate(sorted(set(prefixes) - in_force), _next_id(store, now_ms))
+        ]
+        store.amend(erasures=tuple(erasures))
+
+
+def _next_id(store: HistoryStore, now_ms: int) -> int:
+    """Not before the newest row, whose time is of the leader's clock: `raft_log()` compares them."""
+    snapshot = store.snapshot()
+    snapshot.release()
+    times = [part.time_ms_max for part in snapshot.sealed]
+    times += [compute.max(table["time_ms"]).as_py() for table in snapshot.tail[-1:]]
+    return int(max([max([now_ms, *times]) * 1000, *(one.id + 1 for one in snapshot.erasures)]))
+
+
+def revision_at(snapshot: Snapshot, time_ms: int) -> int:
+    """The first revision that was written at or after this time. Raises StorageCorruptError."""
+    late = [
+        path
+        for path, part in zip(snapshot.parts, snapshot.sealed, strict=True)
+        if part.time_ms_max >= time_ms
+    ]
+    tables = _row_groups(Path(late[0]), ["main", "time_ms"]) if late else snapshot.tail
+    mains = (table["main"].filter(compute.greater_equal(table["time_ms"], time_ms)) for table in tables)
+    return int(min((compute.min(main).as_py() for main in mains if len(main)), default=snapshot.position + 1))
+
+
+def due(store: HistoryStore) -> list[Erasure]:
+    """What is not done and can be done now. An erasure needs the rows that tell which values were current."""
+    return [
+        one
+        for one in store.manifest.erasures
+        if one.state != "done" and (one.kind == "redact" or one.revision <= store.position)
+    ]
+
+
+def erase_due(store: HistoryStore, is_cancelled: Callable[[], bool] = lambda: False) -> None:
+    """On the thread that appends, and while no base is being built. Raises StorageFullError or
+    StorageCorruptError; what is left then stays due."""
+    with store.forgetting:
+        for erasure in due(store):
+            _erase(store, erasure, is_cancelled)
+
+
+def current_rows(snapshot: Snapshot, erasure: Erasure) -> pa.Table:
+    """The newest row at the erasure's revision of each key in its range, in KEYS_SCHEMA, ordered by key."""
+    newest = KEYS_SCHEMA.empty_table()
+    sources = [_row_groups(Path(path), KEYS_SCHEMA.names, erasure) for path in snapshot.parts]
+    for tables in (*sources, (table.select(KEYS_SCHEMA.names) for table in snapshot.tail)):
+        found = [
+            table.filter(
+                compute.and_(erasure.has_keys(table), compute.less_equal(table["main"], erasure.revision))
+            )
+            for table in tables
+        ]
+        if found:
+            newest = newest_of_each(sorted_by_key([newest, *found]))
+    return newest
+
+
+def _erase(store: HistoryStore, erasure: Erasure, is_cancelled: Callable[[], bool]) -> None:
+    snapshot = store.snapshot()
+    try:
+        kept = current_rows(snapshot, erasure) if erasure.kind == "erase" else KEYS_SCHEMA.empty_table()
+    finally:
+        snapshot.release()
+    if snapshot.tail and _count(pa.concat_tables(snapshot.tail), erasure, kept):
+        store.seal()
+    for part in store.manifest.parts:
+        if is_cancelled():
+            return
+        if part.first_revision < erasure.before:
+            _rewrite(store, part, erasure, kept, is_cancelled)
+    if not is_cancelled():
+        with store.changing:
+            store.amend(erasures=_changed(store, erasure, state="done"))
+
+
+def _rewrite(
+    store: HistoryStore, part: Part, erasure: Erasure, kept: pa.Table, is_cancelled: Callable[[], bool]
+) -> None:
+    path = store.directory / PARTS / part.name
+    removed = sum(_count(rows, erasure, kept) for rows in _row_groups(path, ROWS_SCHEMA.names, erasure))
+    if not removed:
+        return
+    if why := why_damaged(store.directory, part, thorough=True):  # a new checksum would hide the damage
+        raise StorageCorruptError(why)
+    groups = takewhile(lambda _: not is_cancelled(), _row_groups(path, ROWS_SCHEMA.names))
+    tables = (without_values(rows, _mask(rows, erasure, kept)) for rows in groups)
+    names = (f"{number:08}{part.name[8:]}" for number in count(int(part.name[:8]) + 1))
+    name = next(name for name in names if not path.with_name(name).exists())
+    new = write_part(tables, store.directory, name, part.first_revision, part.last_revision, part.base)
+    if new is None or is_cancelled():
+        path.with_name(name).unlink(missing_ok=True)
+        return
+    try:
+        with store.changing:
+            parts = tuple(new if one == part else one for one in store.manifest.parts)
+            values = next(one.values for one in store.manifest.erasures if one.id == erasure.id)
+            values += removed if erasure.state == "pending" else 0
+            store.amend(parts=parts, erasures=_changed(store, erasure, values=values))
+    except StorageFullError:
+        path.with_name(name).unlink()
+        raise
+
+
+def _changed(store: HistoryStore, erasure: Erasure, **fields: Any) -> tuple[Erasure, ...]:
+    return tuple(
+        msgspec.structs.replace(one, **fields) if one.id == erasure.id else one
+        for one in store.manifest.erasures
+    )
+
+
+def _count(rows: pa.Table, erasure: Erasure, kept: pa.Table) -> int:
+    return int(compute.sum(_mask(rows, erasure, kept), min_count=0).as_py())
+
+
+def _mask(rows: pa.Table, erasure: Erasure, kept: pa.Table) -> pa.ChunkedArray:
+    """The rows whose value has to go. `kept` has the rows that keep theirs, ordered by key."""
+    has_value = compute.and_not(compute.is_valid(rows["value"]), rows["tombstone"])
+    mask = compute.and_(erasure.covers(rows), has_value)
+    if not kept.num_rows or not compute.any(mask).as_py():
+        return mask
+    bounds = compute.min_max(rows["key"]).as_py()
+    start = bisect_left(kept["key"], bounds["min"], key=_as_py)
+    near = kept.slice(start, bisect_right(kept["key"], bounds["max"], key=_as_py) - start)
+    kept_main = near["main"].take(compute.index_in(rows["key"], near["key"].combine_chunks()))
+    return compute.and_not(mask, compute.equal(rows["main"], kept_main).fill_null(False))
+
+
+def _row_groups(path: Path, columns: list[str], within: Erasure | None = None) -> Iterator[pa.Table]:
+    """Those that may have keys in the range of `within`, or all. Raises StorageCorruptError."""
+    try:
+        with parquet.ParquetFile(path, pre_buffer=False) as file:
+            place = file.schema_arrow.get_field_index("key")
+            for number in range(file.num_row_groups):
+                keys = file.metadata.row_group(number).column(place).statistics
+                is_known = keys is not None and keys.has_min_max
+                if within is None or not is_known or within.overlaps(keys.min, keys.max + b"\0"):
+                    yield file.read_row_group(number, columns, use_threads=False)
+    except (pa.ArrowException, OSError) as error:
+        raise StorageCorruptError(f"{path.name} cannot be read: {error}") from error

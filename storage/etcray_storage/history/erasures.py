@@ -1,0 +1,169 @@
+# etcray: pure
+"""The record of values that were removed from the history, and which rows each record covers.
+
+A removed value is NULL in its row; the rest of the row stays. There are two kinds of record:
+
+- An *erasure* removes past values once: those written before a revision, and since overwritten or deleted.
+- A *redaction* removes current values too, and new ones before they are stored. Backups read the current
+  values from the members instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, Literal
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as compute
+
+HISTORY_ERASURES_MAX: Final = 10_000
+"""Finished erasures that the history remembers, newest first. Redactions are never forgotten."""
+
+NO_LIMIT: Final = 2**63 - 1
+"""`Erasure.before` of a redaction that is in force."""
+
+
+class Erasure(msgspec.Struct, frozen=True, kw_only=True):
+    """One request to remove values."""
+
+    id: int
+    """Unique and increasing: the time of the request in microseconds."""
+    kind: Literal["erase", "redact"]
+    key: bytes
+    is_prefix: bool
+    before: int
+    """It covers the rows of lower revisions."""
+    revision: int
+    """The history's position at the request. An erasure keeps the values that were current then."""
+    requested_by: str = ""
+    values: int = 0
+    """How many it removed from the history's files."""
+    state: Literal["pending", "done", "repeat"] = "pending"
+    """`repeat`: it was done, but its rows are being fetched from the members again."""
+    is_cut: bool = False
+    """The history was cut back to before the request, so a value that it removed may be current again."""
+
+    @property
+    def time_ms(self) -> int:
+        return self.id // 1000
+
+    @property
+    def range_end(self) -> bytes:
+        """Exclusive; empty if no key is beyond the range."""
+        if not self.is_prefix:
+            return self.key + b"\0"
+        trimmed = self.key.rstrip(b"\xff")
+        return trimmed and trimmed[:-1] + bytes((trimmed[-1] + 1,))
+
+    @property
+    def is_in_force(self) -> bool:
+        """Whether it applies to new writes."""
+        return self.before == NO_LIMIT
+
+    @property
+    def removes_current_values(self) -> bool:
+        return self.kind == "redact" or self.is_cut
+
+    def overlaps(self, start: bytes, end: bytes) -> bool:
+        """With the keys from `start` to `end`, which is exclusive, or empty for no end."""
+        return (not end or self.key < end) and (not self.range_end or start < self.range_end)
+
+    def has_keys(self, rows: pa.Table) -> pa.ChunkedArray:
+        """For each row, whether its key is in the range."""
+        if self.is_prefix:
+            return compute.starts_with(rows["key"], self.key)
+        return compute.equal(rows["key"], self.key)
+
+    def covers(self, rows: pa.Table) -> pa.ChunkedArray:
+        """For each row, whether it is in the range and old enough."""
+        return compute.and_(self.has_keys(rows), compute.less(rows["main"], self.before))
+
+    def cut_at(self, revision: int) -> Erasure:
+        """For a history that ends at this revision, and goes on with other writes."""
+        before = self.before if self.is_in_force else min(self.before, revision + 1)
+        is_cut = self.is_cut or self.revision > revision
+        return msgspec.structs.replace(
+            self, before=before, revision=min(self.revision, revision), is_cut=is_cut
+        )
+
+
+def without_values(rows: pa.Table, mask: pa.ChunkedArray) -> pa.Table:
+    """With NULL for the values that the mask selects. The result's buffers do not hold their bytes."""
+    if not compute.any(mask).as_py():
+        return rows
+    kept = compute.invert(mask).combine_chunks()
+    places = compute.if_else(kept, compute.subtract(compute.cumulative_sum(kept.cast(pa.int64())), 1), None)
+    values = rows["value"].filter(kept).take(places)
+    return rows.set_column(rows.schema.get_field_index("value"), rows.schema.field("value"), values)
+
+
+def redacted(rows: pa.Table, erasures: Iterable[Erasure]) -> pa.Table:
+    """New rows as they may be stored."""
+    for erasure in erasures:
+        if erasure.kind == "redact" and rows.num_rows:
+            rows = without_values(rows, compute.and_not(erasure.covers(rows), rows["tombstone"]))
+    return rows
+
+
+def at_position(erasures: Iterable[Erasure], position: int) -> tuple[Erasure, ...]:
+    """For a history whose position may have gone back: the members send erased values again."""
+    return tuple(
+        msgspec.structs.replace(one, state="repeat")
+        if one.kind == "erase" and one.state == "done" and position < one.revision
+        else one
+        for one in erasures
+    )
+
+
+def within_limit(erasures: Sequence[Erasure]) -> tuple[Erasure, ...]:
+    finished = [one.id for one in erasures if one.state == "done" and not one.removes_current_values]
+    forgotten = set(finished[:-HISTORY_ERASURES_MAX])
+    return tuple(one for one in erasures if one.id not in forgotten)
+
+
+def without_payloads(entries: pa.Table, erasures: Sequence[Erasure]) -> pa.Table:
+    """Raft log entries with NULL for every payload that may hold a removed value.
+
+    Requests hold their keys unencoded, so this searches for the bytes of the key. That also hides entries
+    that merely mention it, but misses no kind of command, nor a value in a transaction's comparison."""
+    if not erasures:
+        return entries
+    times = entries["time"].cast(pa.int64()).to_pylist()
+    newest_ms = {one.key: one.time_ms for one in sorted(erasures, key=lambda one: one.id)}
+    newest_ms |= {one.key: NO_LIMIT for one in erasures if one.kind == "redact"}
+    oldest_ms = min((time_ms or 0 for time_ms in times), default=0)
+    newest_ms = {key: until_ms for key, until_ms in newest_ms.items() if until_ms >= oldest_ms}
+    if not newest_ms:
+        return entries
+
+    def is_hidden(payload: bytes, time_ms: int) -> bool:
+        return any(time_ms <= until_ms and key in payload for key, until_ms in newest_ms.items())
+
+    payloads = [
+        None if payload and is_hidden(payload, time_ms or 0) else payload
+        for payload, time_ms in zip(entries["payload"].to_pylist(), times, strict=True)
+    ]
+    place = entries.schema.get_field_index("payload")
+    return entries.set_column(place, entries.schema.field(place), pa.array(payloads, pa.binary()))
+
+
+def visible(erasures: Iterable[Erasure], readable: Sequence[tuple[bytes, bytes]] | None) -> list[Erasure]:
+    """Those that concern a key in these intervals; with None, all."""
+    return [one for one in erasures if readable is None or any(one.overlaps(*keys) for keys in readable)]
+
+
+def view(erasures: Sequence[Erasure]) -> str:
+    """The statement that creates the table `erasures`."""
+    rows = [
+        f"({one.id}, '{one.kind}', '{one.key.hex()}', '{one.range_end.hex()}', "
+        f"{'NULL' if one.is_in_force else one.before}, {one.revision}, "
+        f"'{one.requested_by.encode(errors='replace').hex()}', {one.values})"
+        for one in erasures
+    ]
+    return f"""CREATE VIEW erasures AS SELECT a::BIGINT AS id, b::VARCHAR AS kind, unhex(c) AS key,
+        try(decode(unhex(c))) AS key_text, unhex(d) AS range_end, e::BIGINT AS before_revision,
+        f::BIGINT AS revision, make_timestamptz(a::BIGINT) AS requested_at, decode(unhex(g)) AS requested_by,
+        h::BIGINT AS erased_values
+        FROM (VALUES {", ".join(rows) or "(NULL, '', '', '', 0, 0, '', 0)"}) AS listed(a, b, c, d, e, f, g, h)
+        WHERE a IS NOT NULL"""

@@ -1,0 +1,47 @@
+"""Searching all files for a secret: their bytes, and what Parquet and DuckDB files decode to."""
+
+import shutil
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+import duckdb
+import pyarrow.parquet as parquet
+
+
+def secret(name):
+    """Repetitive, so that every compression hides it from a search of the bytes."""
+    return f"canary-{name}-".encode() * 20
+
+
+def files_with(wanted, root):
+    """Paths relative to the root. Files may be in use, and may disappear meanwhile."""
+    found = []
+    for path in sorted(Path(root).rglob("*")):
+        with suppress(FileNotFoundError):
+            if path.is_file() and _holds(path, wanted):
+                found.append(str(path.relative_to(root)))
+    return found
+
+
+def _holds(path, wanted):
+    content = path.read_bytes()
+    if wanted in content:
+        return True
+    if content[:4] == content[-4:] == b"PAR1":
+        return _has(parquet.read_table(path), wanted)
+    if content[8:12] == b"DUCK":
+        with tempfile.TemporaryDirectory() as scratch:
+            copy = Path(scratch, "copy.duckdb")
+            copy.write_bytes(content)
+            with suppress(FileNotFoundError):
+                shutil.copy(f"{path}.wal", f"{copy}.wal")
+            with duckdb.connect(copy) as database:
+                names = [name for (name,) in database.sql("SHOW TABLES").fetchall()]
+                return any(_has(database.sql(f'FROM "{name}"').to_arrow_table(), wanted) for name in names)
+    return False
+
+
+def _has(table, wanted):
+    cells = (cell for column in table.columns for cell in column.to_pylist())
+    return any(wanted in (cell if isinstance(cell, bytes) else str(cell).encode()) for cell in cells)

@@ -1,0 +1,43 @@
+"""Members, a history and a gateway in the test's own process, for tests that act as a client."""
+
+from contextlib import contextmanager
+from typing import NamedTuple
+
+import msgspec
+
+from etcray.client import Client
+from etcray.history.service import HistoryService
+from etcray.protocol.spec import ClientAuth, HistorySpec
+from etcray.transport.calls import AsyncCallLink
+from etcray.transport.memory import MemoryAddress
+from tests.gateway.serving import ServingGateway
+from tests.history.local_history import ServiceChannel, serving_history
+from tests.member.local_cluster import LocalCluster
+
+
+class Served(NamedTuple):
+    cluster: LocalCluster
+    service: HistoryService
+    gateway: ServingGateway
+    kv: Client
+
+    def redact(self, *prefixes):
+        history = HistorySpec(directory="", redact=prefixes)
+        self.service.configure(msgspec.structs.replace(self.cluster.spec, history=history))
+
+
+@contextmanager
+def serving(directory, nodes=1):
+    with (
+        LocalCluster(directory / "members", nodes=nodes) as cluster,
+        serving_history(cluster, directory / "history") as service,
+        ServingGateway(client_auth=ClientAuth(bcrypt_cost=4)) as gateway,
+        Client(gateway.address, timeout=30) as kv,
+    ):
+        cluster.leader()
+        members = cluster.board.members
+        links = {one: AsyncCallLink(one, MemoryAddress(members[one].answer)) for one in members}
+        gateway.call(lambda: gateway.server.dispatcher.set_links(links))
+        gateway.server.sql.is_kept = True
+        gateway.server.sql.channel = ServiceChannel(service)
+        yield Served(cluster, service, gateway, kv)
