@@ -17,7 +17,7 @@ import msgspec
 from etcray.errors import ClusterNotFoundError, NotReadyError, naming_parameters
 from etcray.launching import launch as launching
 from etcray.launching import ray_connection
-from etcray.launching.backing_up import back_up
+from etcray.launching.backing_up import back_up, wait_for_history
 from etcray.launching.client_tls import files_for_own_clients
 from etcray.launching.cluster_membership import CHANGE_SECONDS, Membership, Teller, silent
 from etcray.launching.finding import advice, client_urls, places
@@ -252,6 +252,7 @@ class Cluster(Membership):
     def backup(self, directory: str | PathLike[str], *, keep: int | None = None) -> BackupReply:
         """Back up the history into a directory on its machine. With `keep`, remove all but so many of the
         newest backups there. The reply's `warnings` list damage found in earlier ones."""
+        wait_for_history(self.status)
         with ray_connection.calls(self._session):
             return back_up(self.name, str(directory), keep)
 

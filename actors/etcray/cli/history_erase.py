@@ -23,7 +23,7 @@ from etcray.support.quantities import show_key
 def erase(key: str, prefix: bool, before: str | None, data_dir: str, at: Running) -> None:
     """Raises OptionsError, CommandFailedError or DataDirectoryError."""
     request = make_request(key, prefix, before)
-    answer = ask_history(at, "erase", encode(request))
+    answer = ask_history(at, "erase", encode(request), waits=True)
     reply = _in_directory(request, data_dir, at.name) if answer is None else decode_erase_reply(answer)
     if reply.problem:
         raise CommandFailedError(reply.problem)

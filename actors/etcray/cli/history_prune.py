@@ -9,6 +9,7 @@ import msgspec
 
 from etcray.cli.options import Running
 from etcray.errors import ClusterNotFoundError, CommandFailedError, OptionsError
+from etcray.launching.backing_up import wait_for_history
 from etcray.protocol.history import PruneReply, decode_prune_reply
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, history_actor_name
 from etcray.runtime import ray_runtime, state_file
@@ -30,10 +31,13 @@ def prune(keep: str | None, everything: bool, data_dir: str, at: Running) -> Non
     at.answer(msgspec.to_builtins(reply), _lines(reply, keep_bytes))
 
 
-def ask_history(at: Running, method: str, argument: object) -> bytes | None:
-    """Call the history actor. None if the cluster or its history is not running."""
+def ask_history(at: Running, method: str, argument: object, *, waits: bool = False) -> bytes | None:
+    """Call the history actor. None if the cluster or its history is not running; `waits` for one that is
+    starting."""
     try:
         with at.connected() as cluster:
+            if waits:
+                wait_for_history(cluster.status)
             report = cluster.status().history
             history = ray_runtime.find_actor(history_actor_name(at.name))
             if report is None or report.phase != "serving" or history is None:

@@ -58,6 +58,8 @@ class Backups:
         self._reads = reads
         self._plan = plan
         self._on_failure = on_failure
+        self._making = threading.Lock()
+        """A requested backup waits for a scheduled one, and the reverse."""
         self._closing = threading.Event()
         self._woken = threading.Event()
         """The plan has changed, or this is closing."""
@@ -87,13 +89,14 @@ class Backups:
     def make(self, directory: str, keep: int | None = None) -> BackupReply:
         """Make a backup now. Errors are returned in the reply."""
         try:
-            for _ in range(ATTEMPTS - 1):
-                try:
-                    return self._make(Path(directory), keep)
-                except EtcdError as error:
-                    if error.number != COMPACTED.number:
-                        raise
-            return self._make(Path(directory), keep)
+            with self._making:
+                for _ in range(ATTEMPTS - 1):
+                    try:
+                        return self._make(Path(directory), keep)
+                    except EtcdError as error:
+                        if error.number != COMPACTED.number:
+                            raise
+                return self._make(Path(directory), keep)
         except EtcdError as error:
             return BackupReply(problem=f"the redacted values cannot be read from the members: {error}")
         except NoAnswerError as error:

@@ -2,12 +2,28 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Callable
 from pathlib import Path
+from typing import Final
 
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.protocol.history import BackupReply, decode_backup_reply
 from etcray.protocol.spec import history_actor_name
+from etcray.protocol.status import ClusterStatus
 from etcray.runtime import ray_runtime
+
+HISTORY_START_SECONDS: Final = 60.0
+
+
+def wait_for_history(status: Callable[[], ClusterStatus]) -> None:
+    """The history may still be starting when a launch returns. Gives up after `HISTORY_START_SECONDS`."""
+    deadline = time.monotonic() + HISTORY_START_SECONDS
+    while time.monotonic() < deadline:
+        history = status().history
+        if history is None or history.phase in ("serving", "refused"):
+            return
+        time.sleep(0.1)
 
 
 def back_up(cluster: str, directory: str, keep: int | None = None) -> BackupReply:
