@@ -5,6 +5,7 @@ The tests use it as the oracle, the benchmarks as the one to compare with.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -12,6 +13,8 @@ import signal
 import socket
 import subprocess
 import time
+import urllib.error
+import urllib.request
 from collections.abc import Mapping
 from pathlib import Path
 from typing import ClassVar, Final, Self
@@ -109,11 +112,15 @@ class EtcdCluster:
     def start(self) -> None:
         """Returns when every member knows a leader."""
         self.launch()
+        self.await_leader()
+
+    def await_leader(self) -> None:
+        """Until every member knows one. Raises TimeoutError."""
         deadline = time.monotonic() + START_SECONDS_MAX
         for endpoint in self.endpoints:
             self._await_leader(endpoint, deadline)
 
-    def _start_member(self, number: int) -> subprocess.Popen[bytes]:
+    def _start_member(self, number: int, *, joins: bool = False) -> subprocess.Popen[bytes]:
         client_url, peer_url = f"http://{self.endpoints[number]}", self._peers[number]
         everybody = ",".join(f"member{index}={url}" for index, url in enumerate(self._peers))
         self._directory.mkdir(parents=True, exist_ok=True)
@@ -127,6 +134,7 @@ class EtcdCluster:
             "--initial-advertise-peer-urls": peer_url,
             "--initial-cluster": everybody,
             "--log-level": "warn",
+            **({"--initial-cluster-state": "existing"} if joins else {}),
             **self._options,
         }
         with log.open("wb") as output:
@@ -169,6 +177,44 @@ class EtcdCluster:
         """Start a member that was killed again, on its data. Returns before it serves."""
         assert self._processes[number].poll() is not None, f"member {number} still runs"
         self._processes[number] = self._start_member(number)
+
+    def replace(self, number: int, seconds_max: float) -> None:
+        """Remove a member, and add one with an empty directory in its place. Returns when that has caught up.
+        Raises TimeoutError."""
+        deadline = time.monotonic() + seconds_max
+        with Client(self.endpoints[number]) as client:
+            member_id = client.status().member_id
+        self._change_members(number - 1, "remove", {"ID": str(member_id)}, deadline)
+        self.signal(number, signal.SIGKILL)
+        shutil.rmtree(self._directory / f"member{number}")
+        self._change_members(number - 1, "add", {"peerURLs": [self._peers[number]]}, deadline)
+        self._processes[number] = self._start_member(number, joins=True)
+        while time.monotonic() < deadline:
+            try:
+                with Client(self.endpoints[number], timeout=1.0) as client:
+                    client.get("caught up")  # a linearizable read waits for that
+            except UnavailableError:
+                continue
+            return
+        raise TimeoutError(f"the new etcd member has not caught up; its log is in {self._directory}")
+
+    def _change_members(
+        self, asked: int, change: str, request: Mapping[str, object], deadline: float
+    ) -> None:
+        """etcd refuses a change until its members have been connected for five seconds."""
+        url = f"http://{self.endpoints[asked]}/v3/cluster/member/{change}"
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        while True:
+            try:
+                opener.open(url, json.dumps(request).encode(), timeout=START_SECONDS_MAX).close()
+            except urllib.error.HTTPError as refused:
+                with refused:
+                    reason = refused.read().decode()
+                if "unhealthy" not in reason or time.monotonic() > deadline:
+                    raise TimeoutError(f"etcd did not {change} the member: {reason}") from refused
+                time.sleep(0.1)
+            else:
+                return
 
     def stop(self, *, orderly: bool = False) -> None:
         """Kills, as a rule: the data is of no use to anybody then, and an orderly stop takes seconds."""

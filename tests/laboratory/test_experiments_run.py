@@ -47,6 +47,7 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "slow-disk": {"role": ("follower",), "delay_ms": (20.0,), "clients": (4,)},
     "slow-peer": {"delay_ms": (20.0,), "clients": (4,)},
     "start": {"keys": (100,), "system": ("etcray", "etcd")},
+    "data-size": {"megabytes": (5,)},
 }
 """In an order in which as many as possible share the clusters that run."""
 

@@ -11,7 +11,8 @@ from typing import Any, ClassVar, Final
 
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.measuring import measure_load
-from etcray_bench.results.records import Sample, Value
+from etcray_bench.report.tables import Table
+from etcray_bench.results.records import Point, Sample, Value
 from etcray_bench.systems.spec import SystemSpec
 from etcray_bench.systems.system import System
 
@@ -188,6 +189,10 @@ class Experiment(ABC):
     def measure_alone(self, point: PointValues, settings: Settings, tell: Teller) -> Sample:
         """In place of `measure`, if it `measures_alone`."""
         raise NotImplementedError(f"{self.name} needs a cluster")
+
+    def summary(self, points: Sequence[Point]) -> Table | None:
+        """A table that is printed when the run has ended."""
+        return None
 
     @classmethod
     def variable(cls, name: str) -> Variable:

@@ -13,6 +13,7 @@ MODULES: Final = (
     "keys",
     "faults",
     "start",
+    "data_size",
     "parts",
     "versus_etcd",
     "versus_etcd_watch",

@@ -65,7 +65,10 @@ def run(name: str, texts: Sequence[str], wishes: Wishes, address: str) -> None:
     if experiment.command:
         raise LaboratoryError(f"{name} has a command of its own: etcray experiment {experiment.command}")
     chosen = parse_settings(experiment, texts)
-    _, failed = carry_out(experiment, chosen, wishes, address)
+    run_id, failed = carry_out(experiment, chosen, wishes, address)
+    (found,) = read_runs(wishes.results, run_id)
+    if (summary := experiment.summary(found.points)) is not None:
+        print_table(summary, markdown=not sys.stdout.isatty())
     print(f"etcray experiment report {wishes.results} writes a report", file=sys.stderr)
     if failed:
         sys.exit(EXIT_SOME_FAILED)

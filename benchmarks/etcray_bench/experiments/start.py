@@ -116,6 +116,19 @@ class Foreground:
                 start_new_session=True,
             )
 
+    def command(self, *arguments: str) -> str:
+        """The output of an `etcray` command on this cluster. Raises SystemFailedError."""
+        done = subprocess.run(
+            [sys.executable, "-m", "etcray.cli", *arguments],
+            capture_output=True,
+            text=True,
+            check=False,
+            env={**os.environ, "ETCRAY_RUN_DIR": str(self._run_directory)},
+        )
+        if done.returncode:
+            raise SystemFailedError(f"etcray {' '.join(arguments)}: {done.stderr.strip()[-500:]}")
+        return done.stdout
+
     def last_words(self) -> str:
         """Empty while it runs."""
         if self._process is None or self._process.poll() is None:
@@ -163,17 +176,22 @@ def is_ready(startable: EtcdCluster | Foreground) -> bool:
     return True
 
 
+def launch_until_ready(startable: EtcdCluster | Foreground) -> float:
+    """Returns the seconds that it took. Raises SystemFailedError; the caller stops it in any case."""
+    begun = time.perf_counter()
+    startable.launch()
+    while not is_ready(startable):
+        reason = startable.last_words() if isinstance(startable, Foreground) else ""
+        if reason or time.perf_counter() > begun + START_SECONDS_MAX:
+            raise SystemFailedError(f"it did not become ready: {reason or 'timed out'}")
+        time.sleep(0.01)
+    return time.perf_counter() - begun
+
+
 def seconds_to_start(startable: EtcdCluster | Foreground, keys: int = 0) -> float:
     """Until it is ready; then so many keys are written, and it is stopped. Raises SystemFailedError."""
-    begun = time.perf_counter()
     try:
-        startable.launch()
-        while not is_ready(startable):
-            reason = startable.last_words() if isinstance(startable, Foreground) else ""
-            if reason or time.perf_counter() > begun + START_SECONDS_MAX:
-                raise SystemFailedError(f"it did not become ready: {reason or 'timed out'}")
-            time.sleep(0.01)
-        seconds = time.perf_counter() - begun
+        seconds = launch_until_ready(startable)
         if keys:
             write_keys(startable.endpoints, keys)
         return seconds

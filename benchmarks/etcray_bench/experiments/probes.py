@@ -1,0 +1,149 @@
+"""The measurements of `data_size`. Each takes endpoints, so it is the same for etcd and etcray.
+
+Values are random bytes, different for every key. `python -m` of this module is the process of a `Writer`.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, Self
+
+from etcray.client import Client, EtcrayError, Put
+from etcray_bench.systems.system import SystemFailedError
+
+VALUE_BYTES: Final = 10_000
+PREFIX: Final = "/data/"
+TXN_KEYS: Final = 100
+LOADERS: Final = 4
+REQUEST_SECONDS: Final = 300.0
+WRITER_PAUSE_SECONDS: Final = 0.005
+LARGE_VALUE_BYTES: Final = 1_000_000
+LARGE_PUT_CLIENTS: Final = 32
+
+
+def key_of(number: int) -> str:
+    return f"{PREFIX}{number:08}"
+
+
+def connect(endpoints: Sequence[str]) -> Client:
+    return Client(list(endpoints), timeout=REQUEST_SECONDS)
+
+
+def percentile(seconds: Sequence[float], share: float) -> float:
+    return sorted(seconds)[min(len(seconds) - 1, int(len(seconds) * share))]
+
+
+def fill(endpoints: Sequence[str], keys: int) -> None:
+    def write(part: int) -> None:
+        with connect(endpoints) as client:
+            for first in range(part * TXN_KEYS, keys, LOADERS * TXN_KEYS):
+                numbers = range(first, min(keys, first + TXN_KEYS))
+                puts = [Put(key_of(number), os.urandom(VALUE_BYTES)) for number in numbers]
+                try:
+                    client.txn().then(*puts).commit()
+                except EtcrayError:  # a server timed out; writing these keys twice does no harm
+                    client.txn().then(*puts).commit()
+
+    with ThreadPoolExecutor(LOADERS) as pool:
+        list(pool.map(write, range(LOADERS)))
+
+
+def time_gets(endpoints: Sequence[str], numbers: Sequence[int]) -> list[float]:
+    """Seconds of each linearizable get, one after the other."""
+    seconds = []
+    with connect(endpoints) as client:
+        client.get("connect")
+        for number in numbers:
+            begun = time.perf_counter()
+            found = client.get(key_of(number))
+            seconds.append(time.perf_counter() - begun)
+            if found is None or len(found.value) != VALUE_BYTES:
+                raise SystemFailedError(f"{key_of(number)} is not as it was written")
+    return seconds
+
+
+def time_lists(endpoints: Sequence[str], keys: int, *, clients: int = 1, keys_only: bool = False) -> float:
+    """Seconds until so many clients have each read the first keys, with one request."""
+
+    def read(number: int) -> None:
+        with connect([endpoints[number % len(endpoints)]]) as client:
+            found = client.range(key_of(0), key_of(keys), keys_only=keys_only)
+        size = 0 if keys_only else VALUE_BYTES
+        if len(found) != keys or len(found.kvs[-1].value) != size:
+            raise SystemFailedError(f"a list returned {len(found)} of {keys} keys, or wrong values")
+
+    begun = time.perf_counter()
+    with ThreadPoolExecutor(clients) as pool:
+        list(pool.map(read, range(clients)))
+    return time.perf_counter() - begun
+
+
+def delete_all(endpoints: Sequence[str]) -> None:
+    with connect(endpoints) as client:
+        client.delete(PREFIX, prefix=True)
+
+
+def large_puts_per_second(endpoints: Sequence[str], seconds: float) -> float:
+    """Acknowledged puts; a failed one does not count."""
+    begun = time.perf_counter()
+
+    def write(number: int) -> int:
+        count, value = 0, os.urandom(LARGE_VALUE_BYTES)
+        with connect([endpoints[number % len(endpoints)]]) as client:
+            while time.perf_counter() - begun < seconds:
+                # Rotated, which costs less than new random bytes and is as incompressible.
+                value = value[4099:] + value[:4099]
+                try:
+                    client.put(f"/large/{number}", value)
+                except EtcrayError:
+                    continue
+                count += 1
+        return count
+
+    with ThreadPoolExecutor(LARGE_PUT_CLIENTS) as pool:
+        count = sum(pool.map(write, range(LARGE_PUT_CLIENTS)))
+    return count / (time.perf_counter() - begun)
+
+
+class Writer:
+    """Small puts, one after the other, for as long as the context lasts; then `waits` has the seconds of
+    each. It runs in a process of its own, so that it does not wait for this one's GIL."""
+
+    def __init__(self, endpoints: Sequence[str]) -> None:
+        self._command = [sys.executable, "-m", __name__, *endpoints]
+        self.waits: list[float] = []
+
+    def __enter__(self) -> Self:
+        self._process = subprocess.Popen(self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert self._process.stdout is not None
+        self._process.stdout.readline()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        output, _errors = self._process.communicate()
+        if self._process.returncode:
+            raise SystemFailedError("the writer beside a measurement failed")
+        self.waits = json.loads(output)
+
+
+def _write_until_end_of_input(endpoints: Sequence[str]) -> None:
+    waits: list[float] = []
+    with connect(endpoints) as client:
+        client.put("/beat", "0")
+        print(flush=True)
+        while not waits or not select.select([sys.stdin], [], [], WRITER_PAUSE_SECONDS)[0]:
+            begun = time.perf_counter()
+            client.put("/beat", "1")
+            waits.append(time.perf_counter() - begun)
+    print(json.dumps(waits))
+
+
+if __name__ == "__main__":
+    _write_until_end_of_input(sys.argv[1:])
