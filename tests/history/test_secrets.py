@@ -73,6 +73,7 @@ def test_an_erased_secret_is_in_no_table_and_after_the_printed_steps_in_no_file(
             member.defragment()  # writes the tables
         kv.put("/s/a", OLD)
         revision = kv.put("/s/a", NEW).revision
+        served.cluster.wait_until_equal()
         found = " ".join(files_with(OLD, tmp_path))
         assert all(place in found for place in ("history/", "backups/", "/tables/", "/log/")), found
 
@@ -90,7 +91,7 @@ def test_an_erased_secret_is_in_no_table_and_after_the_printed_steps_in_no_file(
             wait_for(lambda member=member: member.status().compact_revision == revision or None, "compaction")
             member.defragment()
         back_up(served, backups, keep=1)
-        assert [name for name in files_with(OLD, tmp_path) if "/log/" not in name] == []
+        wait_for(lambda: not files_with(OLD, tmp_path) or None, "no file with the secret")
         assert kv.get("/s/a").value == NEW
 
         kv.put("/s/a", "written after the erasure")

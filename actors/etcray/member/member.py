@@ -223,7 +223,7 @@ class Member:
             return HashKVReply(Outcome.ANSWERED, self.spec.id, term, *about)
 
     def defragment(self, _request: bytes = b"") -> DefragmentReply:
-        """Rewrite the tables so that they take no more room than they need. Serves meanwhile."""
+        """Rewrite the tables without compacted revisions, and drop the old log files. Serves meanwhile."""
         with self._in_use() as opened:
             outcome, lack_of_room = Outcome.BUSY, ""
             if self._defragmenting.acquire(blocking=False):
@@ -232,6 +232,8 @@ class Member:
                     opened.flush()
                     quota, pinned = opened.cluster.upkeep.quota_bytes, opened.applier.values.pinned
                     opened.tables.maintain(True, opened.read_by_history, quota, pinned)
+                    opened.log.retire_files()
+                    opened.flush()
                     opened.defragmentations.note(time.monotonic() - begun)
                     outcome = Outcome.ANSWERED
                 except StorageFullError as e:
