@@ -16,7 +16,7 @@ from typing import Final
 
 CLIENT: Final = Path(__file__).parents[1] / "actors" / "etcray" / "client"
 SOURCES: Final = (
-    *(f"asynchronous{part}" for part in ("", "_auth", "_calls", "_lease", "_lock", "_login")),
+    *(f"asynchronous{part}" for part in ("", "_auth", "_calls", "_changes", "_lease", "_lock", "_login")),
     *(f"objects/asynchronous_{part}" for part in ("base", "queue", "sync", "values")),
 )
 
@@ -34,6 +34,7 @@ WORDS: Final = (
     (r"\bAwaitable\[(\w+)\]", r"\1"),
     (r"\bAsyncGenerator\[(\w+), None\]", r"Generator[\1, None, None]"),
     (r"\b__a(?=enter|exit|iter|next)", "__"),
+    (r"\bStopAsyncIteration\b", "StopIteration"),
     (r"\basyncio\.sleep\b", "time.sleep"),
     (r"\basyncio\b", "threading"),
     # Ours

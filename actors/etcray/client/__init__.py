@@ -9,7 +9,7 @@
         taken = kv.txn().compare(free).then(Put("/jobs/18/owner", "worker-3")).commit()
 
 `AsyncClient` has the same methods as coroutines. Both speak plain etcd v3, so they also work with a real
-etcd; only `sql` and `watchers` need etcray. The manual is actors/docs/python-client.md.
+etcd; only `sql`, `changes` and `watchers` need etcray. The manual is actors/docs/python-client.md.
 
 Retries
 -------
@@ -28,6 +28,7 @@ Modules
     recipes      locks and elections as generators of steps (pure)
     objects      dictionaries, counters, semaphores, barriers, queues and actor state
     sql          queries over HTTP, and their results; watchers: watcher counts
+    changes      the change feed's position and queries
     retry        endpoint rotation and backoff (pure: time is an argument)
     errors       the exceptions, and which one a status code and text become
     http2        gRPC on one connection (pure); sockets: an endpoint's addresses; tls: certificates
@@ -35,9 +36,9 @@ Modules
 
 The asyncio client is built on these, and `.build/blocking_client.py` generates the blocking one from it:
 
-    asynchronous, asynchronous_auth, asynchronous_calls, asynchronous_lease, asynchronous_lock and
-    asynchronous_login are edited; blocking, blocking_auth, blocking_calls, blocking_lease, blocking_lock
-    and blocking_login are generated
+    asynchronous, asynchronous_auth, asynchronous_calls, asynchronous_changes, asynchronous_lease,
+    asynchronous_lock and asynchronous_login are edited; blocking, blocking_auth, blocking_calls,
+    blocking_changes, blocking_lease, blocking_lock and blocking_login are generated
 
 Socket I/O and background work are written twice, because threads need locks there and tasks do not:
 asynchronous_channels and blocking_channels (connections), asynchronous_watch and blocking_watch (the watch
@@ -49,14 +50,17 @@ fragmentation is not supported: the events of one revision arrive in one message
 
 from etcray.client.asynchronous import AsyncClient, AsyncTxn
 from etcray.client.asynchronous_auth import AsyncAuth
+from etcray.client.asynchronous_changes import AsyncChanges
 from etcray.client.asynchronous_lease import AsyncGrantedLease, AsyncSession
 from etcray.client.asynchronous_lock import AsyncElection, AsyncLock
 from etcray.client.asynchronous_watch import AsyncWatch
 from etcray.client.blocking import Client, Txn
 from etcray.client.blocking_auth import Auth
+from etcray.client.blocking_changes import Changes
 from etcray.client.blocking_lease import GrantedLease, Session
 from etcray.client.blocking_lock import Election, Lock
 from etcray.client.blocking_watch import Watch
+from etcray.client.changes import Change
 from etcray.client.compare import CreateRevision, Lease, ModRevision, Value, Version
 from etcray.client.errors import (
     AccessDeniedError,
@@ -65,6 +69,7 @@ from etcray.client.errors import (
     EtcrayError,
     ExhaustedError,
     FutureRevisionError,
+    HistoryGapError,
     InvalidRequestError,
     LeaseLostError,
     LockLostError,
@@ -106,6 +111,7 @@ __all__ = [
     "AccessDeniedError",
     "AsyncAuth",
     "AsyncBarrier",
+    "AsyncChanges",
     "AsyncClient",
     "AsyncCounter",
     "AsyncDict",
@@ -125,6 +131,8 @@ __all__ = [
     "AuthStatus",
     "Barrier",
     "BarrierBrokenError",
+    "Change",
+    "Changes",
     "Client",
     "CodecError",
     "CompactResult",
@@ -144,6 +152,7 @@ __all__ = [
     "FencedError",
     "FutureRevisionError",
     "GrantedLease",
+    "HistoryGapError",
     "InvalidRequestError",
     "KeyValue",
     "Lease",

@@ -8,6 +8,7 @@ from typing import Any, Self, Unpack
 from etcray.client import calls, results
 from etcray.client.asynchronous_auth import AsyncAuth
 from etcray.client.asynchronous_calls import AsyncCaller
+from etcray.client.asynchronous_changes import AsyncChanges
 from etcray.client.asynchronous_lease import AsyncGrantedLease, AsyncSession, find, grant
 from etcray.client.asynchronous_lock import AsyncElection, AsyncLock
 from etcray.client.asynchronous_watch import AsyncWatch
@@ -89,6 +90,11 @@ class AsyncClient(AsyncCaller):
         Nothing that happens inside its `async with` block is missed.
         """
         return AsyncWatch(self._watches, self.timeout, key, range_end, **options)
+
+    def changes(self, prefix: Data = "", since: int = 0, *, follow: bool = True) -> AsyncChanges:
+        """Every change under `prefix` after revision `since`, with its previous value: compacted ones from
+        the history, and then, if `follow` is set, live ones. Not supported by etcd."""
+        return AsyncChanges(self, prefix, since, follow)
 
     async def request_progress(self) -> None:
         """Request a progress notification: a batch without events for every watch of this client. None is

@@ -9,6 +9,7 @@ from typing import Any, Self, Unpack
 from etcray.client import calls, results
 from etcray.client.blocking_auth import Auth
 from etcray.client.blocking_calls import Caller
+from etcray.client.blocking_changes import Changes
 from etcray.client.blocking_lease import GrantedLease, Session, find, grant
 from etcray.client.blocking_lock import Election, Lock
 from etcray.client.blocking_watch import Watch
@@ -85,6 +86,11 @@ class Client(Caller):
         Nothing that happens after this has returned is missed.
         """
         return Watch(self._watches, self.timeout, key, range_end, **options)
+
+    def changes(self, prefix: Data = "", since: int = 0, *, follow: bool = True) -> Changes:
+        """Every change under `prefix` after revision `since`, with its previous value: compacted ones from
+        the history, and then, if `follow` is set, live ones. Not supported by etcd."""
+        return Changes(self, prefix, since, follow)
 
     def request_progress(self) -> None:
         """Request a progress notification: a batch without events for every watch of this client. None is

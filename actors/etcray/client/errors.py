@@ -57,6 +57,17 @@ class CompactedError(InvalidRequestError):
         return f"{super().__str__()}{oldest}"
 
 
+class HistoryGapError(InvalidRequestError):
+    """A change feed has reached revisions that were pruned from the history, or lost in a gap."""
+
+    def __init__(self, code: Code, message: str, first_revision: int = 0, last_revision: int = 0) -> None:
+        super().__init__(code, message)
+        self.first_revision = first_revision
+        """The first revision whose changes may be missing."""
+        self.last_revision = last_revision
+        """The last one. The state at it is known, and a feed can go on from there."""
+
+
 class FutureRevisionError(InvalidRequestError):
     """The store has not reached this revision. Read at an older one, or wait."""
 

@@ -1,0 +1,197 @@
+"""The change feed: which page of the history to query next, and the changes that a page holds.
+
+Every change comes from the history, live ones too, so there is no handover at which one could be lost or
+repeated. Pages are ordered by revision and key, and may end within a revision. One query returns the page,
+each key's row before it, and the next gap, all from one snapshot.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Final
+
+from etcray.client.errors import FutureRevisionError, HistoryGapError
+from etcray.client.values import FROM_KEY_END, prefix_end
+from etcray_storage.errors import Code
+from etcray_storage.limits import MIB
+
+PAGE_ROWS_FIRST: Final = 256
+PAGE_ROWS_MIN: Final = 2
+"""The last row of a full page is held back: it tells whether the one before it ends its revision."""
+PAGE_ROWS_MAX: Final = 20_000
+PAGE_BYTES: Final = 8 * MIB
+"""The size that pages aim at."""
+
+_REVISION_MAX: Final = 2**63 - 1
+_FIRST_CHANGE: Final = 2
+"""A new cluster is at revision 1."""
+
+_PAGE: Final = """WITH page AS MATERIALIZED (
+        SELECT key, mod_revision FROM history
+        WHERE {keys} AND mod_revision BETWEEN {first} AND {last} AND (mod_revision > {first} OR key >= $key)
+        ORDER BY mod_revision, key LIMIT {rows}),
+    earlier AS (
+        SELECT key, max(mod_revision) AS mod_revision FROM history SEMI JOIN page USING (key)
+        WHERE {keys} AND mod_revision <= {first} AND (mod_revision < {first} OR key < $key) GROUP BY key)
+    SELECT mod_revision, key, op, value, sub_revision, create_revision, version, lease, committed_at, author
+    FROM history SEMI JOIN (FROM page UNION ALL FROM earlier) USING (key, mod_revision)
+    WHERE {keys} AND mod_revision <= {last}
+    UNION ALL BY NAME (
+        SELECT 'gap' AS op, first_revision AS mod_revision, last_revision + 1 AS version FROM gaps
+        WHERE last_revision + 1 >= {first} ORDER BY first_revision LIMIT 1)"""
+"""The state just after a gap is known, but not all changes that led to it: hence the + 1."""
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """A key was written or deleted."""
+
+    revision: int
+    key: bytes
+    is_delete: bool
+    value: bytes | None
+    """None for a delete, and if the value was erased or redacted."""
+    previous_value: bytes | None
+    """None if the key did not exist, and if that value was erased or redacted."""
+    previous_revision: int
+    """At which the previous value was written; 0 if the key did not exist."""
+    create_revision: int
+    version: int
+    lease: int
+    committed_at: datetime
+    author: str
+    """The user who made the change, if authentication was enabled."""
+    sub_revision: int | None
+    """Its position within the transaction; None unless you may read all keys."""
+    ends_revision: bool
+    """It is the last change of its revision under the prefix. Save `revision` only then."""
+
+    @property
+    def text(self) -> str | None:
+        """The value as UTF-8 text."""
+        return None if self.value is None else self.value.decode()
+
+    @property
+    def previous_text(self) -> str | None:
+        """The previous value as UTF-8 text."""
+        return None if self.previous_value is None else self.previous_value.decode()
+
+
+class ChangeCursor:
+    """A position in the history, and the changes that were fetched but not yet taken."""
+
+    def __init__(self, prefix: bytes, since: int) -> None:
+        if isinstance(since, bool) or not isinstance(since, int) or not 0 <= since < _REVISION_MAX:
+            raise ValueError(f"since must be a revision, or 0 for the beginning, not {since!r}")
+        self.prefix: Final = prefix
+        self.revision = since
+        """Every change up to this revision has been taken."""
+        self.is_caught_up = False
+        """The last page reached the newest revision."""
+        self._next = (max(since + 1, _FIRST_CHANGE), b"")
+        """The revision and key at which the next page begins."""
+        self._ready: deque[Change] = deque()
+        self._rows = PAGE_ROWS_FIRST
+        self._span = _REVISION_MAX
+        """How many revisions the next query looks at. Unlimited, each page would scan all later ones."""
+
+    @property
+    def rows_max(self) -> int:
+        return 2 * self._rows + 1
+
+    @property
+    def _last(self) -> int:
+        return min(self._next[0] + self._span - 1, _REVISION_MAX)
+
+    def query(self) -> tuple[str, dict[str, bytes]]:
+        """The statement for the next page, and its parameters."""
+        first, key = self._next
+        keys, parameters = "key >= $start", {"start": self.prefix, "key": key}
+        if (end := prefix_end(self.prefix)) != FROM_KEY_END:
+            keys, parameters["end"] = f"{keys} AND key < $end", end
+        return _PAGE.format(keys=keys, first=first, last=self._last, rows=self._rows), parameters
+
+    def shrink(self) -> bool:
+        """After a page that was too large. False if pages cannot get smaller."""
+        before, self._rows = self._rows, max(self._rows // 8, PAGE_ROWS_MIN)
+        return self._rows < before
+
+    def add(self, rows: list[dict[str, Any]], size_bytes: int, newest: int) -> None:
+        """Take the result of `query`, which saw the revisions up to `newest`. Raises HistoryGapError or
+        FutureRevisionError."""
+        first, through = self._next[0], min(self._last, newest)
+        if first > newest + 1:
+            raise FutureRevisionError(
+                Code.OUT_OF_RANGE,
+                f"revision {first - 1} is in the future: the cluster is at {newest}. If it was restored from "
+                "a backup, later changes are lost",
+            )
+        for gap in (row for row in rows if row["op"] == "gap"):
+            if gap["mod_revision"] <= first:
+                raise _gap_error(first, gap["version"])
+            through = min(through, gap["mod_revision"] - 1)
+        ordered = sorted((row for row in rows if row["op"] != "gap"), key=_place)
+        previous = {row["key"]: row for row in ordered if _place(row) < self._next}
+        page = ordered[len(previous) :]
+        self._next = (through + 1, b"")
+        if len(page) == self._rows:
+            self._next = min(self._next, _place(page[-1]))
+            self._span = 2 * (page[-1]["mod_revision"] - first + 1)
+            fitting = self._rows * PAGE_BYTES // max(size_bytes, 1)
+            self._rows = max(PAGE_ROWS_MIN, min(fitting, 4 * self._rows, PAGE_ROWS_MAX))
+            self._span *= 4
+        else:
+            self._span = min(4 * self._span, _REVISION_MAX)
+        for row, following in zip(page, [*page[1:], None], strict=False):
+            if _place(row) < self._next:
+                ends = following is None or following["mod_revision"] > row["mod_revision"]
+                self._ready.append(_change(row, previous.get(row["key"]), ends))
+                previous[row["key"]] = row
+        self.is_caught_up = self._next[0] > newest
+        self._advance()
+
+    def take(self) -> Change | None:
+        """The next change, or None if another page is needed."""
+        if not self._ready:
+            return None
+        change = self._ready.popleft()
+        self._advance()
+        return change
+
+    def _advance(self) -> None:
+        self.revision = (self._ready[0].revision if self._ready else self._next[0]) - 1
+
+
+def _place(row: dict[str, Any]) -> tuple[int, bytes]:
+    return row["mod_revision"], row["key"]
+
+
+def _change(row: dict[str, Any], before: dict[str, Any] | None, ends_revision: bool) -> Change:
+    is_delete = row["op"] == "delete"
+    if before is not None and (before["op"] == "delete" or row["version"] == 1):
+        before = None
+    return Change(
+        revision=row["mod_revision"],
+        key=row["key"],
+        is_delete=is_delete,
+        value=None if is_delete else row["value"],
+        previous_value=None if before is None else before["value"],
+        previous_revision=0 if before is None else before["mod_revision"],
+        create_revision=row["create_revision"],
+        version=row["version"],
+        lease=row["lease"],
+        committed_at=row["committed_at"],
+        author=row["author"],
+        sub_revision=row["sub_revision"],
+        ends_revision=ends_revision,
+    )
+
+
+def _gap_error(first: int, last: int) -> HistoryGapError:
+    message = (
+        f"the history lacks changes of revisions {first} to {last}: they were pruned, or lost in a gap. Read "
+        f"the state with kv_at({last}), then follow the changes since revision {last}"
+    )
+    return HistoryGapError(Code.OUT_OF_RANGE, message, first, last)
