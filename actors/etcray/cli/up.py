@@ -232,7 +232,8 @@ def _wait_for_record(child: subprocess.Popen[bytes], name: str, log: Path, begin
         while child.poll() is None:
             record = run_file.read(name)
             output.add(file.read())
-            if record is not None and record.process_id == child.pid and record.endpoints:
+            # A record from before a reboot can have the child's process ID.
+            if record and record.process_id == child.pid and record.launcher_lives and record.endpoints:
                 return record.endpoints
             time.sleep(0.05)
         output.add(file.read(), is_last=True)
