@@ -17,7 +17,9 @@ from etcray_storage.types import MemberId
 
 GIB: Final = 1024 * MIB
 QUOTA_WARNING_PERCENT: Final = 80
-_QUOTA_ADVICE: Final = "delete keys and compact, or restart the cluster with a larger --quota-backend-bytes"
+_QUOTA_ADVICE: Final = (
+    "delete keys and compact, or raise the quota with `etcray config set quota-backend-bytes=SIZE`"
+)
 _MEMBERS_ADVICE: Final = "delete keys, compact, and run `etcdctl defrag`"
 _REFUSED: Final[dict[int, str]] = {NOSPACE: "puts", CORRUPT: "writes"}
 
@@ -66,8 +68,8 @@ def _warn_of_prefix(statuses: Sequence[MemberStatus]) -> str:
         return ""
     return (
         f"keys below {show_key(prefix)} take {show_size(used)} of their quota of {show_size(quota)}, "
-        f"{percent} %, and puts beyond it are refused: delete keys, or restart the cluster with a larger "
-        "--quota-prefix"
+        f"{percent} %, and puts beyond it are refused: delete keys, or raise the quota with "
+        "`etcray config set quota-prefix=PREFIX=SIZE`"
     )
 
 
