@@ -1,4 +1,4 @@
-"""How long a newcomer waits: the README's commands, from a fresh clone of this checkout.
+"""Times the README's commands, from a fresh clone of the current directory.
 
     python -m etcray_bench.first_minutes            # until the first put is answered
     python -m etcray_bench.first_minutes --tests    # and until the tests have passed
@@ -20,20 +20,19 @@ from typing import Final
 
 from etcray_bench.etcd import free_ports
 
-CHECKOUT: Final = Path(__file__).parents[2]
 SECONDS_MAX: Final = 3_600.0
 MIB: Final = 2**20
 
 
 def command_ending_in(program: str) -> str:
     """The README's line that installs everything and then starts this."""
-    found = re.search(rf"^python3 -m venv .*{program}.*$", (CHECKOUT / "README.md").read_text(), re.MULTILINE)
+    found = re.search(rf"^python3 -m venv .*{program}.*$", Path("README.md").read_text(), re.MULTILINE)
     assert found is not None, f"the README has no command with {program}"
     return found[0]
 
 
 def clone(into: Path) -> Path:
-    subprocess.run(["git", "clone", "-q", str(CHECKOUT), str(into)], check=True)
+    subprocess.run(["git", "clone", "-q", ".", str(into)], check=True)
     return into
 
 
@@ -77,6 +76,8 @@ def size_of(directory: Path) -> int:
 
 
 def main() -> None:
+    if not (Path(".git").exists() and Path("actors/etcray").is_dir()):
+        sys.exit("run this in the top directory of a git checkout of etcray")
     with tempfile.TemporaryDirectory(prefix="etcray-first-") as temporary:
         directory = clone(Path(temporary) / "run")
         print(f"first put answered after {seconds_to_first_put(directory):.0f} s")
