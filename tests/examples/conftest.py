@@ -12,7 +12,7 @@ def machine(tmp_path):
 
 @pytest.fixture(scope="module")
 def serving(tmp_path_factory):
-    """A machine with the cluster of a plain `etcray up`, shared by the tests of a file."""
+    """A machine with the cluster of a plain `etcray up` and its history, shared by the tests of a file."""
     with Machine(tmp_path_factory.mktemp("serving")) as machine:
-        machine.run("etcray up --detach")
+        machine.run("etcray up --detach && etcray sql 'SELECT 1'")
         yield machine

@@ -39,26 +39,29 @@ ip address add {ADDRESS}/32 dev lo
 """
 
 # Variables and the working directory last from one script to the next, as in one terminal. SIGINT has a trap
-# so that the script's exit code is that of the interrupted command.
+# so that the script's exit code is that of the interrupted command. `set -e` overlooks `! a` and `a && b`.
 _SCRIPT = """\
 . /var/scripts/state
 trap : INT
 trap 'echo "failed: $BASH_COMMAND" >&2' ERR
 set -aeo pipefail
 {script}
+[ $? = 0 ] || exit 1
 {{ export -p; printf 'cd %q\\n' "$PWD"; }} >/var/scripts/{name}.state
 """
 
 
 class Machine:
-    """Skips the test if this system does not allow namespaces."""
+    """Skips the test if this system does not allow namespaces.
+
+    A second one on the same directory is the same machine after a power loss."""
 
     def __init__(self, directory):
         self.var = Path(directory) / "var"
         self.home = self.var / "home"
         """The working directory of commands, as the test sees it."""
         for name in ("home", "tmp", "lib", "backups", "log", "scripts"):
-            (self.var / name).mkdir(parents=True)
+            (self.var / name).mkdir(parents=True, exist_ok=True)
         (self.var / "tmp").chmod(0o1777)
         (self.var / "hosts").write_text(f"127.0.0.1 localhost\n::1 localhost\n{ADDRESS} machine\n")
         (self.var / "scripts/state").write_text(f"cd {HOME}\n")
@@ -179,6 +182,9 @@ class Terminal:
         """Press Ctrl-C and `wait`."""
         os.killpg(self._process.pid, signal.SIGINT)
         return self.wait()
+
+    def kill(self):
+        os.killpg(self._process.pid, signal.SIGKILL)
 
     def _poll(self, is_done, seconds):
         deadline = time.monotonic() + seconds

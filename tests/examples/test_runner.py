@@ -9,7 +9,7 @@ import pytest
 from tests.examples import blocks
 
 
-@pytest.mark.parametrize("script", ["false\necho done", "false | cat", "x=$(false)", "true && false"])
+@pytest.mark.parametrize("script", ["false\ntrue", "false | cat", "x=$(false)", "false && true", "! true"])
 def test_any_failing_command_fails_the_script(machine, script):
     with pytest.raises(AssertionError, match="exit code 1"):
         machine.run(script)

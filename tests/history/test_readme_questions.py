@@ -16,6 +16,7 @@ import pytest
 
 from etcray.cli.tables import render
 from etcray_storage.history.store import HistoryStore
+from tests.examples.blocks import examples
 from tests.history.model import Model, ask, open_store, table_of
 
 ROOT: Final = Path(__file__).parents[2]
@@ -74,7 +75,8 @@ def store(tmp_path: Path) -> Iterator[HistoryStore]:
 
 
 def test_the_manual_shows_what_its_questions_print(store: HistoryStore) -> None:
-    shown = [one for page in PAGES for one in questions(page.read_text())]
+    shown = dict(one for page in PAGES for one in questions(page.read_text()))
     assert len(shown) == QUESTIONS
-    for question in shown:
-        assert output_of(store, question.sql) == question.output.rstrip(), question.sql
+    for sql in examples("sql.md", "sql"):
+        printed = output_of(store, sql)
+        assert sql not in shown or printed == shown[sql].rstrip(), sql

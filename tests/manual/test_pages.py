@@ -8,6 +8,7 @@ import shlex
 import pytest
 
 from etcray.cli import etcd_flags
+from tests.examples.blocks import example
 from tests.manual.commands import all_commands, is_group
 from tests.manual.markdown import DOCS, ROOT, anchors, blocks, links, pages, prose
 from tests.manual.reference import generate
@@ -81,8 +82,7 @@ def test_metrics_that_pages_mention_exist():
 
 
 def test_the_configuration_file_is_accepted_as_shown(tmp_path):
-    (example,) = blocks(DOCS / "configuration.md", "yaml")
-    (tmp_path / "etcray.yaml").write_text(example)
+    (tmp_path / "etcray.yaml").write_text(example("configuration.md", "listen-client-urls:"))
     context = all_commands()["etcray up"].make_context("up", [f"--config-file={tmp_path}/etcray.yaml"])
     assert (context.params["name"], context.params["listen"]) == ("jobs", "127.0.0.1:2379")
 

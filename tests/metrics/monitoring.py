@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shutil
 import subprocess
 import time
@@ -13,8 +12,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from etcray_bench.etcd import free_ports
+from tests.examples.blocks import example
 
-ROOT: Final = Path(__file__).parents[2]
 WAIT_SECONDS: Final = 90.0
 """Until something shows that a few scrapes show, also where the machine has much else to do."""
 
@@ -64,11 +63,7 @@ def secure(scraping: str, folder: Path) -> str:
 
 
 def documented_scraping() -> str:
-    """What the page for operators says, to the letter."""
-    page = (ROOT / "actors" / "docs" / "monitoring.md").read_text()
-    found = re.search(r"<!-- prometheus-config -->\n```yaml\n(.*?)```", page, re.DOTALL)
-    assert found is not None
-    return found[1]
+    return example("monitoring.md", "scrape_configs")
 
 
 class Prometheus:

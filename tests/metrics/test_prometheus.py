@@ -13,6 +13,7 @@ import pytest
 from etcray.client import Client, EtcrayError
 from etcray.protocol.spec import ClientTls
 from etcray_storage.limits import DISK_FREE_LOW_BYTES, KIB
+from tests.examples.blocks import example
 from tests.member.local_cluster import wait_for
 from tests.metrics.monitoring import Prometheus
 from tests.metrics.served_cluster import ServedCluster
@@ -94,6 +95,9 @@ def test_what_is_broken_is_told_and_nothing_else(tmp_path: Path) -> None:
         assert prometheus.await_firing(("SlowDisk", cluster.name_of(slow))) == {
             ("SlowDisk", cluster.name_of(slow))
         }
+        documented = example("monitoring.md", "histogram_quantile")
+        alerting = wait_for(lambda: prometheus.query(documented) or None, "the manual's alert")
+        assert [one["metric"]["instance"] for one in alerting] == [cluster.name_of(slow)]
 
         cluster.stop(slow)
         down = prometheus.await_firing(("MemberDown", "member"), ("PeerUnreachable", "member"))

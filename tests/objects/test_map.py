@@ -16,6 +16,7 @@ import pytest
 from etcray import Cluster
 from etcray.maps import MapChangedError, MapError
 from etcray_bench.programs import kills, queues, waiters
+from tests.examples.blocks import examples
 
 pytestmark = pytest.mark.cluster
 
@@ -79,16 +80,15 @@ def test_an_item_that_crashes_its_worker_uses_up_its_retries(own):
 
 
 def test_the_manuals_page_runs_as_printed(own):
-    page = (DOCS / "ray-programs.md").read_text()
     names = {"__name__": "__main__"}
-    for block in re.findall(r"```python\n(.*?)```", page, re.DOTALL):
+    for block in examples("ray-programs.md", "python"):
         exec(block.replace('connect("jobs")', f"connect({own.name!r})"), names)
     with names["cluster"], names["kv"] as kv, kv.queue("mail", max_attempts=1) as queue:
         queue.put_many(range(9))
         queue.put(9, delay=60)
         held = queue.get_many(3)
         held[0].nack("bounced")
-        (query,) = re.findall(r"```sql\n(.*?)```", page, re.DOTALL)
+        (query,) = examples("ray-programs.md", "sql")
         rows = [(state, items, error) for _, state, items, _, error in kv.sql(query).fetchall()]
     assert rows == [("active", 2, None), ("dead", 1, "bounced"), ("ready", 6, None), ("scheduled", 1, None)]
 

@@ -7,7 +7,6 @@ import signal
 import socket
 import subprocess
 import sys
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -23,9 +22,9 @@ from etcray.launching.ray_connection import RayDiedError
 from etcray.launching.readiness import describe_missing
 from etcray.launching.systemd import Notifier
 from tests.cli.test_running_clusters import STATUS
+from tests.examples.blocks import example
 
 LEADERLESS = msgspec.structs.replace(STATUS, serving=False, ready=False, leader=0)
-MANUAL = Path(__file__).parents[2] / "actors" / "docs" / "service.md"
 
 
 class Scripted:
@@ -169,7 +168,7 @@ def test_under_uv_run_the_working_directory_is_uploaded_only_on_request(monkeypa
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
 def test_systemd_accepts_the_unit_in_the_manual(tmp_path):
-    unit = re.search(r"```ini\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1]
+    unit = example("service.md", "[Unit]")
     (tmp_path / "etcray.service").write_text(unit.replace("/opt/etcray/bin/etcray", sys.executable))
     command = ["systemd-analyze", "verify", "--man=no", tmp_path / "etcray.service"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)

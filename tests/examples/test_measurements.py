@@ -1,0 +1,49 @@
+"""Examples that measure. Those behind published figures run twice: as printed, and much smaller."""
+
+import json
+import re
+
+import pytest
+
+from tests.etcd_tools import require_etcd
+from tests.examples.blocks import example, examples
+
+HOURS = 3 * 3600
+pytestmark = [pytest.mark.long("runs experiments"), pytest.mark.timeout(HOURS)]
+
+SMALLER = {
+    "etcray experiment": "--quick --repetitions 1 --seconds 0.5 --warmup-seconds 0.2",
+    "programs kills": "--items 2400 --kills 4",
+    "programs waiters": "--waiters 30",
+    "programs queues": "--items 100 --turns 1",
+}
+sizes = pytest.mark.parametrize("size", ["smaller", "printed"])
+
+
+def commands(blocks, size):
+    for line in "".join(blocks).replace("\\\n", " ").splitlines():
+        options = [more for words, more in SMALLER.items() if words in line and size == "smaller"]
+        yield " ".join([line.partition(" #")[0], *options])
+
+
+def test_experiments_and_reports(machine):
+    require_etcd()
+    assert "put-64" in machine.run(example("experiments.md", "experiment list"), seconds=HOURS)
+    machine.run(example("experiments.md", "experiment report"))
+    assert "<svg" in (machine.home / "etcray-results.html").read_text()
+    assert json.loads((machine.home / "report.json").read_text())
+    assert "members" in machine.run(example("experiments.md", "experiment compare"), seconds=HOURS)
+
+
+@sizes
+def test_measurements_of_ray_programs(machine, size):
+    """The commands fail if a guarantee does not hold."""
+    for command in commands([example("ray-programs.md", "programs kills")], size):
+        assert re.search(r"\d", machine.run(command, seconds=HOURS))
+
+
+@sizes
+def test_commands_behind_the_published_figures(machine, size):
+    for command in commands(examples("/benchmarks/README.md", "sh"), size):
+        printed = machine.run(command.replace("/usr/local/bin/etcd", str(require_etcd())), seconds=HOURS)
+        assert re.search(r"\d", printed)

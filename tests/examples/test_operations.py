@@ -1,0 +1,136 @@
+"""Pages whose examples start, stop or change a cluster. Each runs in the order of its page."""
+
+import json
+import re
+
+import pytest
+
+from tests.etcd_tools import require_etcd, require_etcdctl
+from tests.examples.blocks import example
+from tests.examples.machine import ADDRESS, Machine
+from tests.tls.authority import Authority, joined
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
+
+
+def status(machine, options=""):
+    return json.loads(machine.run(f"etcray status --json {options} 2>/dev/null"))
+
+
+def names(machine):
+    return sorted(member["name"] for member in status(machine)["members"])
+
+
+def test_transport_membership_and_loss_of_quorum(machine):
+    assert "transport direct" in machine.run(example("transports.md", "up --detach --transport"))
+    machine.run("etcray put greeting hello")
+
+    machine.run(example("membership.md", "etcray resize"))
+    assert names(machine) == ["member1", "member3", "member5", "member6", "member7"]
+    assert re.search(r"replace-after\W.*5m", machine.run(example("membership.md", "--replace-after")))
+
+    machine.run("mkdir lost && mv etcray-data/default/member[135] lost")
+    machine.run(example("disaster-recovery.md", "etcray recover"))
+    assert len(names(machine)) == 3
+    assert machine.run("etcray get greeting") == "greeting\nhello\n"
+
+
+def test_a_cluster_is_launched_from_python(machine):
+    assert machine.python(example("/README.md", "nodes=3")).endswith("running\n")
+
+
+@pytest.mark.long("20 s of work; tests/objects/test_map.py runs the same job with fewer items")
+def test_the_resumable_job_goes_on_after_a_power_loss(tmp_path):
+    job = example("/README.md", "cluster.map")
+    with Machine(tmp_path) as machine:
+        (machine.home / "job.py").write_text(job)
+        machine.start("python job.py", until="")
+        endpoint = "$(etcray status --name squares | grep -o '127.0.0.1:[0-9]*' | tail -1)"
+        machine.retry(
+            f"etcray get /etcray/maps/squares/results/ --prefix --endpoints {endpoint} | grep results"
+        )
+    with Machine(tmp_path) as machine:
+        assert machine.python(job).endswith(f"{sum(n * n for n in range(2_000))}\n")
+
+
+def test_backup_and_point_in_time_restore(machine):
+    assert "cluster default: revisions 1 to 2" in machine.run(example("backup.md", "backup --check"))
+    assert "greeting\nhello\n" in machine.run(example("backup.md", '--at "'))
+    assert machine.run("etcray get greeting") == ""
+
+
+@pytest.mark.long("starts a cluster five times")
+def test_every_kind_of_restore(machine):
+    require_etcdctl()
+    machine.run(example("backup.md", "backup --check"))
+    assert "greeting\nhello\n" in machine.run(example("backup.md", "--name restored"))
+    machine.run(example("backup.md", '--at "'))
+    machine.run("etcray put greeting again")
+    assert "greeting\nagain\n" in machine.run(example("backup.md", "snapshot save"))
+    printed = machine.run(example("backup.md", "--bump-revision"))
+    assert '"revision":1000000004' in printed
+
+
+def test_migration(machine):
+    require_etcdctl()
+    urls = "http://10.0.0.2:2379,http://10.0.0.3:2379"
+    for name, address in (("old1", "10.0.0.2"), ("old2", "10.0.0.3")):
+        machine.run(f"ip address add {address}/32 dev lo")
+        machine.add_hosts(name, address=address)
+    machine.start(f"{require_etcd()} --listen-client-urls {urls} --advertise-client-urls {urls}", until="")
+    machine.retry("etcdctl --endpoints old1:2379 put before snapshot")
+
+    machine.run(example("migration.md", "--from-snapshot"))
+    machine.run("etcdctl --endpoints old2:2379 put after snapshot")
+    migrate = example("migration.md", "etcray migrate")
+    printed = machine.start(migrate, until="clients can be moved now").interrupt()
+    assert "2 keys and 0 leases are equal" in printed
+    assert machine.run("etcdctl get '' --prefix").split() == ["after", "snapshot", "before", "snapshot"]
+
+    last = json.loads(machine.run(f"{migrate.strip()} --once --json 2>/dev/null").splitlines()[-1])
+    assert last["clients_can_move"]
+    assert list(last) == list(json.loads(example("migration.md", '"clients_can_move"')))
+
+
+def test_on_a_ray_cluster_that_is_lost_and_started_again(tmp_path):
+    require_etcdctl()
+    start_ray = example("ray-cluster.md", "ray start --head")
+    with Machine(tmp_path) as machine:
+        machine.run(start_ray)
+        assert "is ready" in machine.run(example("ray-cluster.md", "--address auto"))
+        assert re.search(r"\[\d+, \d+, \d+\]", machine.python(example("ray-cluster.md", "@ray.remote")))
+    with Machine(tmp_path) as machine:
+        machine.run(start_ray)
+        machine.run(example("disaster-recovery.md", "--data-dir"))
+        values = machine.run(f"etcdctl --endpoints {ADDRESS}:2379 get '' --prefix --print-value-only")
+        assert values.split() == ["done", "done", "done", "hello"]
+
+
+@pytest.mark.long("starts a Ray cluster for one example; tests/cluster/test_hosts.py tests the ports")
+def test_ports_of_the_direct_transport(machine):
+    machine.run(example("ray-cluster.md", "ray start --head"))
+    assert "transport direct" in machine.run(example("transports.md", "--transport-ports 2380"))
+    assert "2380-2389" in machine.run("etcray config show --name jobs")
+
+
+@pytest.mark.long("starts a cluster five times")
+def test_security(machine):
+    authority = Authority(machine.home)
+    authority.issue("server", "DNS:db.example")
+    ann = authority.issue("ann")
+    joined(machine.home / "me.pem", ann.cert)
+    joined(machine.home / "me.key", ann.key)
+    machine.add_hosts("db.example")
+    machine.run("etcray up --detach && etcray put /jobs/17/state running")
+    value = "/jobs/17/state\nrunning\n"
+
+    machine.run(example("security.md", "auth enable"), answers=["secret"] * 3)
+    assert machine.run(example("security.md", "role add"), answers=["secret"] * 7).endswith(value)
+    machine.run(example("security.md", "jwt.key"))
+    login = """curl -s 127.0.0.1:2379/v3/auth/authenticate -d '{"name": "ann", "password": "secret"}'"""
+    assert json.loads(machine.run(login))["token"].startswith("eyJ")
+
+    assert machine.run(example("security.md", "--auto-tls"), answers=["secret"]).endswith(value)
+    assert machine.run(example("security.md", "--listen 0.0.0.0"), answers=["secret"]).endswith(value)
+    assert machine.run(example("security.md", "--client-cert-auth")).endswith(value)
+    machine.run("! curl -s --cacert ca.pem https://db.example:2379/health")
