@@ -12,6 +12,8 @@ import threading
 import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from itertools import islice
 
 import grpc
 import pytest
@@ -21,7 +23,8 @@ from etcray.client import Client, Put
 from etcray.gateway.dispatch import large_answers
 from etcray.gateway.dispatch.delivery import RESEND_SECONDS
 from etcray.gateway.grpc.framing import frame
-from etcray.member import answers, held_answers, range_reader
+from etcray.gateway.watch import hub
+from etcray.member import answers, event_ring, held_answers, history, range_reader, watching
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
@@ -161,6 +164,28 @@ def test_transactions_and_deletes_come_in_pieces(cluster):
     assert writing.responses[2].response_txn.responses[0].response_range.kvs == before
     deleted = call(cluster, "DeleteRange", rpc.DeleteRangeRequest(**ALL, prev_kv=True))
     assert (deleted.deleted, deleted.prev_kvs) == (KEYS, before)
+    assert cluster.largest_reply < 2 * PIECE_BYTES
+
+
+@pytest.mark.parametrize("is_live", [False, True])
+def test_a_large_revision_reaches_a_watcher_in_pieces(cluster, monkeypatch, is_live):
+    for module in (history, watching):
+        monkeypatch.setattr(module, "HELD_EVENTS_BYTES", PIECE_BYTES)
+    monkeypatch.setattr(history, "SLICE_KEYS", 32)
+    monkeypatch.setattr(event_ring, "POLLED_REVISION_BYTES_MAX", PIECE_BYTES)
+    monkeypatch.setattr(hub, "LARGE_RESPONSE_BYTES", PIECE_BYTES)
+    before = whole(cluster, rpc.RangeRequest(**ALL)).kvs
+    with Client(cluster.endpoint, timeout=30) as kv, ExitStack() as stack:
+        start = kv.put("other", "key").revision + 1
+        if not is_live:
+            kv.delete("k/", prefix=True)
+        watch = stack.enter_context(kv.watch("k/", prefix=True, prev_kv=True, start_revision=start))
+        if is_live:
+            kv.delete("k/", prefix=True)
+        kv.put("k/last", "after")
+        events = list(islice(watch, KEYS + 1))
+    assert [(one.prev_kv.key, one.prev_kv.value) for one in events[:-1]] == [(p.key, p.value) for p in before]
+    assert events[-1].kv.value == b"after"
     assert cluster.largest_reply < 2 * PIECE_BYTES
 
 

@@ -221,7 +221,7 @@ MUTANTS = (
         "W4",
         (
             Edit(
-                "WatchHub.take",
+                "WatchHub._taken",
                 "            for watcher in stream.parked:\n"
                 "                self.catch_ups.wait(watcher)\n"
                 "            stream",

@@ -26,11 +26,14 @@ from mypy_extensions import i64
 from etcray.support.waiters import Steps, Wait, Waiter
 from etcray_storage import wire
 from etcray_storage.limits import MIB
+from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.change import Change, Changes
 
 EVENT_RING_BYTES: Final = 32 * MIB
 EVENT_RING_REVISIONS: Final = 50_000
 """Newest events that a member keeps in memory; a gateway that is further behind reads the tables."""
+POLLED_REVISION_BYTES_MAX: Final = 16 * MIB
+"""A larger revision is reported as missed: from the tables it comes in pieces, and only for its watchers."""
 
 
 class Columns(NamedTuple):
@@ -137,7 +140,9 @@ class EventRing:
     def _is_beyond(self, after: int) -> bool:
         return self._revision > after or self._closed
 
-    def wait_for(self, after: int, bytes_max: int, wait_seconds: float) -> Steps[RingAnswer | None]:
+    def wait_for(
+        self, after: int, bytes_max: int, wait_seconds: float, with_previous: bool = True
+    ) -> Steps[RingAnswer | None]:
         """The events above `after`, whole revisions up to about `bytes_max`; at once if there are some
         or if some are missed, else as soon as the first is there.
 
@@ -153,8 +158,8 @@ class EventRing:
             pieces = list(takewhile(lambda piece: piece.last() > after, reversed(self._pieces)))
             compact_revision = self._compact_revision
         pieces.reverse()
-        changes, through = _cut(pieces, after, bytes_max)
-        return RingAnswer(through, compact_revision, False, changes)
+        changes, through = _cut(pieces, after, bytes_max, with_previous)
+        return RingAnswer(through, compact_revision, through > after and not changes, changes)
 
     def wait_beyond(self, after: int, wait_seconds: float) -> Steps[None]:
         """Return as soon as there is something above `after`, after `wait_seconds`, or at the end."""
@@ -168,18 +173,24 @@ class EventRing:
             self._waiting.pop(waiter, None)
 
 
-def _cut(pieces: Sequence[Changes], after: i64, bytes_max: i64) -> tuple[list[Change], int]:
-    """Whole revisions above `after`; at least one, then until the limit is passed."""
+def _cut(
+    pieces: Sequence[Changes], after: i64, bytes_max: i64, with_previous: bool
+) -> tuple[list[Change], int]:
+    """Whole revisions above `after`; at least one, then until the limit is passed. If the first one is too
+    large: no changes, and that revision."""
     taken: list[Change] = []
     size: i64 = 0
     main = after
+    first: i64 = 0  # where the changes of revision `main` begin
     for piece in pieces:
         for place in range(piece.place(after + 1), len(piece)):
             change = piece.at(place)
             if change.main != main:
                 if size >= bytes_max:
                     return taken, main
-                main = change.main
+                main, first = change.main, len(taken)
             taken.append(change)
-            size += change.size()
+            size += change.size() - (0 if with_previous else pairs.size(change.previous))
+            if size > POLLED_REVISION_BYTES_MAX:
+                return taken[:first], main - 1 if first else main
     return taken, main

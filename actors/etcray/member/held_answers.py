@@ -14,11 +14,21 @@ from itertools import count
 from typing import Final
 
 from etcray.member.applier import Applier
+from etcray.member.event_ring import NO_EVENTS, Columns
 from etcray.member.range_reader import RangeChangedError, RangeReader
 from etcray.member.values import Pin
-from etcray.protocol.member import HELD_SECONDS, PIECE_BYTES, Outcome, PieceReply, PieceRequest
+from etcray.protocol.member import (
+    HELD_SECONDS,
+    PIECE_BYTES,
+    EventPiece,
+    Outcome,
+    PieceReply,
+    PieceRequest,
+    encode,
+)
 from etcray_storage.errors import EtcdError
 from etcray_storage.limits import MIB
+from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.listing import Listing
 
 HELD_BYTES_MAX: Final = 128 * MIB
@@ -33,8 +43,17 @@ QUEUED_SECONDS: Final = 1.0
 """An answer that waits for memory keeps its place for so long after it was last asked for."""
 BODY_COPIES: Final = 3
 """A body takes about so many times its length once it is cut into pieces."""
+EVENT_BYTES: Final = 256
+"""What the objects of one held event take, about."""
 
 _GONE: Final = PieceReply(Outcome.NOT_LEADER)
+
+
+def event_sizes(events: Columns) -> list[int]:
+    """Of each event with its key and its whole previous pair."""
+    previous = events.previous or [b""] * len(events.keys)
+    together = zip(events.keys, events.events, previous, strict=True)
+    return [len(key) + len(event) + pairs.size(pair) for key, event, pair in together]
 
 
 class _Held:
@@ -42,6 +61,9 @@ class _Held:
         self.reader = reader
         self.body = body
         """If there is no reader."""
+        self.events = NO_EVENTS
+        self.event_starts: list[int] = []
+        """If it holds events: where each piece begins, and the last one ends."""
         self.pin = pin
         self.listing: Listing | None = None
         """Once it is complete."""
@@ -81,6 +103,22 @@ class HeldAnswers:
         oldest = min(revision, self._applier.machine.compact_revision)  # it may read earlier revisions
         return self._hold(_Held(None, body, self._applier.values.pin(max(oldest, 0))))
 
+    def hold_events(self, events: Columns, sizes: list[int]) -> int:
+        """As `hold_body`. `sizes`: from `event_sizes`."""
+        if len(self._held) >= HELD_ANSWERS_MAX or self.admitted_bytes >= 2 * HELD_BYTES_MAX:
+            return 0
+        held = _Held(None, b"", self._applier.values.pin(events.revisions[0] - 1))
+        held.events, held.event_starts = events, [0]
+        held.admitted_bytes = sum(map(len, events.events)) + EVENT_BYTES * len(sizes)
+        total = 0
+        for place, size in enumerate(sizes):
+            if total and total + size > PIECE_BYTES:
+                held.event_starts.append(place)
+                total = 0
+            total += size
+        held.event_starts.append(len(sizes))
+        return self._hold(held)
+
     def _hold(self, held: _Held) -> int:
         with self._lock:
             number = next(self._numbers)
@@ -114,10 +152,20 @@ class HeldAnswers:
             return _GONE
         with held.turn, self._workers:
             try:
+                if held.event_starts:
+                    return self._event_piece(held, request.offset)
                 return self._work(request.number, held, request.offset)
             except (RangeChangedError, EtcdError):  # compacted
                 self._drop([request.number])
                 return _GONE
+
+    def _event_piece(self, held: _Held, place: int) -> PieceReply:
+        some = slice(held.event_starts[place], held.event_starts[place + 1])
+        revisions, keys, events, previous = held.events
+        piece = EventPiece(
+            revisions[some], keys[some], events[some], self._applier.values.fill(previous[some])
+        )
+        return PieceReply(Outcome.ANSWERED, len(held.event_starts) - 1, encode(piece))
 
     def _work(self, number: int, held: _Held, offset: int) -> PieceReply:
         reader, end = held.reader, time.monotonic() + STEP_SECONDS

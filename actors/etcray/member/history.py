@@ -1,7 +1,7 @@
 """Events of the past, for watchers that start there or fell behind.
 
 The rows come from the tables, without the state lock: a scan may take a hundred milliseconds, and
-nothing may be applied meanwhile if it held the lock. What makes that safe, as a story:
+nothing may be applied meanwhile if it held the lock. That is safe for these reasons:
 
 1. Under the state lock, everything applied is staged with the tables, so that they hold all revisions
    up to the machine's; and the compact revision is compared with the request.
@@ -11,23 +11,31 @@ nothing may be applied meanwhile if it held the lock. What makes that safe, as a
    now, no row that was asked for was gone in step 2. Otherwise the answer is that the past is gone.
 
 Previous pairs go the same way: the key index names the rows, the tables give them, and the comparison
-comes last.
+comes last. Their sizes are read first. If one revision is too large for a reply, they stay references, and
+the member holds the events for the gateway to fetch in pieces.
 """
 
 from __future__ import annotations
 
 import threading
-from typing import NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from etcray.member.event_ring import NO_EVENTS, Columns
+from etcray.member.range_reader import SLICE_KEYS
 from etcray.protocol.member import HistoryRequest
 from etcray_storage import wire
 from etcray_storage.errors import COMPACTED, EtcdError
+from etcray_storage.limits import MIB
 from etcray_storage.machine.machine import StateMachine
+from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.events import EventRows
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.key_index import record_of
 from etcray_storage.mvcc.rows import Point, RevisionRow
+from etcray_storage.mvcc.store import point_of
+
+HELD_EVENTS_BYTES: Final = 4 * MIB
+"""Events of more bytes are held, and fetched in pieces."""
 
 ATTEMPTS = 4
 """How often a read is begun anew because a compaction took a previous pair, or a snapshot the tables."""
@@ -43,6 +51,8 @@ class HistoryTables(Protocol):
     ) -> EventRows | None: ...
 
     def rows(self, points: list[Point]) -> list[RevisionRow]: ...
+
+    def references(self, points: list[Point]) -> list[bytes]: ...
 
 
 class HistoryState(Protocol):
@@ -74,8 +84,11 @@ class History(NamedTuple):
     columns: Columns
 
 
-def read_history(owner: HistoryOwner[HistoryState], request: HistoryRequest) -> History | None:
-    """None if this member has not applied as far as `to_revision`, or is being replaced."""
+def read_history(
+    owner: HistoryOwner[HistoryState], request: HistoryRequest, may_hold: bool = False
+) -> History | None:
+    """None if this member has not applied as far as `to_revision`, or is being replaced. With `may_hold`, the
+    previous pairs of more than `HELD_EVENTS_BYTES` of events may be references."""
     for _ in range(ATTEMPTS):
         with owner.applier.state:
             machine, tables = owner.applier.machine, owner.tables
@@ -96,9 +109,12 @@ def read_history(owner: HistoryOwner[HistoryState], request: HistoryRequest) -> 
         )
         if found is None:
             continue
-        previous = _previous_pairs(owner, machine, tables, found.rows) if request.with_previous else []
-        if previous is None:
-            continue
+        previous: list[bytes] = []
+        if request.with_previous:
+            completed = _with_previous(owner, machine, tables, found, request.bytes_max, may_hold)
+            if completed is None:
+                continue
+            found, previous = completed
         with owner.applier.state:
             compact_revision = machine.compact_revision
         if request.from_revision < compact_revision:
@@ -107,21 +123,51 @@ def read_history(owner: HistoryOwner[HistoryState], request: HistoryRequest) -> 
     return None
 
 
-def _previous_pairs(
-    owner: HistoryOwner[HistoryState], machine: StateMachine, tables: HistoryTables, rows: list[RevisionRow]
-) -> list[bytes] | None:
-    """The pair before each row, empty where there was none; None if a compaction came in between."""
-    with owner.applier.state:
-        points = machine.previous_points([Point(row.key, row.main) for row in rows])
+def _with_previous(
+    owner: HistoryOwner[HistoryState],
+    machine: StateMachine,
+    tables: HistoryTables,
+    found: EventRows,
+    bytes_max: int,
+    may_hold: bool,
+) -> tuple[EventRows, list[bytes]] | None:
+    """As many whole revisions as fit together with their previous pairs, and the pair before each row: empty
+    where there was none. None if a compaction came in between."""
+    rows = found.rows
     here = {(row.key, row.main): row for row in rows}
-    wanted = sorted({point for point in points if point is not None and point not in here})
+    previous: list[bytes] = []
+    size = 0
     try:
-        here.update(((row.key, row.main), row) for row in tables.rows(wanted))
+        for place, row in enumerate(rows):
+            if size >= bytes_max and row.main != rows[place - 1].main and place:
+                found = EventRows(rows[:place], row.main - 1)
+                break
+            if place == len(previous):
+                some = rows[place : place + SLICE_KEYS]
+                with owner.applier.state:
+                    points = machine.previous_points([Point(r.key, r.main) for r in some])
+                previous += _references(tables, points, here)
+            size += len(row.value) + pairs.size(previous[place])
+        del previous[len(found.rows) :]
+        if size <= HELD_EVENTS_BYTES or not may_hold:
+            places = [place for place, pair in enumerate(previous) if pair and pairs.is_reference(pair)]
+            read = tables.rows([point_of(previous[place]) for place in places]) if places else []
+            for place, row in zip(places, read, strict=True):
+                previous[place] = record_of(row).key_value
     except EtcdError as error:
         if error.number == COMPACTED.number:
             return None
         raise
-    return [b"" if point is None else record_of(here[point]).key_value for point in points]
+    return found, previous
+
+
+def _references(
+    tables: HistoryTables, points: list[Point | None], here: dict[tuple[bytes, int], RevisionRow]
+) -> list[bytes]:
+    """The pairs at these points: whole if their rows are `here`, otherwise as references."""
+    wanted = [point for point in points if point is not None and point not in here]
+    read = dict(zip(wanted, tables.references(wanted) if wanted else (), strict=True))
+    return [b"" if point is None else read.get(point) or record_of(here[point]).key_value for point in points]
 
 
 def _columns_of(rows: list[RevisionRow], previous: list[bytes]) -> Columns:

@@ -8,12 +8,14 @@ be old for as long as that lasts.
 from __future__ import annotations
 
 import threading
-from typing import Final
+from typing import Final, Protocol
 
 from etcray.member.applier import Applier
 from etcray.member.driver import Driver
 from etcray.member.event_ring import NO_EVENTS, columns_of
-from etcray.member.history import HistoryOwner, read_history
+from etcray.member.held_answers import event_sizes
+from etcray.member.history import HELD_EVENTS_BYTES, HistoryOwner, read_history
+from etcray.member.replica import Replica
 from etcray.protocol.member import (
     HistoryReply,
     Outcome,
@@ -36,10 +38,15 @@ WAIT_SECONDS_MAX: Final = 10 * WATCH_POLL_SECONDS
 """Whatever a gateway asks for."""
 
 
+class WatchOwner(HistoryOwner[Applier], Protocol):
+    @property
+    def replica(self) -> Replica: ...
+
+
 class WatchServer:
     """Bounds how many calls wait or read at once. A read holds a thread of the member, a wait does not."""
 
-    def __init__(self, member: MemberId, owner: HistoryOwner[Applier], driver: Driver) -> None:
+    def __init__(self, member: MemberId, owner: WatchOwner, driver: Driver) -> None:
         self._member = member
         self._owner = owner
         self._driver = driver
@@ -55,7 +62,10 @@ class WatchServer:
             if self._driver.soft_state.leader == NOBODY:
                 return self._no_events(Outcome.NOT_LEADER)
             answer = yield from self._owner.applier.events.wait_for(
-                poll.after_revision, poll.bytes_max, min(poll.wait_seconds, WAIT_SECONDS_MAX)
+                poll.after_revision,
+                poll.bytes_max,
+                min(poll.wait_seconds, WAIT_SECONDS_MAX),
+                poll.with_previous,
             )
         finally:
             self._polls.release()
@@ -84,19 +94,19 @@ class WatchServer:
         if not self._reads.acquire(blocking=False):
             return self._no_history(Outcome.BUSY)
         try:
-            found = read_history(self._owner, request)
+            found = read_history(self._owner, request, request.takes_pieces)
         finally:
             self._reads.release()
         if found is None:
             return self._no_history(Outcome.NOT_LEADER)
-        return HistoryReply(
-            Outcome.ANSWERED,
-            self._member,
-            self._driver.soft_state.term,
-            found.compact_revision,
-            found.through,
-            *found.columns,
-        )
+        about = (self._member, self._driver.soft_state.term, found.compact_revision, found.through)
+        sizes = event_sizes(found.columns) if request.takes_pieces else []
+        if sum(sizes) <= HELD_EVENTS_BYTES:
+            return HistoryReply(Outcome.ANSWERED, *about, *found.columns)
+        number = self._owner.replica.calls.held.hold_events(found.columns, sizes)
+        if not number:
+            return self._no_history(Outcome.BUSY)
+        return HistoryReply(Outcome.ANSWERED, *about, *NO_EVENTS, number, sum(sizes))
 
     def _no_history(self, outcome: Outcome) -> HistoryReply:
         return HistoryReply(outcome, self._member, self._driver.soft_state.term, -1, 0, *NO_EVENTS)

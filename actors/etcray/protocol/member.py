@@ -196,6 +196,8 @@ class HistoryRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     with_previous: bool
     revisions_max: int
     bytes_max: int
+    takes_pieces: bool = False
+    """The events of the reply may be `held`."""
 
 
 class HistoryReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -208,6 +210,19 @@ class HistoryReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """If it is above `from_revision`, the past is gone and there are no events."""
     through_revision: int
     """The events up to here are complete; ask again from the next one on."""
+    revisions: list[int]
+    keys: list[bytes]
+    events: list[bytes]
+    previous: list[bytes]
+    held: int = 0
+    """If a revision is too large for one reply, the lists are empty, and the member holds them under this
+    number. A `PieceRequest` then counts pieces in place of bytes, and each piece is an `EventPiece`."""
+    held_bytes: int = 0
+
+
+class EventPiece(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A part of the lists of a `HistoryReply`."""
+
     revisions: list[int]
     keys: list[bytes]
     events: list[bytes]
@@ -433,6 +448,7 @@ decode_watch_poll = msgspec.msgpack.Decoder(WatchPoll).decode
 decode_watch_events = msgspec.msgpack.Decoder(WatchEvents).decode
 decode_history_request = msgspec.msgpack.Decoder(HistoryRequest).decode
 decode_history_reply = msgspec.msgpack.Decoder(HistoryReply).decode
+decode_event_piece = msgspec.msgpack.Decoder(EventPiece).decode
 decode_transfer_request = msgspec.msgpack.Decoder(TransferRequest).decode
 decode_transfer_reply = msgspec.msgpack.Decoder(TransferReply).decode
 decode_hash_kv_request = msgspec.msgpack.Decoder(HashKVRequest).decode

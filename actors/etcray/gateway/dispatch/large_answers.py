@@ -126,6 +126,30 @@ class LargeAnswers:
             task.add_done_callback(lambda _: self._finished(transfer))
             self._begin_tending()
 
+    async def events_of(self, reply: api.HistoryReply) -> api.HistoryReply | None:
+        """The reply with the events that its member holds; None if they are lost. A watch response has whole
+        revisions, so they are collected."""
+        nobody = FutureTicket(asyncio.get_running_loop().create_future())
+        transfer = _Transfer(nobody, Reply(0, b"", reply.member, reply.term), Held(reply.held))
+        transfer.size = reply.held_bytes
+        place, count = 0, 1
+        try:
+            async with self.whole.take(reply.held_bytes):
+                while place < count:
+                    fetched = await self._ask(transfer, place)
+                    piece = api.decode_event_piece(fetched.data)
+                    reply.revisions.extend(piece.revisions)
+                    reply.keys.extend(piece.keys)
+                    reply.events.extend(piece.events)
+                    reply.previous.extend(piece.previous)
+                    place, count = place + 1, fetched.size
+                    transfer.offset += len(fetched.data)
+        except _LostError:
+            return None
+        finally:
+            self._drop(transfer.member, transfer.held)
+        return reply
+
     def stop(self) -> None:
         """Answer all with an error."""
         self._is_tending = True  # no task is started from now on

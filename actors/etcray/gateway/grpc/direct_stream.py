@@ -37,6 +37,10 @@ class Responses:
         """Many at once cost hardly more than one."""
         raise NotImplementedError
 
+    def send_large(self, head: bytes, tail: bytes) -> None:
+        """One message in two parts, of which the second is not copied if that can be avoided."""
+        self.send([head + tail])
+
     def is_behind(self) -> bool:
         """The client has not taken all that was sent."""
         raise NotImplementedError
@@ -153,6 +157,14 @@ class DirectStream(RequestsStream, Responses):
         data = frames(messages)
         self.sent_bytes += len(data)
         self.send_data(data)
+        self._is_behind = self.queue is not None
+
+    def send_large(self, head: bytes, tail: bytes) -> None:
+        self._begin()
+        self.call.tally.sent += 1
+        self.sent_bytes += len(head) + len(tail)
+        self.send_data(b"\0" + (len(head) + len(tail)).to_bytes(4, "big") + head)
+        self.send_data(tail)
         self._is_behind = self.queue is not None
 
     def _begin(self) -> None:

@@ -40,6 +40,7 @@ from etcray.gateway.http.request_head import HeaderFields
 from etcray.gateway.json.codec import parse_values
 from etcray.gateway.json.routes import ROUTES, Route
 from etcray.gateway.request_limits import LIMITS
+from etcray.protocol.member import PIECE_BYTES
 from etcray_storage.errors import Code, EtcdError
 
 _METADATA_PREFIX: Final = "grpc-metadata-"
@@ -107,6 +108,8 @@ class JsonGateway:
             await self._router.admit(call)
             response = await handler(message, call)
             sent[0] = len(response)
+            if len(response) > PIECE_BYTES:  # the loop has other requests to serve meanwhile
+                return await asyncio.to_thread(route.response.encode, response)
             return route.response.encode(response)
 
     # --- streams ----------------------------------------------------------------------------------

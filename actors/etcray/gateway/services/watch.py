@@ -274,7 +274,11 @@ class _Watching(Conversation):
         stream, responses = self._stream, self._responses
         was_busy = bool(stream.queue) and self.is_busy()
         while stream.queue and not responses.is_behind():
-            responses.send(self._hub.take(stream))
+            large = self._hub.take_large(stream)
+            if large is None:
+                responses.send(self._hub.take(stream))
+            else:
+                responses.send_large(*large)
         if stream.error is not None:
             responses.fail(stream.error)
         elif was_busy and not self.is_busy():

@@ -152,6 +152,7 @@ class CatchUps:
             with_previous=any(watcher.with_previous for watcher in watchers),
             revisions_max=WATCH_CATCH_UP_REVISIONS,
             bytes_max=WATCH_CATCH_UP_BYTES,
+            takes_pieces=True,
         )
         return CatchUp(request, oldest.bucket if alone else None, watchers)
 
@@ -161,8 +162,11 @@ class CatchUps:
         for watcher in catch_up.watchers:
             self.wait(watcher)
 
-    def answered(self, catch_up: CatchUp, reply: HistoryReply) -> None:
-        """Whoever is still above the compact revision, but was not served, waits again."""
+    def answered(
+        self, catch_up: CatchUp, reply: HistoryReply, encoded: dict[Bucket, Variants] | None = None
+    ) -> None:
+        """Whoever is still above the compact revision, but was not served, waits again. `encoded`: responses
+        that were made from this reply beforehand."""
         assert reply.outcome is Outcome.ANSWERED, f"{reply.outcome} is no answer"
         del self._under_way[catch_up]
         first = catch_up.request.from_revision
@@ -183,7 +187,7 @@ class CatchUps:
             hits = {catch_up.bucket: list(range(len(piece.keys)))}
         else:
             hits = hub.hits_of(piece)
-        variants: dict[Bucket, Variants] = {}
+        variants = encoded or {}
         for watcher in catch_up.watchers:
             watcher.unchecked = False
             self._serve(watcher, piece, hits.get(watcher.bucket, []), variants)

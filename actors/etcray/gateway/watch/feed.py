@@ -22,8 +22,10 @@ from typing import Final
 
 from etcray.gateway.dispatch.delivery import SILENCE_SECONDS
 from etcray.gateway.dispatch.dispatcher import Dispatcher
-from etcray.gateway.watch.catch_up import CatchUp
+from etcray.gateway.watch.catch_up import WATCH_CATCH_UP_RANGES_MAX, CatchUp
 from etcray.gateway.watch.hub import PROGRESS_SECONDS, WatchHub
+from etcray.gateway.watch.responses import Identity, Piece, Variants
+from etcray.gateway.watch.stream import Bucket, Watcher
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
@@ -213,8 +215,15 @@ class WatchFeed:
         members.sort(key=lambda member: member != self._poll_member and self._is_avoided(member))
         for member in members:
             reply = await self._call_history(member, encoded)
+            if reply is not None and reply.held:
+                reply = await self._dispatcher.large_answers.events_of(reply)
             if reply is not None and reply.outcome is api.Outcome.ANSWERED:
-                self.hub.catch_ups.answered(catch_up, reply)
+                responses = None
+                if reply.held:
+                    watchers = [(watcher, watcher.bucket) for watcher in catch_up.watchers]
+                    cluster = self.hub.identity.cluster
+                    responses = await asyncio.to_thread(_encode, cluster, catch_up, watchers, reply)
+                self.hub.catch_ups.answered(catch_up, reply, responses)
                 self._advance()
                 return
         await asyncio.sleep(RETRY_SECONDS_MAX)
@@ -241,6 +250,23 @@ class WatchFeed:
             return None
         finally:
             call.cancel()
+
+
+def _encode(
+    cluster: int, catch_up: CatchUp, watchers: list[tuple[Watcher, Bucket]], reply: api.HistoryReply
+) -> dict[Bucket, Variants]:
+    """The responses to a large reply, off the event loop. Those to a read of all keys are left to the hub,
+    unless their watchers have few ranges."""
+    identity = Identity(cluster, reply.member, reply.term)
+    piece = Piece(catch_up.request.from_revision, reply.through_revision, reply, identity)
+    hits: dict[Bucket, list[int]] = {}
+    responses: dict[Bucket, Variants] = {}
+    for watcher, bucket in watchers:
+        if bucket not in hits and len(hits) < WATCH_CATCH_UP_RANGES_MAX:
+            hits[bucket] = [place for place, key in enumerate(piece.keys) if bucket.holds(key)]
+        if bucket in hits:
+            piece.variant(hits[bucket], watcher, responses.setdefault(bucket, {}))
+    return responses
 
 
 async def _fail(error: Exception) -> None:

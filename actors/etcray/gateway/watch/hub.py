@@ -70,6 +70,7 @@ PROGRESS_JITTER: Final = 0.1
 
 TAKEN_BYTES: Final = 16 * 1024
 """Of responses that are taken together, about: a frame of HTTP/2."""
+LARGE_RESPONSE_BYTES: Final = 4 * MIB
 
 EMPTY_RANGE_TEXT: Final = "mvcc: watcher range is empty"
 DUPLICATE_ID_TEXT: Final = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -144,6 +145,18 @@ class WatchHub:
             taken.append(head + tail if len(tail) else head)
             size += len(head) + len(tail)
         del heads[: len(taken)], tails[: len(taken)]
+        self._taken(stream, size)
+        return taken
+
+    def take_large(self, stream: WatchStream) -> tuple[bytes, bytes] | None:
+        """The head and the tail of the next response, if joining them would take long."""
+        if len(stream.tails[0]) < LARGE_RESPONSE_BYTES:
+            return None
+        head, tail = stream.queue.pop(0), stream.tails.pop(0)
+        self._taken(stream, len(head) + len(tail))
+        return head, tail
+
+    def _taken(self, stream: WatchStream, size: int) -> None:
         stream.queued_bytes -= size
         self.buffered_bytes -= size
         if stream.parked and stream.read_enough:
@@ -151,7 +164,6 @@ class WatchHub:
                 self.catch_ups.wait(watcher)
             stream.parked.clear()
             self.schedule()
-        return taken
 
     # --- what clients ask for -----------------------------------------------------------------
 
@@ -317,11 +329,7 @@ class WatchHub:
     def deliver(self, watcher: Watcher, piece: Piece, hits: list[int], variants: Variants) -> int | None:
         """Queue the events at these places that are at or above the watcher's position. If there is no
         room for all, returns the revision of the first that was left."""
-        start = piece.from_revision(hits, watcher.position)
-        wish = (watcher.with_previous, watcher.no_put, watcher.no_delete, watcher.fragment, start)
-        encoded = variants.get(wish)
-        if encoded is None:
-            encoded = variants[wish] = piece.encode(hits[start:] if start else hits, watcher)
+        encoded = piece.variant(hits, watcher, variants)
         if not encoded:
             return None
         stream = watcher.stream

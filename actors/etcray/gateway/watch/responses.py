@@ -22,6 +22,7 @@ from librt.strings import BytesWriter
 from etcray.gateway.watch.stream import Watcher
 from etcray.protocol.member import HistoryReply, WatchEvents
 from etcray_storage import wire
+from etcray_storage.gil import yield_gil
 from etcray_storage.limits import MIB
 
 WATCH_RESPONSE_BYTES_MAX: Final = 1 * MIB
@@ -32,6 +33,7 @@ WATCH_FRAGMENT_BYTES: Final = 2 * MIB
 """A response that would reach this size is sent in parts to a watcher that asked for fragments."""
 
 
+_YIELD_EVERY: Final = 64
 _FRAGMENT: Final = b"\x38\x01"
 _CREATED: Final = b"\x18\x01"
 _CANCELED: Final = b"\x20\x01"
@@ -110,6 +112,15 @@ class Piece:
             return 0
         return bisect_left(hits, revision, key=self.revisions.__getitem__)
 
+    def variant(self, hits: list[int], watcher: Watcher, variants: Variants) -> list[Encoded]:
+        """The responses to a watcher from its position on, encoded once for all that want the same."""
+        start = self.from_revision(hits, watcher.position)
+        wish = (watcher.with_previous, watcher.no_put, watcher.no_delete, watcher.fragment, start)
+        encoded = variants.get(wish)
+        if encoded is None:
+            encoded = variants[wish] = self.encode(hits[start:] if start else hits, watcher)
+        return encoded
+
     def encode(self, hits: Sequence[int], watcher: Watcher) -> list[Encoded]:
         """The responses to all watchers that want the same of the same events."""
         responses: list[Encoded] = []
@@ -149,6 +160,8 @@ class Piece:
                 current = self.revisions[place]
             fields.append(field)
             size += len(field)
+            if len(fields) % _YIELD_EVERY == 0:
+                yield_gil()  # a large revision is encoded on another thread
         if fields:
             found.append((current, fields, size))
         return found
