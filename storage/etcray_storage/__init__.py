@@ -11,7 +11,7 @@ Layers, from the disk up
 - `machine`: the replicated state machine, without I/O. `loading` restores it from the tables.
 - `history`: the revisions for SQL, and the query processes, whose entry point is `query_worker`.
 - `backup`: copies of the history's files, and restoring a cluster from them.
-- `bbolt`: etcd's snapshot format.
+- `bbolt`: etcd's snapshot format. `kubernetes`: the objects that Kubernetes stores, decoded to JSON.
 - `commands`, `types`, `errors`, `file_errors`, `limits`, `wire`, `proto`: shared definitions. `progress`
   reports the progress of long jobs, `gil` yields the GIL during them, and `histogram` records
   durations. `versions` says which commands and formats each cluster version has.

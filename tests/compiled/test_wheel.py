@@ -29,6 +29,7 @@ TESTS: Final = (
     ),
     *(f"tests/watch/test_{name}.py" for name in ("event_ring", "hub", "index")),
     "tests/member/test_driver.py",
+    "tests/kubernetes/test_decoding.py",
     *(f"tests/storage/test_{name}.py" for name in ("machine", "machine_sessions", "mvcc_key_index", "range")),
     *(f"tests/storage/test_{name}.py" for name in ("columns", "plain", "txn", "wire")),
 )
