@@ -16,8 +16,11 @@ What the lock consists of, and what each piece stops, in the order in which they
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from enum import Enum
+from types import ModuleType, SimpleNamespace
 from typing import Any, Final
 
 import duckdb
@@ -27,6 +30,9 @@ from pyarrow.dataset import Dataset
 from etcray_storage.result_types import marked, projection, relabelled
 
 QueryParameters = Sequence[Any] | Mapping[str, Any]
+
+PythonFunction = tuple[Callable[..., str | None], Sequence[str]]
+"""A function that returns text, and the SQL types of its parameters."""
 
 SCHEMA: Final = "store"
 """Where the relations are that users do not name."""
@@ -128,10 +134,11 @@ class QueryEngine:
         memory_limit_mib: int,
         timeout_ms: int,
         time_zone: str = "UTC",
+        functions: Mapping[str, PythonFunction] | None = None,
     ) -> None:
         """Make `relations` known as views of the schema `store`, run the trusted `statements`, which may
-        read the files `paths`, then lock. Raises QueryFailedError for an unknown `time_zone`, in which times
-        without one are understood."""
+        read the files `paths` and call the `functions`, then lock. Raises QueryFailedError for an unknown
+        `time_zone`, in which times without one are understood."""
         self._connection = duckdb.connect(
             ":memory:", config={"threads": 1, "async_threads": 0, "memory_limit": f"{memory_limit_mib}MiB"}
         )
@@ -153,6 +160,9 @@ class QueryEngine:
         for name, table in relations.items():
             self._connection.register(f"arrow_{name}", table)
             run(f"CREATE VIEW {SCHEMA}.{name} AS SELECT * FROM arrow_{name}")
+        for name, (function, types) in (functions or {}).items():
+            if any(name in statement for statement in statements):
+                self._create_function(name, function, types)
         for statement in statements:
             try:
                 run(statement)
@@ -162,6 +172,13 @@ class QueryEngine:
         run("SET enable_external_access = false")
         run(f"SET GLOBAL max_execution_time = {timeout_ms}")
         run("SET lock_configuration = true")
+
+    def _create_function(self, name: str, function: Callable[..., str | None], types: Sequence[str]) -> None:
+        """It is declared to have side effects, so that DuckDB calls it once for a row, and does not copy the
+        call into each condition that uses its result. Special NULL handling lets it return None."""
+        options: dict[str, Any] = {"null_handling": "special", "side_effects": True}
+        with _numpy_or_placeholder():
+            self._connection.create_function(name, function, list(types), "VARCHAR", **options)
 
     def run(self, sql: str, parameters: QueryParameters, rows_per_batch: int) -> pa.RecordBatchReader:
         """Start a statement. Its result comes as it is computed, with the types of `result_types`; an error
@@ -200,6 +217,22 @@ class QueryEngine:
 
     def close(self) -> None:
         self._connection.close()
+
+
+@contextmanager
+def _numpy_or_placeholder() -> Iterator[None]:
+    """DuckDB imports NumPy when a function is created, although only vectorized functions use it. etcray
+    does not depend on NumPy, and `query_worker` hides it. pyarrow has imported it if it is available."""
+    if "numpy" in sys.modules:
+        yield
+        return
+    placeholder = ModuleType("numpy")
+    vars(placeholder).update(__version__="2.0.0", _core=SimpleNamespace(multiarray=None))
+    sys.modules["numpy"] = placeholder
+    try:
+        yield
+    finally:
+        del sys.modules["numpy"]
 
 
 def failed(error: BaseException) -> QueryFailedError:

@@ -108,7 +108,8 @@ def changes(model: Model, old: int, new: int) -> set[tuple[object, ...]]:
             change = "added" if was is None else "removed" if is_now is None else "changed"
             values = [row.value if row else None for row in (was, is_now)]
             mains = [row.main if row else None for row in (was, is_now)]
-            found.add((key, text_of(key), change, *values, *(text_of(v) for v in values), *mains))
+            documents = [None if v is None or json_of(v) is None else v.decode() for v in values]
+            found.add((key, text_of(key), change, *values, *(text_of(v) for v in values), *mains, *documents))
     return found
 
 
@@ -190,6 +191,7 @@ def test_the_contract_is_what_show_tables_and_describe_tell(filled: tuple[Histor
         *(("value_json", "JSON"), ("mod_revision", "BIGINT"), ("sub_revision", "INTEGER")),
         *(("create_revision", "BIGINT"), ("version", "BIGINT"), ("lease", "BIGINT"), ("op", "VARCHAR")),
         *(("committed_at", "TIMESTAMP WITH TIME ZONE"), ("author", "VARCHAR")),
+        ("lease_expired", "BOOLEAN"),
     ]
     for table in TABLES:
         assert rows_of(ask(store, f"DESCRIBE {table}"))

@@ -8,19 +8,19 @@ from itertools import groupby
 from pathlib import Path
 
 from etcray_storage.history import functions
-from etcray_storage.history.schema import NAMES, TABLE_FUNCTIONS, TABLES
+from etcray_storage.history.schema import NAMES, SCALAR_FUNCTIONS, TABLE_FUNCTIONS, TABLES
 from tests.history.model import Model, ask, open_store, rows_of
 from tests.manual.markdown import anchor, code, line, table
 
 ARGUMENTS = {"kv_at": "5", "kv_as_of": "now()", "changes": "2, 5", "history_of": "'a'", "prefixes": "1"}
-ARGUMENTS["raft_log"] = "NULL"
+ARGUMENTS |= {"raft_log": "NULL", "json_changes": "NULL, NULL"}
 
 COLUMNS = {
     "key": "The key.",
-    "value": "The value.",
+    "value": "The value; NULL if it was erased or redacted.",
     "key_text": "The key as text; NULL if it is not valid UTF-8.",
     "value_text": "The value as text; NULL if it is not valid UTF-8.",
-    "value_json": "The value as JSON; NULL if it is not valid JSON.",
+    "value_json": "The value as JSON, with [Kubernetes objects](../kubernetes.md) decoded; NULL for others.",
     "mod_revision": "Revision of the change.",
     "sub_revision": "Position within the transaction; NULL for users who may not read all keys.",
     "create_revision": "Revision at which the key was created.",
@@ -32,6 +32,32 @@ COLUMNS = {
     "previous_value": "The value before the change; NULL if there was none, or it is in a gap.",
     "previous_value_text": "The previous value as text.",
     "previous_mod_revision": "Revision of the previous value.",
+    "previous_value_json": "The previous value as JSON.",
+    "lease_expired": (
+        "Whether the key was deleted because its lease expired; false for a revoked lease. NULL if there is "
+        "no delete, or it is in a gap. Always false for deletes from before etcray recorded this."
+    ),
+    "created_at": "Time of the creation; NULL if that revision is not retained.",
+    "delete_revision": "Revision of the delete; NULL if there is none in the history.",
+    "deleted_at": "Time of the delete.",
+    "duration": "Time from creation to delete.",
+    "is_current": "Whether the key still exists in this life.",
+    "lifetimes.writes": "Number of puts in this life.",
+    "lifetimes.lease": "ID of the lease of the last put; 0 for none.",
+    "api_version": "The API version in which the object was stored.",
+    "kubernetes_history.kind": "The object's kind, such as `Deployment`.",
+    "namespace": "The object's namespace; NULL if it is cluster-scoped.",
+    "kubernetes_history.name": "The object's name, which is the last part of its key.",
+    "uid": "The object's UID, which tells objects with the same name apart.",
+    "field_manager": "The [tool that made the change](../kubernetes.md#field-managers); NULL if unknown.",
+    "changed_paths": "The JSON paths that changed, without `resourceVersion` and `managedFields`.",
+    "object": "The object after the change; NULL for a delete.",
+    "previous_object": "The object before the change; NULL if there was none, or it is in a gap.",
+    "path": "A JSON path such as `$.spec.ports[0].name`. Arrays are compared by position.",
+    "json_changes.old_value": "The part of `old_json` at this path; NULL if it is absent.",
+    "json_changes.new_value": "The part of `new_json` at this path; NULL if it is absent.",
+    "old_value_json": "The old value as JSON.",
+    "new_value_json": "The new value as JSON.",
     "change": "`added`, `removed` or `changed`.",
     "old_value": "The value at `from_revision`.",
     "new_value": "The value at `to_revision`.",
@@ -66,6 +92,15 @@ COLUMNS = {
     "microseconds": "Duration of the request.",
     "code": "gRPC status code.",
     "is_refused": "Whether the code is other than OK or CANCELED.",
+    "erasures.id": "Unique and increasing.",
+    "erasures.kind": "`erase` for `etcray history erase`, `redact` for `--history-redact`.",
+    "erasures.key": "The key or prefix.",
+    "erasures.range_end": "End of the key range, exclusive; empty for no end.",
+    "before_revision": "It applies to values written before this revision; NULL while a prefix is redacted.",
+    "erasures.revision": "The history's revision at the request. An erasure keeps the values current then.",
+    "requested_at": "Time of the request.",
+    "requested_by": "The account and host that ran `etcray history erase`.",
+    "erased_values": "Number of stored values that it removed.",
     "first_revision": "First missing revision.",
     "last_revision": "Last missing revision.",
     "raft_log.index": "Raft index of the entry.",
@@ -107,9 +142,11 @@ def sql_page():
         for name, about in relations.items():
             parts += [f"## {name}", about, _columns(store, name.partition("(")[0])]
         store.close()
-    names = sorted(name for name in functions.FUNCTIONS if name.isidentifier())
+    names = sorted(name for name in functions.FUNCTIONS if name.isidentifier() and name not in NAMES)
     return [
         *parts,
+        "## Scalar functions",
+        table(("Function", "Result"), [(code(name), about) for name, about in SCALAR_FUNCTIONS.items()]),
         "## Allowed DuckDB functions",
         "Queries may use DuckDB's operators and the functions below. Others are rejected.",
         f"Table functions: {code(*sorted(functions.TABLE_FUNCTIONS - NAMES))}.",

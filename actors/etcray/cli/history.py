@@ -1,9 +1,10 @@
-"""`etcray log KEY` and `etcray diff REVISION1 REVISION2`: the two questions that everybody has."""
+"""`etcray log KEY` and `etcray diff REVISION1 REVISION2`."""
 
 from __future__ import annotations
 
 import difflib
 import itertools
+import json
 import os
 import sys
 from typing import Any, Final
@@ -15,13 +16,22 @@ from etcray.client.values import FROM_KEY_END, prefix_end
 from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
+from etcray_storage.kubernetes import MAGIC, object_json
 
 ROWS_MAX: Final = 1_000_000
 VALUE_CHARACTERS: Final = 60
-"""Of a value's beginning."""
+"""Shown of a value without --values."""
+PATHS_MAX: Final = 4
+"""Changed paths shown for a change of a Kubernetes object."""
+ERASED: Final = "(erased)"
 
-_LOG: Final = """SELECT mod_revision, sub_revision, committed_at, op, key, version, lease, author, value
+# A pattern, because the history of an earlier version has no column lease_expired.
+_LOG: Final = """SELECT mod_revision, sub_revision, committed_at, op, key, version, lease, author,
+    COLUMNS('^(value|lease_expired)$')
     FROM history WHERE {condition} ORDER BY mod_revision DESC, sub_revision DESC"""
+
+_MANAGERS: Final = """SELECT mod_revision, field_manager, changed_paths FROM kubernetes_history
+    WHERE key = ? AND mod_revision >= ?"""
 
 _DIFF: Final = """SELECT key, change, old_value, new_value, old_mod_revision, new_mod_revision
     FROM changes({first}, {last}) WHERE {condition} ORDER BY key"""
@@ -35,16 +45,17 @@ def log(key: str, at: At, *, prefix: bool, limit: int, full: bool, stale: bool) 
     query = _LOG.format(condition=condition) + (f" LIMIT {limit}" if limit else "")
     rows, revision = _rows(query, parameters, at, stale)
     if at.json:
-        print_json({"revision": revision, "changes": [_log_json(row) for row in rows]})
+        print_json({"revision": revision, "changes": [log_json(row) for row in rows]})
         return
+    notes = {} if prefix or full else _kubernetes_notes(rows, at, stale)
     for row in rows:
-        say(_log_line(row, with_key=prefix, full=full))
+        say(log_line(row, with_key=prefix, full=full) + notes.get(row["mod_revision"], ""))
     if not rows:
         say(f"no changes to {text_of(os.fsencode(key))} up to revision {revision}", sys.stderr)
 
 
 def diff(first: int, last: int | None, at: At, *, prefix: str, stat: bool, stale: bool) -> None:
-    """What the later revision has that the earlier one had not, and the other way round."""
+    """The keys that differ between two revisions."""
     if first < 1 or (last is not None and last < first):
         raise OptionsError(
             f"REVISION1 must be at least 1 and REVISION2 must not be lower; got {first} and {last}"
@@ -86,7 +97,37 @@ def _rows(query: str, parameters: list[Any], at: At, stale: bool) -> tuple[list[
     return result.arrow().to_pylist(), result.revision
 
 
-def _log_line(row: dict[str, Any], *, with_key: bool, full: bool) -> str:
+def _kubernetes_notes(rows: list[dict[str, Any]], at: At, stale: bool) -> dict[int, str]:
+    """By revision, who changed what in one Kubernetes object: its versions all begin alike."""
+    if not any((row["value"] or b"").startswith(MAGIC) and "lease_expired" in row for row in rows):
+        return {}
+    notes = {}
+    for row in _rows(_MANAGERS, [rows[-1]["key"], rows[-1]["mod_revision"]], at, stale)[0]:
+        paths = [path.removeprefix("$.") for path in row["changed_paths"] or ()]
+        more = f" and {len(paths) - PATHS_MAX} more" if len(paths) > PATHS_MAX else ""
+        by = f"  by {row['field_manager']}" if row["field_manager"] else ""
+        notes[row["mod_revision"]] = by + (f"  changed {', '.join(paths[:PATHS_MAX])}{more}" if paths else "")
+    return notes
+
+
+def _kubernetes_object(value: bytes | None, revision: int | None) -> dict[str, Any] | None:
+    text = object_json(value, revision or 0) if value else None
+    try:
+        return None if text is None else dict(json.loads(text))
+    except (RecursionError, ValueError):  # embedded JSON beyond the limits of Python's parser
+        return None
+
+
+def _as_kubectl_shows(value: bytes | None, revision: int | None, indent: int | None = None) -> bytes | None:
+    """A Kubernetes object as JSON, with sorted names and without managedFields. Other values as they are."""
+    found = _kubernetes_object(value, revision)
+    if found is None:
+        return value
+    found.get("metadata", {}).pop("managedFields", None)
+    return json.dumps(found, indent=indent, sort_keys=True, ensure_ascii=False).encode(errors="replace")
+
+
+def log_line(row: dict[str, Any], *, with_key: bool, full: bool) -> str:
     parts = [
         f"{row['mod_revision']:>8}",
         f"{row['committed_at'].isoformat(sep=' ', timespec='milliseconds')}",
@@ -96,12 +137,18 @@ def _log_line(row: dict[str, Any], *, with_key: bool, full: bool) -> str:
     if with_key:
         parts.append(text_of(row["key"]))
     if row["op"] == "delete":
-        return "  ".join([*parts, "deleted"])
+        return "  ".join([*parts, "deleted (lease expired)" if row.get("lease_expired") else "deleted"])
     parts.append(f"v{row['version']}")
     if row["lease"]:
         parts.append(f"lease {row['lease']:x}")
-    value = text_of(row["value"])
-    return "  ".join([*parts, value if full else _beginning(value)])
+    return "  ".join([*parts, shown_value(row["value"], row["mod_revision"], full=full)])
+
+
+def shown_value(value: bytes | None, revision: int | None = None, *, full: bool) -> str:
+    """The value of a put, for one line of `log`."""
+    shown = _as_kubectl_shows(value, revision)
+    text = ERASED if shown is None else text_of(shown)
+    return text if full else _beginning(text)
 
 
 def _beginning(text: str) -> str:
@@ -109,13 +156,19 @@ def _beginning(text: str) -> str:
     return line if len(line) <= VALUE_CHARACTERS else f"{line[: VALUE_CHARACTERS - 1]}…"
 
 
-def _log_json(row: dict[str, Any]) -> dict[str, Any]:
-    return json_value({**row, **_texts(row, "key"), **_texts(row, "value")})  # type: ignore[no-any-return]
+def log_json(row: dict[str, Any]) -> dict[str, Any]:
+    texts = {**_texts(row, "key"), **_texts(row, "value")}
+    return {**json_value({**row, **texts}), **_decoded(row, "")}
 
 
 def _diff_json(row: dict[str, Any]) -> dict[str, Any]:
     texts = {**_texts(row, "key"), **_texts(row, "old_value"), **_texts(row, "new_value")}
-    return json_value({**row, **texts})  # type: ignore[no-any-return]
+    return {**json_value({**row, **texts}), **_decoded(row, "old_"), **_decoded(row, "new_")}
+
+
+def _decoded(row: dict[str, Any], side: str) -> dict[str, Any]:
+    found = _kubernetes_object(row[f"{side}value"], row[f"{side}mod_revision"])
+    return {} if found is None else {f"{side}value_json": found}
 
 
 def _texts(row: dict[str, Any], name: str) -> dict[str, Any]:
@@ -135,11 +188,16 @@ def _diff_head(row: dict[str, Any]) -> str:
 
 
 def _diff_lines(row: dict[str, Any]) -> list[str]:
-    return [_diff_head(row), *(f"    {line}" for line in changed_lines(row["old_value"], row["new_value"]))]
+    sides = [(row[f"{side}_value"], row[f"{side}_mod_revision"]) for side in ("old", "new")]
+    before, after = (_as_kubectl_shows(value, revision, indent=4) for value, revision in sides)
+    old_erased, new_erased = ([ERASED] if value is None and revision else [] for value, revision in sides)
+    lines = [*(f"- {line}" for line in old_erased), *changed_lines(before, after)]
+    lines += [f"+ {line}" for line in new_erased]
+    return [_diff_head(row), *(f"    {line}" for line in lines)]
 
 
 def changed_lines(before: bytes | None, after: bytes | None) -> list[str]:
-    """Each with its mark. Of bytes that are no text only their number: they may fill many screens."""
+    """Each with its mark. For binary values only the sizes, because they may fill many screens."""
     try:
         old, new = ([] if value is None else value.decode().splitlines() for value in (before, after))
     except UnicodeDecodeError:

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from etcray_storage.history.functions import FUNCTIONS, TABLE_FUNCTIONS
+from etcray_storage.history.functions import FUNCTIONS, MACROS, TABLE_FUNCTIONS
 from etcray_storage.history.schema import TABLES
 
 QUERY_NODES: Final = frozenset({"SELECT_NODE", "SET_OPERATION_NODE", "RECURSIVE_CTE_NODE", "CTE_NODE"})
@@ -140,7 +140,7 @@ class _Walk:
         if kind in ("FUNCTION", "WINDOW"):
             name = node["function_name"].lower()
             _check_unqualified(node, name, ("", "main"))
-            if name in self._catalog:
+            if name in self._catalog or name in MACROS:
                 self._names.add(name)
             elif name not in FUNCTIONS:
                 raise RefusedError(

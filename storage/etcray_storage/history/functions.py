@@ -1,16 +1,17 @@
 # etcray: pure
 """The functions that users' SQL may call, by name.
 
-A list of what is allowed, not of what is not: a function of a later DuckDB is refused until somebody has
-looked at it. On it are functions that compute something from their arguments, the clock or chance. Not on it
-is whatever reads files, settings, variables, the catalog or other statements, writes anywhere, takes the
-name of a table or a statement as text, or waits; and what is DuckDB's own plumbing.
+This is an allow list, so a function of a later DuckDB is refused until it has been reviewed. It has the
+functions whose result depends only on their arguments, the clock or random numbers. It leaves out DuckDB's
+internal functions, and those that read files, settings, variables, the catalog or other statements, write
+anywhere, take a table name or a statement as text, or sleep.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from etcray_storage.history.schema import SCALAR_FUNCTIONS
 from etcray_storage.history.schema import TABLE_FUNCTIONS as HISTORY_FUNCTIONS
 
 TABLE_FUNCTIONS: Final = frozenset({
@@ -91,4 +92,7 @@ _WORDS: Final = """
 _MADE_BY_THE_PARSER: Final = ("is distinct from", "is not distinct from", "unnest")
 """Names that only an operator or a clause leads to."""
 
-FUNCTIONS: Final = frozenset((*_OPERATORS.split(), *_WORDS.split(), *_MADE_BY_THE_PARSER))
+MACROS: Final = frozenset(name.partition("(")[0] for name in SCALAR_FUNCTIONS)
+"""etcray's own, which are created for a query that names them."""
+
+FUNCTIONS: Final = frozenset((*MACROS, *_OPERATORS.split(), *_WORDS.split(), *_MADE_BY_THE_PARSER))

@@ -16,6 +16,7 @@ import pyarrow as pa
 from pyarrow.compute import is_in
 from pyarrow.dataset import Dataset
 
+from etcray_storage.history import erasures
 from etcray_storage.history.allow_list import Allowed, RefusedError
 from etcray_storage.history.messages import (
     CANCELLED,
@@ -37,6 +38,8 @@ from etcray_storage.history.readable import readable_parts, readable_rows
 from etcray_storage.history.rows import Gap
 from etcray_storage.history.schema import (
     OF_MEMBERS,
+    OF_TIMES,
+    PYTHON_FUNCTIONS,
     RETENTION_MARK,
     ROOT_ONLY,
     TABLE_FUNCTIONS,
@@ -134,18 +137,20 @@ class Sandbox:
         self, run: Run, relations: Mapping[str, pa.Table], prepared: Prepared, begun: float
     ) -> tuple[bytes, int]:
         query, allowed = run.query, prepared.allowed
+        more = [erasures.view(run.erasures)] if "erasures" in prepared.tables else []
+        more += prepared.definitions
         if query.readable is None:
             files = run.request_files
             made = statements(prepared.tables, run.parts, run.position, run.gaps, request_files=files)
             if allowed.log_calls:
                 made.append(macro(run.has_payloads))
                 relations = {"log_rows": LOG_ROWS_SCHEMA.empty_table(), **relations}
-            engine = self._begin(run, relations, [*made, *prepared.definitions], [*run.parts, *files])
+            engine = self._begin(run, relations, [*made, *more], [*run.parts, *files])
         else:
-            gap_times = self._gap_times(run, relations) if "kv_as_of" in allowed.names else []
-            relations = self._readable(run, relations, allowed.names)
+            gap_times = self._gap_times(run, relations) if prepared.tables & OF_TIMES else []
+            relations = self._readable(run, relations, prepared.tables)
             made = statements(prepared.tables, (), run.position, run.gaps, gap_times)
-            engine = self._begin(run, relations, [*made, *prepared.definitions], ())
+            engine = self._begin(run, relations, [*made, *more], ())
         reader = None
         try:
             metadata = _metadata(run, allowed, _local_times(engine, allowed.texts, query.parameters))
@@ -177,7 +182,9 @@ class Sandbox:
             for name, table in relations.items()
             if any(f"{SCHEMA}.{name}" in statement for statement in made)
         }
-        engine = QueryEngine(needed, made, paths, run.memory_mib, query.timeout_ms, time_zone=query.time_zone)
+        engine = QueryEngine(
+            needed, made, paths, run.memory_mib, query.timeout_ms, query.time_zone, PYTHON_FUNCTIONS
+        )
         self._engine = engine
         if self._interrupted:
             engine.close()

@@ -1,21 +1,24 @@
 # etcray: pure
 """The tables that users see, as views and macros over the store's rows. Their names are a contract.
 
-Everything but `key_text` is computed when it is asked for: a column that nobody selects costs nothing. A
-condition on the key or its text reaches the Parquet files, through views, groups and windows, because each
-of them is grouped or partitioned by both.
+Every column but `key_text` is computed by the query, and only if it is selected. A condition on the key or
+its text reaches the Parquet files through views, groups and windows, because each is grouped or partitioned
+by both.
 
 `kv` and its relatives first find each key's newest revision, and then fetch those rows by a join; DuckDB
-passes the smallest and largest key of the first to the second's scan. The other way, `arg_max` of every
-column, takes as long, and holds all values in memory until the end is known.
+passes the smallest and largest key of the first step to the scan of the second. `arg_max` of every column
+would take as long, and hold all values in memory.
 
-Making the views takes 60 ms, which is more than most queries. So only those are made that a query names.
+Creating all views takes longer than most queries, so only those are created that a query names.
 
-A revision that is asked for is checked where it is used: `store.known_revision` gives it back, or raises.
-The message begins with a marker by which the sandbox tells it from other errors.
+`store.known_revision` checks a requested revision: it returns it, or raises an error that begins with
+`RETENTION_MARK`, by which the sandbox recognizes it.
 
-For a user who may not read every key, all of it stands on the rows of his keys (`readable`). What has no key
-is the same for everybody: revisions, gaps, compactions and members.
+All of it is plain SQL, and also runs in a stock DuckDB on an export. The exception is the decoding of
+Kubernetes objects: here it calls `PYTHON_FUNCTIONS`, and an export stores its result in the column `decoded`.
+
+For a user who may not read every key, `store.rows` has only the permitted rows (`readable`). Revisions, gaps,
+compactions and members are the same for all users.
 """
 
 from __future__ import annotations
@@ -23,8 +26,12 @@ from __future__ import annotations
 from collections.abc import Sequence, Set
 from typing import Final, NamedTuple
 
+from etcray_storage.history import json_paths
+from etcray_storage.history.kubernetes_view import OBJECTS, kubernetes_history
 from etcray_storage.history.parts import COLUMNS, KEY_TEXT, quoted_list
-from etcray_storage.history.rows import HIDDEN, ROWS_SCHEMA, Gap
+from etcray_storage.history.rows import HIDDEN, LOST_DELETION_SUB, ROWS_SCHEMA, Gap
+from etcray_storage.kubernetes import MAGIC, identity_json, object_json
+from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
 
 RETENTION_MARK: Final = "etcray history: "
 
@@ -35,10 +42,13 @@ TABLES: Final = {
     "history": "every retained revision of every key",
     "history_with_previous": "history, with each key's previous value",
     "kv": "current keys and values",
+    "lifetimes": "each life of each key, from its creation to its deletion",
+    "kubernetes_history": "every change of every Kubernetes object, decoded, with its field manager",
     "leases": "current leases",
     "members": "current cluster members",
     "compactions": "compactions that the history has observed",
     "requests": "audit log of client requests (`etcray up --audit`); requires the role root",
+    "erasures": "erasures of past values, and redacted prefixes",
     "gaps": "revision ranges that are missing from the history",
 }
 """Views, with what SHOW TABLES says about them."""
@@ -46,7 +56,8 @@ TABLES: Final = {
 TABLE_FUNCTIONS: Final = {
     "kv_at(revision)": "all keys at a revision",
     "kv_as_of(timestamp)": "all keys at a time; a timestamp without a zone is in the client's time zone",
-    "changes(from_revision, to_revision)": "keys whose state differs between two revisions",
+    "changes(from_revision, to_revision)": "keys whose state differs between two revisions or times",
+    "json_changes(old_json, new_json)": "the paths at which two JSON documents differ, with both values",
     "history_of(key)": "every revision of one key, given as text or blob",
     "prefixes(depth)": "keys, bytes and writes per prefix, to a depth of '/'-separated parts",
     "raft_log(member, first_index, last_index)": (
@@ -54,51 +65,79 @@ TABLE_FUNCTIONS: Final = {
     ),
 }
 
+SCALAR_FUNCTIONS: Final = {
+    "changed_paths(old_json, new_json)": (
+        "the list of paths at which two JSON documents differ; NULL if either is NULL"
+    ),
+}
+
+NAMES: Final = frozenset({*TABLES, *(name.partition("(")[0] for name in TABLE_FUNCTIONS | SCALAR_FUNCTIONS)})
+
 ROOT_ONLY: Final = frozenset({"requests", "raft_log"})
 
-_PAIR_COLUMNS: Final = """key, value, key_text, {value_text} AS value_text,
-    {value_json} AS value_json, main AS mod_revision, sub AS sub_revision,
-    create_revision, version, lease{op}, {committed_at} AS committed_at, author"""
+OF_REVISIONS: Final = frozenset(
+    {"history", "history_with_previous", "history_of", "prefixes", "lifetimes", "kubernetes_history"}
+)
+"""Tables that a gap makes incomplete. States are complete outside a gap, and refused inside."""
 
-
-OF_REVISIONS: Final = frozenset({"history", "history_with_previous", "history_of", "prefixes"})
-"""What a gap makes incomplete. States are complete outside of it, and refused inside."""
+OF_TIMES: Final = frozenset({"kv_as_of", "changes"})
+"""Table functions that take a time, and so need `GapTime`."""
 
 OF_MEMBERS: Final = frozenset({"leases", "members"})
-"""What has no history: members say it when a query begins."""
+"""Tables without a history: they are fetched from a member when a query begins."""
+
+PYTHON_FUNCTIONS: Final = {
+    "decode_kubernetes": (object_json, ("BLOB", "BIGINT")),
+    "identify_kubernetes": (identity_json, ("BLOB",)),
+}
+"""What the statements call, with the types of the parameters. Users' SQL cannot call them."""
+
+_NEEDS: Final = {
+    "leases": {"kv"},
+    "kubernetes_history": {"changed_paths", "store.differences", "store.identity"},
+    "changed_paths": {"store.differences"},
+    "json_changes": {"store.differences"},
+}
+
+_IS_PROTOBUF: Final = f"value[:{len(MAGIC)}] = unhex('{MAGIC.hex()}')"
+_EXPIRY_AUTHOR: Final = f"decode(unhex('{EXPIRY_AUTHOR.encode().hex()}'))"
+_LEASE_EXPIRED: Final = (
+    f"CASE WHEN tombstone AND sub IS DISTINCT FROM {LOST_DELETION_SUB} THEN author = {_EXPIRY_AUTHOR} END"
+)
+
+_PAIR_COLUMNS: Final = f"""key, value, key_text, try(decode(value)) AS value_text,
+    store.value_json(value, main, decoded) AS value_json, main AS mod_revision, sub AS sub_revision,
+    create_revision, version, lease{{op}}, make_timestamptz(time_ms * 1000) AS committed_at,
+    CASE WHEN author = {_EXPIRY_AUTHOR} THEN '' ELSE author END AS author"""
+_STATE_COLUMNS: Final = _PAIR_COLUMNS.format(op="")
+_CHANGE_COLUMNS: Final = _PAIR_COLUMNS.format(op=", CASE WHEN tombstone THEN 'delete' ELSE 'put' END AS op")
+_HISTORY_COLUMNS: Final = f"{_CHANGE_COLUMNS}, {_LEASE_EXPIRED} AS lease_expired"
+
+EXPORT_COLUMNS: Final = f"""key, value, mod_revision, sub_revision, create_revision, version, lease, op,
+    committed_at, author, lease_expired, CASE WHEN {_IS_PROTOBUF} THEN value_json::VARCHAR END AS decoded"""
+"""What to select from `history` for an export, so that `statements` can define all tables over it."""
 
 
 class GapTime(NamedTuple):
-    """When a gap was, for those who do not see the rows around it: from here up to there, in milliseconds."""
+    """The time span of a gap in milliseconds, for a user who cannot see the rows around it."""
 
     gap: Gap
     first_ms: int
     end_ms: int
 
 
-NAMES: Final = frozenset({*TABLES, *(name.partition("(")[0] for name in TABLE_FUNCTIONS)})
-
-
 def _text(column: str) -> str:
     return f"try(decode({column}))"
 
 
-def _json(column: str) -> str:
-    """NULL for what is no JSON. Where Windows wrote a file, it begins with a byte-order mark; UTF-16 is known
-    by it, and JSON itself decodes it, from a string of nothing but escapes."""
-    escape = rf"CASE hex({column}[:2]) WHEN 'FFFE' THEN '\\u\2\1' WHEN 'FEFF' THEN '\\u\1\2' END"
-    escapes = f"regexp_replace(hex({column}[3:]), '(..)(..)|..', {escape}, 'g')"
+def _json_macro(name: str, parameters: str, of_protobuf: str) -> str:
+    """NULL for what is not JSON. A file from Windows may begin with a byte-order mark. UTF-16 is recognized
+    by it, and decoded by the JSON parser, from a string that consists of escapes."""
+    escape = r"CASE hex(value[:2]) WHEN 'FFFE' THEN '\\u\2\1' WHEN 'FEFF' THEN '\\u\1\2' END"
+    escapes = f"regexp_replace(hex(value[3:]), '(..)(..)|..', {escape}, 'g')"
     utf_16 = f"""try_cast('"' || {escapes} || '"' AS JSON)->>'$'"""
-    return f"try_cast(coalesce(ltrim(try(decode({column})), chr(65279)), {utf_16}) AS JSON)"
-
-
-def _columns(op: bool) -> str:
-    return _PAIR_COLUMNS.format(
-        value_text=_text("value"),
-        value_json=_json("value"),
-        committed_at="make_timestamptz(time_ms * 1000)",
-        op=", CASE WHEN tombstone THEN 'delete' ELSE 'put' END AS op" if op else "",
-    )
+    return f"""CREATE MACRO store.{name}({parameters}) AS try_cast(CASE WHEN {_IS_PROTOBUF} THEN {of_protobuf}
+        ELSE coalesce(ltrim(try(decode(value)), chr(65279)), {utf_16}) END AS JSON)"""
 
 
 def statements(
@@ -108,30 +147,39 @@ def statements(
     gaps: Sequence[Gap],
     gap_times: Sequence[GapTime] | None = None,
     request_files: Sequence[str] = (),
+    exported: str = "",
 ) -> list[str]:
-    """What makes the tables of these names, in order, over these part files and the relations
-    `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and `store.request_rows`.
-    Names that are none of ours are passed over.
+    """The statements that create the tables with these names, in order, over these part files and the
+    relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
+    `store.request_rows`. Unknown names are ignored.
 
-    With `gap_times` it is for a user who does not see all rows: in place of the files there is
-    `store.sealed`."""
+    `gap_times` is given for a user who may not read all rows: then `store.sealed` replaces the files.
+    `exported` is a FROM clause with `EXPORT_COLUMNS`: it replaces files and tail, and needs no Python."""
+    identity = "decoded" if exported else "identify_kubernetes(value)"
     made = {
-        "history": f"CREATE VIEW history AS SELECT {_columns(op=True)} FROM store.rows",
-        "history_with_previous": _HISTORY_WITH_PREVIOUS,
+        "history": f"CREATE VIEW history AS SELECT {_HISTORY_COLUMNS} FROM store.rows",
+        "history_with_previous": f"CREATE VIEW history_with_previous AS {_with_previous()}",
         **_states(position),
         "changes": _CHANGES,
         "history_of": _HISTORY_OF,
         "prefixes": _PREFIXES,
+        "lifetimes": _LIFETIMES,
+        "store.differences": json_paths.DIFFERENCES,
+        "changed_paths": json_paths.CHANGED_PATHS,
+        "json_changes": json_paths.JSON_CHANGES,
+        "store.identity": _json_macro("identity_json", "value, decoded", identity),
+        "kubernetes_history": kubernetes_history(_with_previous(OBJECTS)),
         **_SIDES,
         "gaps": _gaps(gaps),
         "requests": _requests(request_files),
     }
-    wanted = names | ({"kv"} if "leases" in names else set())
-    return [
-        _rows(parts) if gap_times is None else _READABLE_ROWS,
-        *_revisions(position, gaps, gap_times),
-        *(statement for name, statement in made.items() if name in wanted),
-    ]
+    wanted = set(names).union(*(_NEEDS.get(name, ()) for name in names))
+    chosen = [statement for name, statement in made.items() if name in wanted]
+    if any("store.value_json" in statement for statement in chosen):
+        decoded = "decoded" if exported else "decode_kubernetes(value, main)"
+        chosen.insert(0, _json_macro("value_json", "value, main, decoded", decoded))
+    rows = _exported_rows(exported) if exported else _rows(parts) if gap_times is None else _READABLE_ROWS
+    return [rows, *_revisions(position, gaps, gap_times), *chosen]
 
 
 def _gaps(gaps: Sequence[Gap]) -> str:
@@ -152,7 +200,7 @@ def _requests(files: Sequence[str]) -> str:
 
 
 def warning(names: Set[str], gaps: Sequence[Gap], has_requests: bool) -> str:
-    """What is missing in the answer to a query that names these tables; empty if nothing is."""
+    """The warning for a query that names these tables, if its result may be incomplete; else empty."""
     if "requests" in names and not has_requests:
         return "requests are not kept: `etcray up --audit 1G` enables an audit log of that size"
     if not gaps or not names & OF_REVISIONS:
@@ -163,30 +211,38 @@ def warning(names: Set[str], gaps: Sequence[Gap], has_requests: bool) -> str:
 
 
 def _rows(parts: Sequence[str]) -> str:
-    tail = f"SELECT {COLUMNS}, {KEY_TEXT} FROM store.tail"
+    tail = f"SELECT {COLUMNS}, {KEY_TEXT}, {_NOT_DECODED} FROM store.tail"
     if not parts:
         return f"CREATE VIEW store.rows AS {tail}"
-    sealed = (
-        f"SELECT {COLUMNS}, key_text FROM read_parquet({quoted_list(list(parts))}, hive_partitioning = false)"
-    )
+    files = f"read_parquet({quoted_list(list(parts))}, hive_partitioning = false)"
+    sealed = f"SELECT {COLUMNS}, key_text, {_NOT_DECODED} FROM {files}"
     return f"CREATE VIEW store.rows AS {sealed} UNION ALL {tail}"
 
 
+def _exported_rows(source: str) -> str:
+    return f"""CREATE VIEW store.rows AS SELECT mod_revision AS main, sub_revision AS sub, key, value,
+        create_revision, version, lease, op = 'delete' AS tombstone, epoch_ms(committed_at) AS time_ms,
+        CASE WHEN lease_expired THEN {_EXPIRY_AUTHOR} ELSE author END AS author, {KEY_TEXT},
+        decoded::VARCHAR AS decoded FROM {source}"""
+
+
+_NOT_DECODED: Final = "NULL::VARCHAR AS decoded"
 _READABLE_COLUMNS: Final = ", ".join(
     f"NULL::INTEGER AS {name}" if name == HIDDEN else name for name in ROWS_SCHEMA.names
 )
-_READABLE_ROWS: Final = f"""CREATE VIEW store.rows AS SELECT {_READABLE_COLUMNS}, key_text FROM store.sealed
-    UNION ALL SELECT {_READABLE_COLUMNS}, {KEY_TEXT} FROM store.tail"""
+_READABLE_ROWS: Final = f"""CREATE VIEW store.rows AS
+    SELECT {_READABLE_COLUMNS}, key_text, {_NOT_DECODED} FROM store.sealed
+    UNION ALL SELECT {_READABLE_COLUMNS}, {KEY_TEXT}, {_NOT_DECODED} FROM store.tail"""
 
 
 def _revisions(position: int, gaps: Sequence[Gap], gap_times: Sequence[GapTime] | None) -> list[str]:
-    """Macros that give back a revision whose state is known, or raise."""
+    """Macros that return a revision whose state is known, or raise."""
     lost = "".join(f"WHEN r BETWEEN {gap.first} AND {gap.last} THEN error({_refusal(gap)})\n" for gap in gaps)
     if gap_times is None:
         lost_times = "".join(
             f"WHEN r BETWEEN {gap.first - 1} AND {gap.last} THEN error({_refusal(gap)})\n" for gap in gaps
         )
-    else:  # the newest revision that he sees may be older than the gap
+    else:  # the newest revision that this user sees may be older than the gap
         lost_times = "".join(
             f"WHEN ms >= {first} AND ms < {end} THEN error({_refusal(gap, str(gap.first))})\n"
             for gap, first, end in gap_times
@@ -217,60 +273,83 @@ def _newest(at: str) -> str:
         JOIN (SELECT * EXCLUDE (key_text) FROM store.rows) USING (key, main)"""
 
 
+def _revision_at(moment: str) -> str:
+    time_ms = f"epoch_ms(least({moment}, TIMESTAMPTZ '9999-01-01'))"
+    newest = f"(SELECT coalesce(max(main), 1) FROM store.rows WHERE time_ms <= {time_ms})"
+    return f"store.known_time_revision({newest}, {time_ms})"
+
+
+def _revision_of(parameter: str) -> str:
+    """A number is a revision, also as text; anything else is a time."""
+    number = f"try_cast({parameter}::VARCHAR AS BIGINT)"
+    is_time = f"{parameter} IS NOT NULL AND {number} IS NULL"
+    moment = f"CASE WHEN {is_time} THEN {parameter}::VARCHAR END::TIMESTAMPTZ"
+    return f"CASE WHEN {is_time} THEN {_revision_at(moment)} ELSE store.known_revision({number}) END"
+
+
 def _states(position: int) -> dict[str, str]:
-    columns = _columns(op=False)
-    time_ms = """epoch_ms(least("timestamp"::TIMESTAMPTZ, TIMESTAMPTZ '9999-01-01'))"""
-    at_time = f"(SELECT coalesce(max(main), 1) FROM store.rows WHERE time_ms <= {time_ms})"
     return {
-        "kv": f"CREATE VIEW kv AS SELECT {columns} FROM {_newest(str(position))}",
-        "kv_at": f"""CREATE MACRO kv_at(revision) AS TABLE SELECT {columns}
+        "kv": f"CREATE VIEW kv AS SELECT {_STATE_COLUMNS} FROM {_newest(str(position))}",
+        "kv_at": f"""CREATE MACRO kv_at(revision) AS TABLE SELECT {_STATE_COLUMNS}
             FROM {_newest("store.known_revision(revision::BIGINT)")}""",
-        "kv_as_of": f"""CREATE MACRO kv_as_of("timestamp") AS TABLE SELECT {columns}
-            FROM {_newest(f"store.known_time_revision({at_time}, {time_ms})")}""",
+        "kv_as_of": f"""CREATE MACRO kv_as_of("timestamp") AS TABLE SELECT {_STATE_COLUMNS}
+            FROM {_newest(_revision_at('"timestamp"::TIMESTAMPTZ'))}""",
     }
 
 
-_HISTORY_WITH_PREVIOUS: Final = f"""CREATE VIEW history_with_previous AS
-    SELECT {_columns(op=True)}, before_value AS previous_value,
-        {_text("before_value")} AS previous_value_text, before_main AS previous_mod_revision
+def _with_previous(keys: str = "") -> str:
+    """With `keys`, only the changes of the keys that it selects, and its columns too. They are joined before
+    the values are, because a join holds one of its sides in memory. So would the window, which therefore
+    leaves the values out.
+
+    If a put's version does not follow that of the row before it, its previous value is in a gap."""
+    join = f"JOIN ({keys}) AS keys USING (key, key_text)" if keys else ""
+    more = ", keys.* EXCLUDE (key, key_text)" if keys else ""
+    return f"""SELECT {_CHANGE_COLUMNS}, before_value AS previous_value,
+        {_text("before_value")} AS previous_value_text, before_main AS previous_mod_revision,
+        store.value_json(before_value, before_main, before_decoded) AS previous_value_json,
+        {_LEASE_EXPIRED} AS lease_expired{more}
     FROM (SELECT key, key_text, main, CASE WHEN known THEN previous END AS before_main
           FROM (SELECT key, key_text, main, lag(main) OVER before AS previous,
                     NOT lag(tombstone) OVER before
                     AND (tombstone OR lag(version) OVER before = version - 1) AS known
                 FROM store.rows WINDOW before AS (PARTITION BY key, key_text ORDER BY main)))
+    {join}
     JOIN (SELECT * EXCLUDE (key_text) FROM store.rows) USING (key, main)
-    LEFT JOIN (SELECT key, main AS before_main, value AS before_value FROM store.rows)
-    USING (key, before_main)"""
-"""A put whose version does not follow the row before it had another one before, in a gap: that is unknown.
-The window has no values: all of them would be in memory."""
+    LEFT JOIN (SELECT key, main AS before_main, value AS before_value, decoded AS before_decoded
+               FROM store.rows) USING (key, before_main)"""
+
 
 _CHANGES: Final = f"""CREATE MACRO changes(from_revision, to_revision) AS TABLE
-    WITH touched AS (
+    WITH bounds AS (SELECT {_revision_of("from_revision")} AS old_bound,
+        {_revision_of("to_revision")} AS new_bound),
+    touched AS (
         SELECT DISTINCT key FROM store.rows
-        WHERE main > least(store.known_revision(from_revision::BIGINT),
-                           store.known_revision(to_revision::BIGINT))
-          AND main <= greatest(from_revision::BIGINT, to_revision::BIGINT)),
+        WHERE main > (SELECT least(old_bound, new_bound) FROM bounds)
+          AND main <= (SELECT greatest(old_bound, new_bound) FROM bounds)),
     old_mains AS (
         SELECT key, max(main) AS main FROM store.rows SEMI JOIN touched USING (key)
-        WHERE main <= from_revision::BIGINT GROUP BY key),
+        WHERE main <= (SELECT old_bound FROM bounds) GROUP BY key),
     new_mains AS (
         SELECT key, max(main) AS main FROM store.rows SEMI JOIN touched USING (key)
-        WHERE main <= to_revision::BIGINT GROUP BY key),
+        WHERE main <= (SELECT new_bound FROM bounds) GROUP BY key),
     old_rows AS (
-        SELECT key, key_text, value, main
+        SELECT key, key_text, value, decoded, main
         FROM store.rows SEMI JOIN old_mains USING (key, main) WHERE NOT tombstone),
     new_rows AS (
-        SELECT key, key_text, value, main
+        SELECT key, key_text, value, decoded, main
         FROM store.rows SEMI JOIN new_mains USING (key, main) WHERE NOT tombstone)
     SELECT key, coalesce(o.key_text, n.key_text) AS key_text,
         CASE WHEN o.main IS NULL THEN 'added' WHEN n.main IS NULL THEN 'removed' ELSE 'changed' END AS change,
         o.value AS old_value, n.value AS new_value,
         {_text("o.value")} AS old_value_text, {_text("n.value")} AS new_value_text,
-        o.main AS old_mod_revision, n.main AS new_mod_revision
+        o.main AS old_mod_revision, n.main AS new_mod_revision,
+        store.value_json(o.value, o.main, o.decoded) AS old_value_json,
+        store.value_json(n.value, n.main, n.decoded) AS new_value_json
     FROM old_rows o FULL JOIN new_rows n USING (key)
     WHERE o.main IS DISTINCT FROM n.main"""
 
-_HISTORY_OF: Final = f"""CREATE MACRO history_of(name) AS TABLE SELECT {_columns(op=True)} FROM store.rows
+_HISTORY_OF: Final = f"""CREATE MACRO history_of(name) AS TABLE SELECT {_HISTORY_COLUMNS} FROM store.rows
     WHERE key = CASE WHEN typeof(name) = 'BLOB' THEN name::BLOB ELSE encode(name::VARCHAR) END
     ORDER BY main"""
 
@@ -282,13 +361,28 @@ _PREFIXES: Final = """CREATE MACRO prefixes(depth) AS TABLE
         FROM store.rows),
     newest AS (
         SELECT prefix, octet_length(key) AS key_bytes, count(*) AS writes,
-            arg_max(octet_length(value), main) AS value_bytes, arg_max(tombstone, main) AS gone
+            arg_max(coalesce(octet_length(value), 0), main) AS value_bytes,
+            arg_max(tombstone, main) AS gone
         FROM named GROUP BY prefix, key)
     SELECT prefix,
         count(*) FILTER (WHERE NOT gone) AS keys,
         coalesce(sum(key_bytes + value_bytes) FILTER (WHERE NOT gone), 0)::BIGINT AS bytes,
         sum(writes)::BIGINT AS writes
     FROM newest GROUP BY prefix ORDER BY prefix"""
+
+_LIFETIMES: Final = f"""CREATE VIEW lifetimes AS
+    SELECT key, key_text, create_revision, make_timestamptz(created_ms * 1000) AS created_at,
+        CASE WHEN after.tombstone THEN after.main END AS delete_revision,
+        CASE WHEN after.tombstone THEN make_timestamptz(after.time_ms * 1000) END AS deleted_at,
+        CASE WHEN after.tombstone THEN to_milliseconds(after.time_ms - created_ms) END AS duration,
+        after IS NULL AS is_current, writes, lease, after.lease_expired AS lease_expired
+    FROM (SELECT key, key_text, create_revision, max(version) AS writes, arg_max(lease, main) AS lease,
+              min(time_ms) FILTER (main = create_revision) AS created_ms, arg_max_null(next, main) AS after
+          FROM (SELECT key, key_text, main, create_revision, version, lease, tombstone, time_ms,
+                    lead(struct_pack(main, time_ms, tombstone, lease_expired := {_LEASE_EXPIRED}))
+                        OVER (PARTITION BY key, key_text ORDER BY main) AS next
+                FROM store.rows)
+          WHERE NOT tombstone GROUP BY key, key_text, create_revision)"""
 
 _SIDES: Final = {
     "leases": """CREATE VIEW leases AS

@@ -24,6 +24,7 @@ from etcray_storage.history.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.history.requests import REQUESTS
 from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, empty_sides
 from etcray_storage.history.sandbox import Sandbox
+from etcray_storage.kubernetes.table import table as kubernetes_table
 
 HISTORY_QUERY_ADDRESS_SPACE_MIB: Final = 1_536
 """What a worker may map on top of what it has mapped when it is ready. DuckDB does not count everything
@@ -114,6 +115,7 @@ def split(body: bytes, sizes: list[int]) -> list[pa.Table]:
 
 def warm_up(memory_mib: int) -> None:
     """Load what is loaded on first use, while files can still be opened. Its threads end with it."""
+    kubernetes_table()
     sides = empty_sides()
     compactions = COMPACTIONS_SCHEMA.empty_table()
     tables = (ROWS_SCHEMA.empty_table(), sides.leases, sides.members, compactions, sides.requests.rows)
