@@ -29,9 +29,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from importlib.abc import MetaPathFinder
 from pathlib import Path
+from threading import Lock
 from typing import Any, Final, TypeVar
 
 import duckdb
@@ -72,7 +73,12 @@ class _PandasIsAbsent(MetaPathFinder):
             raise ModuleNotFoundError("not in this process", name=fullname)
 
 
-MEMORY_LIMIT_MIB: Final = 256
+MEMORY_LIMIT_MIB: Final = 80
+"""Of an idle instance. DuckDB fills its limit with blocks that the operating system caches anyway, so the
+limit is low, and raised for what needs more."""
+
+WRITE_MEMORY_FACTOR: Final = 3
+"""A write or a checkpoint is granted so many times the size of its rows."""
 
 MEMORY_LIMIT_MIB_MAX: Final = 8_192
 """For a statement that needs more: 2,048 of the largest values, and as much again."""
@@ -112,13 +118,23 @@ _STORAGE_FAILURES: Final = (
 )
 
 
+class _Memory:
+    """The memory limit of one instance, shared by its connections."""
+
+    def __init__(self, base_mib: int, limit_mib: int) -> None:
+        self.lock = Lock()
+        self.base_mib = base_mib
+        self.limit_mib = limit_mib
+        self.granted_mib = 0
+        """Beyond the base, to the statements under way."""
+
+
 class Engine:
     """One connection to one DuckDB instance. Not thread-safe: use `cursor()` for another thread."""
 
-    def __init__(self, connection: duckdb.DuckDBPyConnection, memory_mib: int) -> None:
+    def __init__(self, connection: duckdb.DuckDBPyConnection, memory: _Memory) -> None:
         self._connection = connection
-        self._memory_mib = memory_mib
-        """The instance's limit, but for statements that need more."""
+        self._memory = memory
 
     @classmethod
     def open(
@@ -159,7 +175,7 @@ class Engine:
             if not checkpoint_on_close:
                 connection.execute("SET checkpoint_on_detach = 'DISABLED'")
                 connection.execute("PRAGMA disable_checkpoint_on_shutdown")
-        engine = cls(connection, memory_limit_mib)
+        engine = cls(connection, _Memory(memory_limit_mib, memory_limit_mib + 2 * wal_mib))
         if path is not None:
             try:
                 engine.attach(path, "file", row_group_rows)  # only ATTACH can be told of row groups
@@ -173,7 +189,7 @@ class Engine:
 
     def cursor(self) -> Engine:
         """Another connection to the same instance."""
-        return Engine(self._connection.cursor(), self._memory_mib)
+        return Engine(self._connection.cursor(), self._memory)
 
     def attach(
         self, path: Path, name: str, row_group_rows: int = ROW_GROUP_ROWS, options: Sequence[str] = ()
@@ -229,9 +245,9 @@ class Engine:
 
         DuckDB decompresses 2,048 values at once. What is written here is laid out so that they fit, but in
         files of earlier versions they may be large, and a member must open those, too."""
-        memory_mib = self._memory_mib
+        memory_mib = self._memory.base_mib
         given = 0
-        try:
+        with ExitStack() as grants:
             while True:
                 try:
                     for batch in _beyond(read(), given):
@@ -241,11 +257,30 @@ class Engine:
                 except (duckdb.OutOfMemoryException, OSError) as e:  # OSError is Arrow's word for it
                     if "Out of Memory" not in str(e) or memory_mib * 2 > MEMORY_LIMIT_MIB_MAX:
                         raise
+                grants.callback(self.settle_memory)
+                grants.enter_context(self.more_memory(memory_mib * MIB))
                 memory_mib *= 2
-                self._connection.execute(f"SET memory_limit = '{memory_mib}MiB'")
+
+    @contextmanager
+    def more_memory(self, size_bytes: int) -> Iterator[None]:
+        """Raise the instance's limit by this much for the block, beside what other connections were granted.
+        It stays raised until `settle_memory`: to take memory from the system anew costs a third of a large
+        insert."""
+        memory, more_mib = self._memory, size_bytes // MIB
+        try:
+            with memory.lock:
+                memory.granted_mib += more_mib
+                if memory.base_mib + memory.granted_mib > memory.limit_mib:
+                    with translated("raise the memory limit"):
+                        self._limit_memory(memory.base_mib + memory.granted_mib)
+            yield
         finally:
-            if memory_mib > self._memory_mib:
-                self.settle_memory()
+            with memory.lock:
+                memory.granted_mib -= more_mib
+
+    def _limit_memory(self, limit_mib: int) -> None:
+        self._connection.execute(f"SET memory_limit = '{limit_mib}MiB'")
+        self._memory.limit_mib = limit_mib
 
     def append(self, table: str, rows: Sequence[Row]) -> None:
         """Append a few rows. Up to about 100 rows this costs half of `insert`, beyond it twice."""
@@ -269,13 +304,8 @@ class Engine:
     @contextmanager
     def transaction(self, size_bytes: int = 0, wal_bytes: int = 0) -> Iterator[None]:
         """Commit at the end of the block, roll back on any exception out of it. `size_bytes`: about how much
-        is written. DuckDB has it in memory several times until the end, beside what the WAL holds, and beyond
-        its limit if need be. Only then the memory is settled: to take it from the system anew costs a third
-        of a large insert."""
-        needs_more = 4 * size_bytes + 2 * wal_bytes > self._memory_mib * MIB
-        if needs_more:
-            self.execute(f"SET memory_limit = '{self._memory_mib + 4 * size_bytes // MIB}MiB'")
-        try:
+        is written. DuckDB has it in memory several times until the end, beside what the WAL holds."""
+        with self.more_memory(WRITE_MEMORY_FACTOR * size_bytes + 2 * wal_bytes):
             self.execute("BEGIN TRANSACTION")
             try:
                 yield
@@ -284,15 +314,12 @@ class Engine:
                     self._connection.execute("ROLLBACK")
                 raise
             self.execute("COMMIT")
-        finally:
-            if needs_more:
-                self.settle_memory()
 
     def settle_memory(self) -> None:
-        """Return to the memory limit after something needed more. What cannot be dropped stays for now: a
-        later call, after a checkpoint, will do it. What is free goes back to the system."""
-        with suppress(duckdb.Error):
-            self._connection.execute(f"SET memory_limit = '{self._memory_mib}MiB'")
+        """Lower the memory limit to what is granted now. What cannot be dropped stays for now: a later call,
+        after a checkpoint, will do it. What is free goes back to the system."""
+        with self._memory.lock, suppress(duckdb.Error):
+            self._limit_memory(self._memory.base_mib + self._memory.granted_mib)
 
     def drop_cache(self) -> None:
         """Forget all blocks that can be read from the disk again, in the whole instance.

@@ -287,7 +287,7 @@ MUTANTS = (
     Mutant(
         "a snapshot's digest is not looked at",
         "S15",
-        (Edit("unpack", "    if actual != sha256:\n", "    if False:\n"),),
+        (Edit("snapshot.opened", "    if actual != sha256:\n", "    if False:\n"),),
         (_SNAPSHOT + "::test_flipped_bit_anywhere_is_refused",),
     ),
     Mutant(
@@ -320,7 +320,7 @@ MUTANTS = (
         (
             Edit(
                 "SnapshotReceiver.finish",
-                "        if size != total_bytes or file_sha256(path) != sha256:\n",
+                "        if size != total_bytes or self._sha256(path, size) != sha256:\n",
                 "        if size != total_bytes:\n",
             ),
         ),

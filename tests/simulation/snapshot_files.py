@@ -41,7 +41,7 @@ class SnapshotReceiver:
             del self._disk.files[name]
 
 
-def prepare_install(_directory: Path, path: Path, sha256: str) -> DurableTables:
+def prepare_install(_directory: Path, path: Path, sha256: str, _quota_bytes: int) -> DurableTables:
     data = path.disk.files.get(str(path), b"")
     if hashlib.sha256(data).hexdigest() != sha256:
         raise StorageCorruptError(f"snapshot {path} is not the one that was verified")

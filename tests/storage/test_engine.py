@@ -75,14 +75,16 @@ print(len(pandas.DataFrame({"a": [1, 2]})))
     assert done.stdout.split() == ["False", "system", "2"]
 
 
-@pytest.mark.parametrize(
-    ("size_mib", "wal_mib", "inside"),
-    [(0, 0, "256.0"), (48, 32, "256.0"), (48, 33, "448.0"), (65, 0, "516.0")],
-)
-def test_only_a_transaction_that_may_not_fit_gets_more_memory(
-    engine: Engine, size_mib: int, wal_mib: int, inside: str
-) -> None:
+def test_memory_is_granted_to_several_connections_and_kept_until_each_is_done(engine: Engine) -> None:
     limit = "SELECT current_setting('memory_limit')"
-    with engine.transaction(size_mib << 20, wal_mib << 20):
-        assert engine.query(limit) == [(f"{inside} MiB",)]
-    assert engine.query(limit) == [("256.0 MiB",)]
+    other = engine.cursor()
+    with engine.transaction(10 << 20, 5 << 20):
+        assert engine.query(limit) == [("120.0 MiB",)]
+        with other.more_memory(50 << 20):
+            assert engine.query(limit) == [("170.0 MiB",)]
+        other.settle_memory()
+        assert engine.query(limit) == [("120.0 MiB",)]
+    other.close()
+    assert engine.query(limit) == [("120.0 MiB",)]
+    engine.settle_memory()
+    assert engine.query(limit) == [("80.0 MiB",)]

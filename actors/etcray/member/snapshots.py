@@ -14,6 +14,9 @@ tables in one rename; then its log starts anew behind it (Raft paper, section 7)
 The request reaches the core only once the file is there and verified, so the core never waits for a
 file that does not come. If a leader falls silent in the middle, the partial file stays until a chunk
 of another snapshot replaces it.
+
+A large snapshot takes minutes, and writes go on meanwhile. The leader keeps its log from the snapshot's index
+on until the recipient has caught up; otherwise it would need the next snapshot as soon as it had this one.
 """
 
 from __future__ import annotations
@@ -42,10 +45,13 @@ from etcray_storage.limits import MAINTENANCE_RETRY_SECONDS, SNAPSHOT_CHUNK_BYTE
 from etcray_storage.mvcc.install import prepare_install
 from etcray_storage.mvcc.snapshot import SnapshotFile, SnapshotReceiver
 from etcray_storage.mvcc.tables import Tables
-from etcray_storage.types import MemberId, SnapshotMeta
+from etcray_storage.types import Index, MemberId, SnapshotMeta
 
 CHUNK_SECONDS: Final = 30.0
 """Timeout for one chunk. The call with the last one returns after the whole snapshot is verified."""
+
+CATCH_UP_SILENCE_SECONDS: Final = 10.0
+"""The log is no longer kept for the recipient of a snapshot that has not answered for this long."""
 
 REFUSED = -1
 """As a chunk's reply: the recipient does not listen to this sender, the file came out damaged, or there
@@ -60,6 +66,23 @@ class SnapshotSender:
         self._lock = threading.Lock()
         self._sending: set[MemberId] = set()
         """Peers that a job is queued or running for: consensus asks again while it waits."""
+        self._catching_up: dict[MemberId, Index] = {}
+        """The recipients that may still need the log, each after this index at the earliest."""
+
+    def compactable(self, through: Index, now: float) -> Index:
+        """Up to where the log may be compacted instead of `through`, for the recipients of snapshots."""
+        if not self._catching_up:
+            return through
+        peers = {peer.member: peer for peer in self._member.replica.driver.status().peers}
+        kept, since = through, now - CATCH_UP_SILENCE_SECONDS
+        with self._lock:
+            for recipient, index in list(self._catching_up.items()):
+                peer = peers.get(recipient)
+                if peer is None or peer.heard_at < since or peer.match_index >= max(through, index):
+                    del self._catching_up[recipient]
+                else:
+                    kept = min(kept, max(index, peer.match_index))
+        return kept
 
     def want(self, wanted: SnapshotWanted) -> None:
         """Called under the driver's mutex; the work is the maintainer's."""
@@ -72,6 +95,8 @@ class SnapshotSender:
     def _run(self, wanted: SnapshotWanted) -> None:
         member = self._member
         index, ok = member.tables.applied_index, False
+        with self._lock:
+            self._catching_up[wanted.member] = index
         try:
             file = member.tables.export_snapshot(member.directory.path / "outgoing")
             try:
@@ -83,6 +108,8 @@ class SnapshotSender:
         finally:
             with self._lock:
                 self._sending.discard(wanted.member)
+                if not ok:
+                    self._catching_up.pop(wanted.member, None)
         peer = member.replica.peers.peer(wanted.member)
         if peer is not None:
             peer.snapshots_sent += ok
@@ -205,7 +232,7 @@ class SnapshotInstaller:
             path, sha256 = self._verified[meta]
             directory = member.directory.path / "tables"
             try:
-                prepared = prepare_install(directory, path, sha256)
+                prepared = prepare_install(directory, path, sha256, member.cluster.upkeep.quota_bytes)
             except StorageFullError:
                 return False
             with member.flushing, member.applier.state:

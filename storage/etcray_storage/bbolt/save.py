@@ -34,12 +34,11 @@ from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.members import ListedMember, Members
 from etcray_storage.mvcc.rows import NoRows, StateItem
-from etcray_storage.mvcc.snapshot import ITEMS, MANIFEST, REVISIONS, Manifest
+from etcray_storage.mvcc.snapshot import ITEMS, MANIFEST, REVISIONS, Manifest, batches_of
 from etcray_storage.mvcc.store import Store
 
 NICENESS: Final = 10
 
-_BATCH_ROWS: Final = 1_024
 _COLUMNS: Final = ["main", "sub", "key", "value", "create_revision", "version", "lease", "tombstone"]
 
 
@@ -79,7 +78,7 @@ def write_database(snapshot: Path, founders: Sequence[ListedMember]) -> int:
 def _revisions(tar: tarfile.TarFile, directory: Path) -> Iterator[tuple[bytes, bytes]]:
     """All rows, in their order, as etcd has them."""
     with parquet.ParquetFile(_part(tar, REVISIONS), pre_buffer=False) as file:
-        for batch in file.iter_batches(_BATCH_ROWS, columns=_COLUMNS):
+        for batch in batches_of(file, _COLUMNS):
             check_free_space(directory, 2 * batch.nbytes + DISK_FREE_LOW_BYTES)
             columns = [column.to_pylist() for column in batch.columns]
             for main, sub, key, value, create, version, lease, tombstone in zip(*columns, strict=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 import pyarrow as pa
 
@@ -20,18 +20,34 @@ from etcray_storage.mvcc.schema import (
     is_needed,
     read_meta,
 )
+from etcray_storage.syncing import Writeback
 
 _BATCH_ROWS: Final = 2_048
+_OPTIONS: Final = {
+    "compression": "zstd",
+    "use_dictionary": ["author"],
+    "write_statistics": False,
+    "write_batch_size": 64,  # a page ends only between batches, and should fit the processor's cache
+}
 
 
-def export_parquet(engine: Engine, work: Path) -> snapshot.Manifest:
-    """Write the parquet files of a snapshot into `work`, as of one moment. `engine` is a connection that
-    nobody else uses."""
+def write_snapshot(engine: Engine, path: Path) -> snapshot.Manifest:
+    """Write a snapshot of one moment into a new file. `engine` is a connection that nobody else uses."""
+    with translated(f"write {path}"), path.open("wb") as file:
+        packer = snapshot.Packer(file)
+        manifest = _write_rows(engine, packer, path.parent)
+        packer.finish(manifest)
+    return manifest
+
+
+def _write_rows(engine: Engine, packer: snapshot.Packer, directory: Path) -> snapshot.Manifest:
     meta = read_meta(engine)
-    revisions = scan(engine, is_needed(engine, meta.compact_revision, meta.revision))
-    revisions_count = _write(revisions, work / snapshot.REVISIONS, REVISIONS_ARROW)
-    items = engine.stream(current_items(engine, meta.applied_index), _BATCH_ROWS)
-    items_count = _write(items, work / snapshot.ITEMS, ITEMS_ARROW)
+    with packer.member(snapshot.REVISIONS) as file:
+        revisions = scan(engine, is_needed(engine, meta.compact_revision, meta.revision))
+        revisions_count = _write(revisions, file, directory, REVISIONS_ARROW)
+    with packer.member(snapshot.ITEMS) as file:
+        items = engine.stream(current_items(engine, meta.applied_index), _BATCH_ROWS)
+        items_count = _write(items, file, directory, ITEMS_ARROW)
     return snapshot.Manifest(
         format=snapshot.FORMAT,
         format_version=snapshot.FORMAT_VERSION,
@@ -45,15 +61,31 @@ def export_parquet(engine: Engine, work: Path) -> snapshot.Manifest:
     )
 
 
-def _write(batches: Iterable[pa.RecordBatch], path: Path, schema: pa.Schema) -> int:
-    """Write rows, each piece as a row group, because that is what is read at once. Returns how
+def _write(batches: Iterable[pa.RecordBatch], file: BinaryIO, directory: Path, schema: pa.Schema) -> int:
+    """Write rows as parquet, each piece as a row group, because that is what is read at once. Returns how
     many there were."""
     import pyarrow.parquet as parquet  # large, and no member needs it to start
 
     rows = 0
-    with translated(f"write {path}"), parquet.ParquetWriter(path, schema, compression="zstd") as writer:
+    writeback = Writeback()
+    with parquet.ParquetWriter(_Embedded(file), schema, **_OPTIONS) as writer:
         for piece in pieces(batches):
-            check_free_space(path.parent, piece.nbytes)
+            check_free_space(directory, piece.nbytes)
             writer.write_table(piece)
+            writeback.keep_up(file.fileno(), file.tell())
             rows += piece.num_rows
     return rows
+
+
+class _Embedded:
+    """The rest of a file as a file of its own: parquet's offsets count from its first byte."""
+
+    closed = False
+
+    def __init__(self, file: BinaryIO) -> None:
+        self.write = file.write
+        self._file = file
+        self._start = file.tell()
+
+    def tell(self) -> int:
+        return self._file.tell() - self._start

@@ -13,6 +13,7 @@ one instant at which a new file, a rewrite or an installed snapshot takes effect
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 from collections.abc import Iterable, Iterator
@@ -27,7 +28,7 @@ from etcray_storage.engine import Engine, translated
 from etcray_storage.mvcc.layout import choose_compression, insert_revisions, large_bytes
 from etcray_storage.mvcc.pieces import pieces
 from etcray_storage.mvcc.schema import CREATE_COMPRESSED_TABLES, CREATE_TABLES
-from etcray_storage.syncing import sync_directory, sync_file
+from etcray_storage.syncing import Writeback, sync_directory, sync_file
 
 _NAME: Final = re.compile(r"mvcc-(\d{8})\.duckdb")
 _OWN: Final = re.compile(r"mvcc-(\d{8}\.duckdb|[a-z]+\.(building|work))(\.(wal|checkpoint|recovery|tmp))*")
@@ -35,7 +36,7 @@ _OWN: Final = re.compile(r"mvcc-(\d{8}\.duckdb|[a-z]+\.(building|work))(\.(wal|c
 _PREFIX: Final = "mvcc-"
 BUILDING: Final = ".building"
 
-BUILD_MEMORY_LIMIT_MIB: Final = 192
+BUILD_MEMORY_LIMIT_MIB: Final = 96
 
 
 def generation_path(directory: Path, number: int) -> Path:
@@ -113,9 +114,17 @@ class Builder:
         self.path = directory / f"{_PREFIX}{purpose}{BUILDING}"
         self._remove_files()
         self.engine = Engine.open(self.path, BUILD_MEMORY_LIMIT_MIB, scratch=True)
+        with translated(f"open {self.path}"):
+            self._file = self.path.open("rb")  # closed after DuckDB's own descriptor, or its lock would end
+        self._writeback = Writeback()
         for statement in CREATE_COMPRESSED_TABLES if compress_all else CREATE_TABLES:
             self.engine.execute(statement)
         self.engine.execute("CHECKPOINT")
+
+    @property
+    def size_bytes(self) -> int:
+        """Of the file so far."""
+        return os.fstat(self._file.fileno()).st_size
 
     def insert(self, table: str, batches: Iterable[pa.RecordBatch]) -> int:
         """Append rows, piece by piece, as long as there is room on the disk. Returns how many there were.
@@ -130,6 +139,8 @@ class Builder:
             else:
                 self.engine.insert(table, piece)
             self.engine.execute("CHECKPOINT")
+            with translated(f"write {self.path}"):
+                self._writeback.keep_up(self._file.fileno(), self.size_bytes)
             rows += piece.num_rows
         return rows
 
@@ -137,6 +148,7 @@ class Builder:
         """Close and sync the file: it is ready for `publish`."""
         self.engine.execute("CHECKPOINT")
         self.engine.close()
+        self._file.close()
         wal = wal_path(self.path)
         assert not wal.exists(), f"{wal} survived the checkpoint: {wal.stat().st_size} bytes"
         sync_file(self.path)
@@ -144,6 +156,7 @@ class Builder:
 
     def abandon(self) -> None:
         self.engine.close()
+        self._file.close()
         self._remove_files()
 
     def _remove_files(self) -> None:

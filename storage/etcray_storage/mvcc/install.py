@@ -13,31 +13,35 @@ are ahead of their log are recognised at the next start, a log ahead of its tabl
 
 from __future__ import annotations
 
+import tarfile
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO
 
 import pyarrow as pa
 
 from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.limits import MIB
-from etcray_storage.mvcc.generations import Builder, publish, work_directory
+from etcray_storage.mvcc.generations import Builder, publish
 from etcray_storage.mvcc.schema import ITEMS_ARROW, REVISIONS_ARROW, Meta, insert_meta
-from etcray_storage.mvcc.snapshot import ITEMS, REVISIONS, Manifest, unpack
+from etcray_storage.mvcc.snapshot import ITEMS, REVISIONS, Manifest, batches_of, opened
+from etcray_storage.mvcc.space import quota_needs_compression
 from etcray_storage.types import Index, Term
 
-_BATCH_ROWS: Final = 1_024
 
-
-def prepare_install(directory: Path, snapshot_path: Path, sha256: str) -> Path:
+def prepare_install(directory: Path, snapshot_path: Path, sha256: str, quota_bytes: int = 0) -> Path:
     """Build the database of a snapshot; `commit_install` takes the path that it returns.
 
     Raises StorageCorruptError where the snapshot is not the one that `sha256` names, not a snapshot,
     or does not hold what it says. Nothing is left behind then.
     """
-    with work_directory(directory, "install") as work:
-        return _build(directory, work, unpack(snapshot_path, sha256, work))
+    with opened(snapshot_path, sha256) as (manifest, revisions, items):
+        with _loading(REVISIONS):
+            live_bytes = _uncompressed_bytes(revisions)
+        compress_all = quota_needs_compression(live_bytes, snapshot_path.stat().st_size, quota_bytes)
+        return _build(Builder(directory, "install", compress_all), manifest, revisions, items)
 
 
 def commit_install(directory: Path, prepared: Path) -> int:
@@ -46,12 +50,11 @@ def commit_install(directory: Path, prepared: Path) -> int:
     return publish(prepared, directory)
 
 
-def _build(directory: Path, work: Path, manifest: Manifest) -> Path:
-    builder = Builder(directory, "install")
+def _build(builder: Builder, manifest: Manifest, revisions: BinaryIO, items: BinaryIO) -> Path:
     try:
         engine = builder.engine
-        for table, name, schema in (("revisions", REVISIONS, REVISIONS_ARROW), ("items", ITEMS, ITEMS_ARROW)):
-            builder.insert(table, _rows_of(work / name, schema))
+        builder.insert("revisions", _rows_of(revisions, REVISIONS, REVISIONS_ARROW))
+        builder.insert("items", _rows_of(items, ITEMS, ITEMS_ARROW))
         index, term = Index(manifest.index), Term(manifest.term)
         insert_meta(
             engine, Meta(index, term, manifest.revision, manifest.compact_revision, manifest.membership)
@@ -63,19 +66,32 @@ def _build(directory: Path, work: Path, manifest: Manifest) -> Path:
         raise
 
 
-def _rows_of(path: Path, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
+def _rows_of(source: BinaryIO, name: str, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
     """All rows of a file. Raises StorageCorruptError if it is damaged or of another shape."""
     import pyarrow.parquet as parquet  # large, and no member needs it to start
 
+    with _loading(name):
+        file = parquet.ParquetFile(source, pre_buffer=False, buffer_size=MIB)
+        if not file.schema_arrow.equals(schema):
+            raise StorageCorruptError(f"{name} cannot be loaded: it has other columns")
+        yield from batches_of(file)
+
+
+def _uncompressed_bytes(source: BinaryIO) -> int:
+    import pyarrow.parquet as parquet
+
+    metadata = parquet.read_metadata(source)
+    return sum(metadata.row_group(group).total_byte_size for group in range(metadata.num_row_groups))
+
+
+@contextmanager
+def _loading(name: str) -> Iterator[None]:
     try:
-        with parquet.ParquetFile(path, pre_buffer=False, buffer_size=MIB) as file:
-            if not file.schema_arrow.equals(schema):
-                raise StorageCorruptError(f"{path.name} cannot be loaded: it has other columns")
-            yield from file.iter_batches(_BATCH_ROWS)
-    except (pa.ArrowInvalid, OSError) as e:
+        yield
+    except (pa.ArrowInvalid, tarfile.TarError, OSError) as e:
         if isinstance(e, OSError) and e.errno is not None:
             raise  # the system's own
-        raise StorageCorruptError(f"{path.name} cannot be loaded: {e}") from e
+        raise StorageCorruptError(f"{name} cannot be loaded: {e}") from e
 
 
 def _check(engine: Engine, manifest: Manifest) -> None:

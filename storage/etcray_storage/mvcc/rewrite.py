@@ -24,6 +24,7 @@ from typing import Final
 import pyarrow as pa
 
 from etcray_storage.engine import Engine
+from etcray_storage.limits import MIB
 from etcray_storage.mvcc.generations import Builder
 from etcray_storage.mvcc.layout import first_row_from, scan
 from etcray_storage.mvcc.schema import Meta, current_items, insert_meta, is_needed, read_meta
@@ -31,7 +32,8 @@ from etcray_storage.mvcc.schema import Meta, current_items, insert_meta, is_need
 _BATCH_ROWS: Final = 2_048
 
 CATCH_UP_REVISIONS: Final = 5_000
-"""So few revisions may be left for the last catch-up, during which writes wait."""
+CATCH_UP_BYTES: Final = 32 * MIB
+"""So few revisions and bytes may be left for the last catch-up, during which writes wait."""
 
 CATCH_UP_ROUNDS_MAX: Final = 16
 """A writer that is faster than the copy waits for the rest after so many rounds."""
@@ -58,9 +60,10 @@ class Rewrite:
         revisions = scan(source, is_needed(source, self._compact_revision, meta.revision))
         self._copy_rows(meta, revisions, current_items(source, meta.applied_index))
         for _ in range(CATCH_UP_ROUNDS_MAX):
-            before = meta.revision
+            before, size_before = meta.revision, self.builder.size_bytes
             meta = self.catch_up()
-            if meta.revision - before <= CATCH_UP_REVISIONS:
+            copied_bytes = self.builder.size_bytes - size_before
+            if meta.revision - before <= CATCH_UP_REVISIONS and copied_bytes <= CATCH_UP_BYTES:
                 break
 
     def catch_up(self) -> Meta:

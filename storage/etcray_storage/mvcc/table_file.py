@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from etcray_storage.disk_space import check_free_space
-from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
+from etcray_storage.engine import MEMORY_LIMIT_MIB, WRITE_MEMORY_FACTOR, Engine
 from etcray_storage.errors import OperatingError
 from etcray_storage.limits import FLUSH_ROWS, MIB
 from etcray_storage.mvcc.generations import generation_path, wal_path
@@ -88,9 +88,8 @@ class TableFile:
         """Nobody writes meanwhile. After a StorageFullError the file is as it was, but `is_usable` may say
         that it has to be opened again."""
         check_free_space(self.path.parent, self.wal_bytes())
-        with self.cursor() as engine:
+        with self.cursor() as engine, engine.more_memory(WRITE_MEMORY_FACTOR * self.wal_bytes()):
             engine.execute("CHECKPOINT")
-            engine.settle_memory()
         self._large_bytes = 0
         sync_directory(self.path.parent)
 

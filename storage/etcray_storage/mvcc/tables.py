@@ -38,7 +38,7 @@ from etcray_storage.mvcc.cache import CACHE_BYTES
 from etcray_storage.mvcc.columns import CHUNK_ROWS
 from etcray_storage.mvcc.current_file import CurrentFile
 from etcray_storage.mvcc.events import EventRows, in_range, take_piece
-from etcray_storage.mvcc.export import export_parquet
+from etcray_storage.mvcc.export import write_snapshot
 from etcray_storage.mvcc.feed import FeedRows, feed_staged, read_feed
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.generations import (
@@ -64,8 +64,8 @@ from etcray_storage.mvcc.verification import FindDifference, Verifier
 from etcray_storage.syncing import sync_directory
 from etcray_storage.types import Index, Membership, SnapshotMeta, Term
 
-TABLES_WAL_BYTES: Final = 64 * MIB
-"""The tables are checkpointed once their WAL has this size, and before it would become larger: about 0.3 s of
+TABLES_WAL_BYTES: Final = 32 * MIB
+"""The tables are checkpointed once their WAL has this size, and before it would become larger: about 0.2 s of
 work, and about as long to replay at the next start. DuckDB has it in memory until then."""
 BUSY_BYTES: Final = 8 * MIB
 """Behind a write of this size DuckDB keeps its memory for the next one; behind any other it gives it back."""
@@ -443,9 +443,9 @@ class Tables:
             self._file.cursor() as engine,
             work_directory(self._directory, "export") as work,
         ):
-            manifest = export_parquet(engine, work)
+            manifest = write_snapshot(engine, work / "snapshot.tar")
             path = directory / f"snapshot-{manifest.term}-{manifest.index}.tar"
-            size, sha256 = snapshot.pack(path, manifest, work)
+            size, sha256 = snapshot.publish(work / "snapshot.tar", path)
         meta = SnapshotMeta(Index(manifest.index), Term(manifest.term), manifest.membership)
         return snapshot.SnapshotFile(path, size, sha256, meta)
 
