@@ -120,6 +120,9 @@ BALLAST_BYTES: Final = 16 * MIB
 """A file of zeros beside a member's data. It is given up when the disk is full after all, so that the
 entry which raises the alarm can be written, and made again when there is room."""
 
+CACHE_BYTES: Final = 128 * MIB
+"""Values that a member keeps in memory: the default of `--cache-bytes`."""
+
 LOG_CACHE_BYTES: Final = 16 * MIB
 """Newest entries kept in memory, so that followers are served without reading the disk."""
 

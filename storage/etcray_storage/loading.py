@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from etcray_storage.limits import CACHE_BYTES
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
-from etcray_storage.mvcc.cache import CACHE_BYTES
 from etcray_storage.mvcc.rows import LoadedRows
 from etcray_storage.mvcc.tables import Tables
 from etcray_storage.progress import Job

@@ -21,7 +21,7 @@ from etcray_storage.commands import CommandKind
 FIRST: Final = 1
 LOG_COLUMNS: Final = 2
 ANSWER_REFERENCES: Final = 3
-NEWEST: Final = 2
+NEWEST: Final = 3
 """The highest that this release supports."""
 
 COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {CommandKind.CLUSTER_VERSION: 2}

@@ -11,6 +11,7 @@ import argparse
 import sys
 from pathlib import Path
 
+from etcray_storage.limits import CACHE_BYTES
 from tests.consistency.campaign import FAULTS, Plan, describe, run_campaign
 from tests.simulation.mutants import MUTANTS
 
@@ -31,6 +32,9 @@ def main() -> int:
     parser.add_argument("--mistake", default="", choices=["", *MUTANTS], help="that all members make")
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--transport", default="ray", choices=["ray", "direct"])
+    parser.add_argument(
+        "--cache-bytes", type=int, default=CACHE_BYTES, help="0: every value is read from disk"
+    )
     parser.add_argument("--output", type=Path, help="a JSON line for each campaign is added to this file")
     arguments = parser.parse_args()
     faults = [kind for kind in arguments.faults.split(",") if kind]
@@ -46,6 +50,7 @@ def main() -> int:
             faults=faults,
             clients=arguments.clients,
             transport=arguments.transport,
+            cache_bytes=arguments.cache_bytes,
             nodes=arguments.nodes,
             rest_operations=arguments.rest,
             mistake=arguments.mistake,

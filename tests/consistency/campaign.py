@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 import uvloop
 
+from etcray_storage.limits import CACHE_BYTES
 from tests.consistency.dumps import Dumps
 from tests.consistency.faults import Faults
 from tests.consistency.history import Event, Operation, is_serializable
@@ -69,6 +70,7 @@ class Plan:
     nodes: int = 3
     gateways: int = 2
     transport: str = "ray"
+    cache_bytes: int = CACHE_BYTES
     rest_operations: int = 1_000
     """Calls between two moments of rest, at each of which a window for the search begins."""
     mistake: str = ""
@@ -114,7 +116,9 @@ class Campaign:
         self.plan = plan
         self._tell = tell
         self.result = Result(plan.seed)
-        self.cluster = RunningCluster(directory, plan.nodes, plan.gateways, plan.mistake, plan.transport)
+        self.cluster = RunningCluster(
+            directory, plan.nodes, plan.gateways, plan.mistake, plan.transport, plan.cache_bytes
+        )
         self.clients = Clients(
             self.cluster.endpoints, plan.seed, plan.clients, pause_seconds=plan.pause_seconds
         )

@@ -1,6 +1,6 @@
 """A cluster in a process of its own, so that its Ray may be killed without the tester.
 
-    python -m tests.consistency.cluster_process DIRECTORY NODES GATEWAYS PORT TRANSPORT
+    python -m tests.consistency.cluster_process DIRECTORY NODES GATEWAYS PORT TRANSPORT CACHE_BYTES
 
 It launches the cluster and then answers one JSON line on stdin with one on stdout, until stdin ends:
 
@@ -49,7 +49,9 @@ class BehindError(Exception):
     """The member has not applied that far, or does not answer."""
 
 
-def serve(answers: TextIO, directory: Path, nodes: int, gateways: int, port: int, transport: str) -> None:
+def serve(
+    answers: TextIO, directory: Path, nodes: int, gateways: int, port: int, transport: str, cache_bytes: int
+) -> None:
     assert os.environ[FAULTS_VARIABLE], "members would not know where their faults are"
     options = LaunchOptions(
         name=NAME,
@@ -58,6 +60,7 @@ def serve(answers: TextIO, directory: Path, nodes: int, gateways: int, port: int
         data_dir=str(directory),
         listen=f"127.0.0.1:{port}",
         transport=transport,
+        cache_bytes=cache_bytes,
         history=False,  # nobody asks it
     )
     with Cluster.launch_with(
@@ -150,4 +153,12 @@ def _dump(handle: Any, first: int, last: int) -> str:
 
 
 if __name__ == "__main__":
-    serve(own_stdout(), Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]), int(sys.argv[4]), sys.argv[5])
+    serve(
+        own_stdout(),
+        Path(sys.argv[1]),
+        int(sys.argv[2]),
+        int(sys.argv[3]),
+        int(sys.argv[4]),
+        sys.argv[5],
+        int(sys.argv[6]),
+    )

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from etcray_bench.systems.hosted import HostedProcess
 from etcray_bench.systems.system import SystemFailedError
+from etcray_storage.limits import CACHE_BYTES
 from tests.consistency.fault_files import FAULTS_VARIABLE, MISTAKE_VARIABLE
 
 ROOT: Final = Path(__file__).parents[2]
@@ -29,12 +30,19 @@ class RunningCluster:
     """Start it with `start`; `stop` ends every process that `start` began."""
 
     def __init__(
-        self, directory: Path, nodes: int = 3, gateways: int = 2, mistake: str = "", transport: str = "ray"
+        self,
+        directory: Path,
+        nodes: int = 3,
+        gateways: int = 2,
+        mistake: str = "",
+        transport: str = "ray",
+        cache_bytes: int = CACHE_BYTES,
     ) -> None:
         """Its members make the `mistake`, a name in `tests.simulation.mutants`."""
         self.directory = directory
         self._mistake = mistake
         self._transport = transport
+        self._cache_bytes = cache_bytes
         self.faults = directory / "faults"
         self.faults.mkdir(parents=True)
         self.nodes, self._gateways = nodes, gateways
@@ -76,7 +84,7 @@ class RunningCluster:
         if self._shim is not None:
             environment["LD_PRELOAD"] = str(self._shim)
         numbers = [str(self.nodes), str(self._gateways), str(self._port)]
-        arguments = [str(self.directory / "data"), *numbers, self._transport]
+        arguments = [str(self.directory / "data"), *numbers, self._transport, str(self._cache_bytes)]
         log_path = self.directory / "cluster.log"
         self._host = HostedProcess(
             "tests.consistency.cluster_process", arguments, environment, log_path, ROOT

@@ -20,7 +20,7 @@ from etcray.protocol.spec import Timing
 from tests.crash_images.check import Broken, Promised, open_and_judge, write_image
 from tests.crash_images.disk import Disk, Image
 from tests.crash_images.journal import Operation, build_recorder, read_journal
-from tests.crash_images.workload import WATCHED, Truth
+from tests.crash_images.workload import CACHE_BYTES, WATCHED, Truth
 from tests.member.local_cluster import make_spec
 
 
@@ -74,7 +74,7 @@ def images_of(directory: Path, seed: int) -> Iterator[tuple[int, str, Image, Pro
 def check_share(directory: Path, seed: int, share: int, shares: int, images_max: int) -> Result:
     """Check the images whose number, counted without repetitions, falls to this share."""
     truth = msgspec.json.decode((directory / "truth.json").read_bytes(), type=Truth)
-    cluster = make_spec(directory, 3, Timing())
+    cluster = msgspec.structs.replace(make_spec(directory, 3, Timing()), cache_bytes=CACHE_BYTES)
     result = Result()
     chance = random.Random(seed)
     seen: set[bytes] = set()

@@ -43,6 +43,10 @@ SESSION: Final = 77
 KEYS: Final = 40
 
 
+CACHE_BYTES = 100
+"""Nearly every value is read from the tables."""
+
+
 class Promise(msgspec.Struct, omit_defaults=True):
     """What the watched member has told somebody. Later ones add to earlier ones."""
 
@@ -210,18 +214,18 @@ class Workload:
 
 
 def _swap(key: bytes, value: bytes) -> TxnRequest:
-    """Put if the key exists, else delete its neighbour and put."""
-    exists = Compare(key=key, target=Compare.VERSION, result=Compare.GREATER, version=0)
-    put = RequestOp(request_put=PutRequest(key=key, value=value))
+    """Put if the key has a smaller value, else delete its neighbour and put."""
+    is_less = Compare(key=key, target=Compare.VALUE, result=Compare.LESS, value=value)
+    put = RequestOp(request_put=PutRequest(key=key, value=value, prev_kv=True))
     delete = RequestOp(request_delete_range=DeleteRangeRequest(key=key + b"0", range_end=key + b"1"))
-    return TxnRequest(compare=[exists], success=[put], failure=[delete, put])
+    return TxnRequest(compare=[is_less], success=[put], failure=[delete, put])
 
 
 def run(directory: Path, seed: int, steps: int) -> None:
     """Everything, from empty directories to a clean end."""
     witness = Witness(directory)
     install(witness)
-    with LocalCluster(directory, upkeep=Upkeep(cluster_version=NEWEST)) as cluster:
+    with LocalCluster(directory, upkeep=Upkeep(cluster_version=NEWEST), cache_bytes=CACHE_BYTES) as cluster:
         workload = Workload(cluster, witness, seed)
         watched = workload._watched()
         witness.watched, witness.watched_id = watched, watched.spec.id

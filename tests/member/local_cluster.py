@@ -38,6 +38,7 @@ from etcray_storage.commands import (
     encode_member_command,
 )
 from etcray_storage.errors import LEARNER_NOT_READY
+from etcray_storage.limits import CACHE_BYTES
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse
 from etcray_storage.types import MemberId
 from tests.member.called import BlockingMember
@@ -111,11 +112,14 @@ class LocalCluster:
         timing: Timing | None = None,
         spec: ClusterSpec | None = None,
         upkeep: Upkeep = NO_UPKEEP,
+        cache_bytes: int = CACHE_BYTES,
     ) -> None:
         """`spec`: of a cluster that is there already."""
         self.directory = directory
         spec = spec or make_spec(directory, nodes, timing or Timing(heartbeat_ms=30, election_ms=200))
-        self.spec = msgspec.structs.replace(spec, upkeep=upkeep, transport=self.transport)
+        self.spec = msgspec.structs.replace(
+            spec, upkeep=upkeep, transport=self.transport, cache_bytes=cache_bytes
+        )
         self.board = Switchboard()
         self.room: dict[MemberId, int] = {}
         """How many bytes a member may still write; as many as it likes if it is not in here."""

@@ -40,7 +40,7 @@ class Report(NamedTuple):
     cpu_seconds: float
 
 
-def run_seeds(seeds: Iterable[int], profile: str = "") -> Report:
+def run_seeds(seeds: Iterable[int], profile: str = "", uncached: bool = False) -> Report:
     """Run them one after the other; a failure does not end the rest."""
     began = time.process_time()
     number, counts, profiles = 0, Counter[str](), Counter[str]()
@@ -48,7 +48,7 @@ def run_seeds(seeds: Iterable[int], profile: str = "") -> Report:
     for seed in seeds:
         number += 1
         try:
-            outcome = run_seed(seed, profile_named(profile) if profile else None)
+            outcome = run_seed(seed, profile_named(profile) if profile else None, is_uncached=uncached)
         except Exception as error:
             notes = "\n".join(getattr(error, "__notes__", []))
             failures.append(f"seed {seed}: {type(error).__name__}: {error}\n{notes}")
@@ -90,20 +90,20 @@ def _chunks(first: int, count: int) -> Iterator[range]:
         yield range(start, min(start + CHUNK_SEEDS, first + count))
 
 
-def _on_processes(first: int, count: int, jobs: int, profile: str) -> Iterator[Report]:
+def _on_processes(first: int, count: int, jobs: int, profile: str, uncached: bool) -> Iterator[Report]:
     with ProcessPoolExecutor(jobs) as pool:
         chunks = list(_chunks(first, count))
-        yield from pool.map(run_seeds, chunks, [profile] * len(chunks))
+        yield from pool.map(run_seeds, chunks, [profile] * len(chunks), [uncached] * len(chunks))
 
 
-def _on_ray(first: int, count: int, profile: str, address: str) -> Iterator[Report]:
+def _on_ray(first: int, count: int, profile: str, uncached: bool, address: str) -> Iterator[Report]:
     import ray
 
     session = ray_connection.start_own() if address == "local" else ray_connection.join(address)
     try:
         environment = {"env_vars": {"PYTHONPATH": os.pathsep.join(sys.path)}}
         task: Any = ray.remote(run_seeds).options(runtime_env=environment)
-        for report in [task.remote(chunk, profile) for chunk in _chunks(first, count)]:
+        for report in [task.remote(chunk, profile, uncached) for chunk in _chunks(first, count)]:
             yield ray.get(report)
     finally:
         ray_connection.leave(session)
@@ -117,18 +117,19 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=1, help="processes")
     parser.add_argument("--ray", nargs="?", const="auto", metavar="ADDRESS", help="as tasks of a Ray cluster")
     parser.add_argument("--profile", default="", choices=["", *(profile.name for _, profile in PROFILES)])
+    parser.add_argument("--uncached", action="store_true", help="members cache at most one value")
     options = parser.parse_args()
     if options.seed is not None:
         profile = profile_named(options.profile) if options.profile else None
-        outcome = run_seed(options.seed, profile)
+        outcome = run_seed(options.seed, profile, is_uncached=options.uncached)
         print(f"seed {outcome.seed}: {outcome.profile}, trace {outcome.trace:016x}")
         print("\n".join(f"{count:8} {what}" for what, count in sorted(outcome.counts.items())))
         return 0
     began = time.monotonic()
     if options.ray:
-        reports = _on_ray(options.first, options.seeds, options.profile, options.ray)
+        reports = _on_ray(options.first, options.seeds, options.profile, options.uncached, options.ray)
     else:
-        reports = _on_processes(options.first, options.seeds, options.jobs, options.profile)
+        reports = _on_processes(options.first, options.seeds, options.jobs, options.profile, options.uncached)
     total = _add_up(reports, began, options.first)
     print("\n".join(f"{count:10} {what}" for what, count in sorted(total.counts.items())))
     print(", ".join(f"{name} {count}" for name, count in sorted(total.profiles.items())))

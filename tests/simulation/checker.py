@@ -31,9 +31,12 @@ from etcray_storage.commands import (
     decode_lease_expiry,
     decode_payload,
 )
-from etcray_storage.errors import SESSION_EXPIRED
+from etcray_storage.errors import SESSION_EXPIRED, TIMEOUT
 from etcray_storage.machine.machine import StateMachine
+from etcray_storage.mvcc import pair as pairs
+from etcray_storage.mvcc import references
 from etcray_storage.mvcc.change import Change
+from etcray_storage.mvcc.store import checked, point_of
 from etcray_storage.types import NOBODY, Entry, HardState, Index, MemberId, Membership, Term
 from tests.raft.invariants import Invariants
 from tests.simulation.hosts import Host, Hosts
@@ -64,6 +67,7 @@ class Checker:
         self.hosts: Hosts
         self.applied: list[Applied] = [Applied(Term(0), 0, 0)]
         """By index."""
+        self._pairs: dict[tuple[bytes, int], bytes] = {}
         self.changes: list[Change] = []
         """Every event there ever was, in order."""
         self.revision = 1
@@ -188,7 +192,9 @@ class Checker:
             or host.disk.log.holds(index, entry.term)
         ), f"{host.name} applies {index}, which it may still lose"
         digest = zlib.crc32(_encode(answers), zlib.crc32(entry.data))
-        changes = [(c.main, c.sub, c.time_ms, c.key, c.pair, c.previous) for c in machine.changes]
+        for change in machine.changes:
+            self._pairs.setdefault((change.key, change.main), change.pair)
+        changes = [(c.main, c.sub, c.time_ms, c.key, c.pair, self.whole(c.previous)) for c in machine.changes]
         digest = zlib.crc32(_encode((changes, machine.revision, machine.compact_revision)), digest)
         here = Applied(entry.term, digest, machine.state_hash)
         if index == len(self.applied):
@@ -211,7 +217,7 @@ class Checker:
             self.revision = change.main
         self.changes += machine.changes
         for answer in answers:
-            self.answers.setdefault((answer.session, answer.sequence), digest_of(answer))
+            self.answers.setdefault((answer.session, answer.sequence), digest_of(self._with_values(answer)))
         membership = machine.membership
         if not self.memberships or self.memberships[-1] != membership:
             if self.memberships:
@@ -258,7 +264,25 @@ class Checker:
             return
         known = self.answers.get((answer.session, answer.sequence))
         assert known is not None, f"batch {answer.sequence} was answered, and is not in the log"
+        if TIMEOUT.number in answer.errors:
+            self.counts["answers lost to a compaction"] += 1
+            return
         assert known == digest_of(answer), f"batch {answer.sequence} was answered with something else"
+
+    def whole(self, pair: bytes) -> bytes:
+        """For a reference, the pair as it was first written."""
+        if not pair or not pairs.is_reference(pair):
+            return pair
+        return checked(pair, self._pairs[point_of(pair)])
+
+    def _with_values(self, answer: BatchAnswer) -> BatchAnswer:
+        """As a gateway must get it."""
+        bodies = list(answer.bodies)
+        for place, body in enumerate(bodies):
+            if references.is_marked(body):
+                texts, found, _ = references.split(body)
+                bodies[place] = references.join(texts, [self.whole(pair) for pair in found])
+        return msgspec.structs.replace(answer, bodies=bodies)
 
 
 def digest_of(answer: BatchAnswer) -> int:
@@ -273,7 +297,7 @@ def dump(machine: Any) -> list[Any]:
         machine.applied_term,
         store.revision,
         store.compact_revision,
-        [record.key_value for record in store.index.records(b"\0", b"\0")],
+        [watching.checker.whole(record.key_value) for record in store.index.records(b"\0", b"\0")],
         sorted((lease, known) for lease, known in machine.leases.items()),
         [(session, known) for session, known in machine._sessions._sessions.items()],
         machine.alarms,

@@ -90,6 +90,7 @@ class Client:
         self.think_seconds = 0.05
         self.lease_share = 0.1
         self.compact_share = 0.02
+        self.needs_values = False
         self.is_stopping = False
         self.is_waiting = False
 
@@ -174,7 +175,9 @@ class Client:
     def _do_request(self) -> None:
         draw = self._world.rng.random()
         key = self._world.pick(self._keys)
-        if draw < 0.4:
+        if self.needs_values and draw < 0.2:
+            self._swap_value(key)
+        elif draw < 0.4:
             self._put(key, 0)
         elif draw < 0.65:
             self._remember(key, self._read(Range(key)))
@@ -196,6 +199,19 @@ class Client:
         value = self._value()
         request = rpc.PutRequest(key=key, value=value, lease=lease)
         self._request(Put(key, value), CommandKind.PUT, request)
+
+    def _swap_value(self, key: bytes) -> None:
+        """Read a key; put if its value is still that, and get the previous pair; else read it again."""
+        read = self._read(Range(key))
+        found = rpc.RangeResponse.FromString(read.body).kvs if read and read.error is None else []
+        seen, value = found[0].value if found else b"", self._value()
+        compare = Compare(key, Target.VALUE, Relation.EQUAL, seen)
+        message = rpc.TxnRequest(
+            compare=[rpc.Compare(key=key, target=rpc.Compare.VALUE, value=seen)],
+            success=[rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=value, prev_kv=True))],
+            failure=[rpc.RequestOp(request_range=rpc.RangeRequest(key=key))],
+        )
+        self._request(Txn((compare,), (Put(key, value, True),), (Range(key),)), CommandKind.TXN, message)
 
     def _remember(self, key: bytes, settled: Settled | None) -> None:
         if settled is not None and settled.error is None:
@@ -284,7 +300,8 @@ def _answer_of(request: Request, body: bytes) -> Answer:
         return CompactAnswer()
     txn = rpc.TxnResponse.FromString(body)
     if txn.succeeded:
-        return TxnAnswer(True, (PutAnswer(),))
+        put = txn.responses[0].response_put
+        return TxnAnswer(True, (PutAnswer(_pair(put.prev_kv) if put.HasField("prev_kv") else None),))
     return TxnAnswer(False, (_range_answer(txn.responses[0].response_range),))
 
 

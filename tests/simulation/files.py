@@ -239,6 +239,8 @@ class Log:
         if self._durable.base_index < index <= self._durable.last_index:
             self._durable.rebase(index, term)
 
+    retired_through: Final = 0
+
     def maintain(self) -> None:
         self._disk.check_holder()
 

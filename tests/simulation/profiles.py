@@ -44,6 +44,8 @@ class Profile:
     """Authentication is on, and somebody's rights change all the time."""
     ends_leases: bool = False
     """Wait in the end until every lease has ended by itself."""
+    is_uncached: bool = False
+    """Members cache at most one value, and clients also send what needs stored values."""
 
 
 _SMALL_LOG: dict[str, float] = {"LOG_CATCH_UP_ENTRIES": 15, "SNAPSHOT_CHUNK_BYTES": 700}

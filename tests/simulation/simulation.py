@@ -7,6 +7,7 @@ the history of the clients is checked as a whole (`tests.consistency`).
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import gc
 import random
@@ -14,8 +15,11 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from etcray.protocol.spec import Timing
+import msgspec
+
+from etcray.protocol.spec import Timing, Upkeep
 from etcray.raft.ready import Role
+from etcray_storage import versions
 from etcray_storage.mvcc.change import Change
 from etcray_storage.proto.kv_pb2 import KeyValue
 from tests.consistency.history import Delete, DeleteAnswer, Event, Operation, Txn, TxnAnswer
@@ -60,7 +64,11 @@ class Simulation:
         self.checker = watching.checker = Checker()
         self.network = Network(world)
         timing = Timing(heartbeat_ms=profile.heartbeat_ms, election_ms=profile.election_ms)
-        self.hosts = Hosts(world, self.network, make_spec(rng.choice(profile.members), timing))
+        spec = make_spec(rng.choice(profile.members), timing)
+        if profile.is_uncached:
+            upkeep = Upkeep(cluster_version=rng.choice((versions.FIRST, versions.NEWEST, versions.NEWEST)))
+            spec = msgspec.structs.replace(spec, cache_bytes=rng.choice((0, 60)), upkeep=upkeep)
+        self.hosts = Hosts(world, self.network, spec)
         self.checker.hosts = self.hosts
         self.hosts.on_envelope = self.checker.check_promises
         self.hosts.on_members = self._members_changed
@@ -96,6 +104,7 @@ class Simulation:
             client.think_seconds = profile.think_seconds
             client.lease_share = profile.lease_share
             client.compact_share = profile.compact_share
+            client.needs_values = profile.is_uncached
 
     # --- gateways ---------------------------------------------------------------------------------
 
@@ -289,10 +298,13 @@ def _lease_deletion(revision: int, keys: list[bytes]) -> Operation:
     return Operation(0, 0, float("inf"), Status.OK, Txn((), deletes), revision, answer)
 
 
-def run_seed(seed: int, profile: Profile | None = None, mutant: Mutant | None = None) -> Outcome:
+def run_seed(
+    seed: int, profile: Profile | None = None, mutant: Mutant | None = None, is_uncached: bool = False
+) -> Outcome:
     """Run one seed. What goes wrong comes with the command that repeats it."""
     rng = random.Random(seed)
     drawn = profile or draw_profile(rng)
+    drawn = dataclasses.replace(drawn, is_uncached=is_uncached)
     with substituted(ObservedRaft, ObservedMachine, drawn.raft_limits) as replacements:
         for name, value in (ROUNDS | drawn.limits).items():
             replacements.limit(name, value)
@@ -303,7 +315,8 @@ def run_seed(seed: int, profile: Profile | None = None, mutant: Mutant | None = 
         try:
             simulation.run()
         except Exception as error:
-            error.add_note(f"{simulation.describe()}\nrun again: python -m tests.simulation --seed {seed}")
+            again = f"python -m tests.simulation --seed {seed}{' --uncached' * is_uncached}"
+            error.add_note(f"{simulation.describe()}\nrun again: {again}")
             raise
         finally:
             gc.enable()

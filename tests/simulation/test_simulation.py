@@ -19,6 +19,11 @@ def test_clusters_keep_their_promises_whatever_goes_wrong(simulated_seeds: range
         run_seed(seed)
 
 
+def test_the_same_holds_when_nearly_every_value_is_read_from_disk(simulated_seeds: range) -> None:
+    for seed in simulated_seeds[: len(simulated_seeds) // 2]:
+        run_seed(seed, is_uncached=True)
+
+
 @cache
 def outcome_of(seed: int, profile: str) -> Outcome:
     return run_seed(seed, profile_named(profile))

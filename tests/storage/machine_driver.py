@@ -27,6 +27,7 @@ from etcray_storage.commands import (
     encode_member_command,
     encode_payload,
 )
+from etcray_storage.limits import CACHE_BYTES
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.flush import Flush
@@ -130,9 +131,9 @@ class MemoryTables:
             if point.main <= compact and (newest[point.key] != point.main or row.tombstone):
                 del self.by_point[point]
 
-    def restore(self) -> StateMachine:
+    def restore(self, cache_bytes: int = CACHE_BYTES) -> StateMachine:
         """A new machine from what is stored."""
-        machine = StateMachine(self, MEMBERS)
+        machine = StateMachine(self, MEMBERS, cache_bytes)
         if self.last is None:
             return machine
         rows = sorted(self.by_point.values())
@@ -150,9 +151,10 @@ class MemoryTables:
 class MachineDriver:
     """A machine with one open session, one command an entry."""
 
-    def __init__(self) -> None:
+    def __init__(self, cache_bytes: int = CACHE_BYTES) -> None:
         self.tables = MemoryTables()
-        self.machine = StateMachine(self.tables, MEMBERS)
+        self.cache_bytes = cache_bytes
+        self.machine = StateMachine(self.tables, MEMBERS, cache_bytes)
         self.sequence = 0
         self.time_ms = 1_000
         self.apply_batches(Batch(SESSION, 0, 0, b"", []))
@@ -272,4 +274,4 @@ class MachineDriver:
     def restart(self) -> None:
         """Flush, then go on with a machine restored from the tables."""
         self.flush()
-        self.machine = self.tables.restore()
+        self.machine = self.tables.restore(self.cache_bytes)

@@ -272,6 +272,11 @@ class LaunchOptions:
         "2G",
         changeable=True,
     )
+    cache_bytes: int | str | None = option(
+        types.SIZE,
+        "Memory in each member for cached values, such as 2G. Other values are read from disk.",
+        setting="cache_bytes",
+    )
     quota_prefix: Sequence[str] = option(
         types.PREFIX_SIZES,
         "Limit the size of the keys and values under a prefix: /jobs/=500M, or /jobs/=off; may be repeated.",

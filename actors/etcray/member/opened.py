@@ -66,7 +66,7 @@ LOG_CATCH_UP_BYTES: Final = 128 * MIB
 """Entries kept behind the flushed index, so that a short absence needs no snapshot: as many as both
 numbers allow."""
 
-FLUSH_BYTES: Final = 48 * MIB
+FLUSH_BYTES: Final = 24 * MIB
 """The tables are also written once so many bytes of the log wait for it: large values would take too much
 memory and room."""
 FLUSH_BYTES_MIN: Final = 4 * MIB
@@ -202,7 +202,6 @@ class OpenMember:
             time_ms=self.time_ms,
             rng=random.Random(os.urandom(16)),
             writer=self.writer,
-            tables=lambda: self.tables,
             on_snapshot_wanted=self.sender.want,
             on_snapshot=self.installer.want,
             hold_back=self.installer.hold_back_unready,
@@ -288,7 +287,12 @@ class OpenMember:
         retired = self.log.retired_through
         if retired > self.log.base_index:
             retired = min([retired, *(peer.match_index for peer in self.driver.status().peers)])
-        return Index(min(stored, max(stored - LOG_CATCH_UP_ENTRIES, by_bytes, retired)))
+        through = Index(min(stored, max(stored - LOG_CATCH_UP_ENTRIES, by_bytes, retired)))
+        if self.replica.free_bytes < DISK_FREE_ENOUGH_BYTES:
+            return through
+        # A longer log than this costs more than another snapshot.
+        longest = self.log.first_within(LOG_CATCH_UP_BYTES + self.tables.size_bytes) - 1
+        return Index(min(through, max(longest, self.sender.compactable(through, self.clock()))))
 
     def _look(self) -> None:
         """What is short and has to be done often. First of all: a directory that another one has replaced

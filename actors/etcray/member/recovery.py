@@ -113,4 +113,4 @@ def founders_of(cluster: ClusterSpec) -> list[ListedMember]:
 
 def machine_of(tables: Tables, cluster: ClusterSpec, job: Job | None = None) -> StateMachine:
     """The state machine as the tables have it, in a cluster that began with these members."""
-    return load_machine(tables, founders_of(cluster), job)
+    return load_machine(tables, founders_of(cluster), job, cluster.cache_bytes)

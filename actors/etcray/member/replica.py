@@ -41,7 +41,6 @@ from etcray.raft.raft import Raft
 from etcray.raft.ready import SnapshotWanted, SoftState
 from etcray_storage.commands import CommandKind, PrefixQuotas, encode_cluster_version, encode_prefix_quotas
 from etcray_storage.machine.machine import StateMachine
-from etcray_storage.mvcc.rows import ValueReader
 from etcray_storage.proto.rpc_pb2 import CompactionRequest
 from etcray_storage.types import (
     ClusterId,
@@ -65,8 +64,6 @@ class Surroundings:
     rng: random.Random
     """Members that start together must not have the same seed: they would choose the same time-outs."""
     writer: RecordWriter
-    tables: Callable[[], ValueReader]
-    """Where rows of old revisions are found, at the moment of the call."""
     on_snapshot_wanted: Callable[[SnapshotWanted], None]
     on_snapshot: Callable[[SnapshotMeta], None]
     """The core accepted a snapshot: install it, then `driver.reset_log`."""

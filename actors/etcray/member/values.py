@@ -194,26 +194,30 @@ class Values:
         return self._read(points, lambda tables: tables.references(points))
 
     def _read(self, points: list[Point], read: Callable[[ValueReader], T]) -> T | None:
-        machine = self._machine()
         try:
-            while True:
-                try:
-                    return read(machine.reader)
-                except (EtcdError, TablesClosedError) as error:
-                    with self._state:  # which an install holds from closing the tables until it is done
-                        if machine is not self._machine():
-                            machine = self._machine()
-                            continue
-                        if isinstance(error, TablesClosedError):
-                            raise
-                        if all(machine.is_readable(point) for point in points):
-                            raise missing_rows(points) from error
-                    return None
+            return self._read_current(points, read)
         except TablesClosedError:
             raise  # the member is stopping
         except BaseException as error:
             self._on_failure(error)
             raise
+
+    def _read_current(self, points: list[Point], read: Callable[[ValueReader], T]) -> T | None:
+        """From the tables of an installed snapshot, if one comes in between."""
+        while True:
+            machine = self._machine()
+            try:
+                return read(machine.reader)
+            except (EtcdError, TablesClosedError) as error:
+                with self._state:  # which an install holds from closing the tables until it is done
+                    is_replaced = machine is not self._machine()
+                    must_exist = all(machine.is_readable(point) for point in points)
+                if not is_replaced:
+                    if isinstance(error, TablesClosedError):
+                        raise
+                    if must_exist:
+                        raise missing_rows(points) from error
+                    return None
 
 
 class FetchedRows:

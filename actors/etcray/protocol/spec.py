@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from etcray.protocol.tuning import Tuning
-from etcray_storage.limits import REQUEST_BYTES_MAX
+from etcray_storage.limits import CACHE_BYTES, REQUEST_BYTES_MAX
 from etcray_storage.types import ClusterId, MemberId
 
 RAY_NAMESPACE: Final = "etcray"
@@ -344,6 +344,7 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The first and the last TCP port that members may listen on with DIRECT. None: the system chooses."""
     tuning: Tuning = Tuning()
     """Durability and sizes, as the newest launch chose them."""
+    cache_bytes: int = CACHE_BYTES
     upkeep: Upkeep = NO_UPKEEP
     """The same of quota and compaction. A cluster of an etcray without them goes on without."""
     client_tls: ClientTls | None = None

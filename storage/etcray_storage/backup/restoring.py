@@ -37,7 +37,8 @@ from etcray_storage.history.store import HistoryStore
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.generations import Builder, work_directory
-from etcray_storage.mvcc.schema import needed_revisions
+from etcray_storage.mvcc.layout import scan
+from etcray_storage.mvcc.schema import is_needed
 from etcray_storage.proto.auth_pb2 import Role, User
 
 LEASE_SECONDS: Final = 600
@@ -78,8 +79,8 @@ def restore_backup(
         builder = Builder(tables, "restore")
         try:
             # Deletions that close a gap (sub < 0) only served to exclude the rows before them.
-            needed = f"{needed_revisions(loaded.engine, compact_revision, found.revision)} AND sub >= 0"
-            builder.insert("revisions", loaded.engine.stream(needed, _BATCH_ROWS))
+            needed = f"{is_needed(loaded.engine, compact_revision, found.revision)} AND sub >= 0"
+            builder.insert("revisions", scan(loaded.engine, needed))
             state = FirstState(members, time_ms)
             leases = _leases(found, attached_leases(builder, found.revision))
             state.grant(leases)

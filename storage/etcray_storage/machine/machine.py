@@ -27,7 +27,7 @@ from etcray_storage.commands import (
     decode_batch,
     decode_payload,
 )
-from etcray_storage.limits import MIB
+from etcray_storage.limits import CACHE_BYTES, MIB
 from etcray_storage.machine import (
     alarms,
     auth,
@@ -53,7 +53,6 @@ from etcray_storage.machine.state_hash import StateHash
 from etcray_storage.machine.version import Version
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc import references
-from etcray_storage.mvcc.cache import CACHE_BYTES
 from etcray_storage.mvcc.change import NO_CHANGES, Changes
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.range import Selection

@@ -14,12 +14,9 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from etcray_storage.limits import KIB, MIB
+from etcray_storage.limits import KIB
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.key_index import KeyIndex
-
-CACHE_BYTES: Final = 1024 * 1024 * MIB
-"""The default of `--cache-bytes`."""
 
 ENTRY_BYTES: Final = 48
 """What the cache needs to remember a key, about."""

@@ -20,10 +20,10 @@ from mypy_extensions import i64
 from etcray_storage import errors, wire
 from etcray_storage.errors import EtcdError, StorageCorruptError, error_by_number
 from etcray_storage.gil import EVERY, yield_gil
-from etcray_storage.limits import MIB
+from etcray_storage.limits import CACHE_BYTES, MIB
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc import references
-from etcray_storage.mvcc.cache import CACHE_BYTES, ValueCache
+from etcray_storage.mvcc.cache import ValueCache
 from etcray_storage.mvcc.change import Changes, ChangeWriter, RecentChanges
 from etcray_storage.mvcc.columns import Rows, RowWriter
 from etcray_storage.mvcc.key_index import AHEAD, KeyIndex, KeyRecord, record_of, reference_of

@@ -32,9 +32,8 @@ from etcray_storage import errors
 from etcray_storage.disk_space import check_free_space
 from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import StorageCorruptError, StorageFatalError
-from etcray_storage.limits import KIB, MIB
+from etcray_storage.limits import CACHE_BYTES, KIB, MIB
 from etcray_storage.mvcc import schema, snapshot
-from etcray_storage.mvcc.cache import CACHE_BYTES
 from etcray_storage.mvcc.columns import CHUNK_ROWS
 from etcray_storage.mvcc.current_file import CurrentFile
 from etcray_storage.mvcc.events import EventRows, in_range, take_piece
