@@ -34,6 +34,7 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "history": {"history": (True,), "clients": (4,)},
     "durability": {"durability": ("synced",), "clients": (4,)},
     "failover": {},
+    "overload": {},
     "memory": {"keys": (0,)},
     "history-lag": {},
     "members": {"members": (1,), "clients": (4,)},
@@ -96,7 +97,7 @@ def test_an_experiment_measures(name: str, clusters: Clusters) -> None:
     for point in run(experiment, clusters):
         assert point.error == "", f"{point.name}: {point.error}"
         (sample,) = point.samples
-        assert sample.failures == 0 or name == "failover", sample.first_failure
+        assert sample.failures == 0 or name in ("failover", "overload"), sample.first_failure
         if sample.figures:
             assert any(value > 0 for value in sample.figures.values()), sample.figures
         else:

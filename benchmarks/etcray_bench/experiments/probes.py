@@ -1,4 +1,4 @@
-"""The measurements of `data_size`. Each takes endpoints, so it is the same for etcd and etcray.
+"""The measurements of `data_size` and `overload`. They are the same for etcd and etcray.
 
 Values are random bytes, different for every key. `python -m` of this module is the process of a `Writer`.
 """
@@ -114,10 +114,12 @@ def large_puts_per_second(endpoints: Sequence[str], seconds: float) -> float:
 
 class Writer:
     """Small puts, one after the other, for as long as the context lasts; then `waits` has the seconds of
-    each. It runs in a process of its own, so that it does not wait for this one's GIL."""
+    each, retries included, and `starts` their times of day. It runs in a process of its own, so that it does
+    not wait for this one's GIL."""
 
     def __init__(self, endpoints: Sequence[str]) -> None:
         self._command = [sys.executable, "-m", __name__, *endpoints]
+        self.starts: list[float] = []
         self.waits: list[float] = []
 
     def __enter__(self) -> Self:
@@ -130,19 +132,33 @@ class Writer:
         output, _errors = self._process.communicate()
         if self._process.returncode:
             raise SystemFailedError("the writer beside a measurement failed")
-        self.waits = json.loads(output)
+        self.starts, self.waits = json.loads(output)
 
 
 def _write_until_end_of_input(endpoints: Sequence[str]) -> None:
+    starts: list[float] = []
     waits: list[float] = []
     with connect(endpoints) as client:
         client.put("/beat", "0")
         print(flush=True)
         while not waits or not select.select([sys.stdin], [], [], WRITER_PAUSE_SECONDS)[0]:
             begun = time.perf_counter()
-            client.put("/beat", "1")
+            starts.append(time.time())
+            _put_until_acknowledged(client, begun + REQUEST_SECONDS)
             waits.append(time.perf_counter() - begun)
-    print(json.dumps(waits))
+    print(json.dumps([starts, waits]))
+
+
+def _put_until_acknowledged(client: Client, deadline: float) -> None:
+    while True:
+        try:
+            client.put("/beat", "1")
+        except EtcrayError:
+            if time.perf_counter() > deadline:
+                raise
+            time.sleep(WRITER_PAUSE_SECONDS)
+        else:
+            return
 
 
 if __name__ == "__main__":

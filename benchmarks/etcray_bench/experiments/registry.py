@@ -12,6 +12,7 @@ MODULES: Final = (
     "loads",
     "keys",
     "faults",
+    "overload",
     "start",
     "data_size",
     "parts",

@@ -1,0 +1,89 @@
+"""Ten times the load that a cluster can serve, and how soon it is back to normal."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from typing import Any, Final
+
+from etcray_bench.experiments import probes
+from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
+from etcray_bench.experiments.measuring import measure_load
+from etcray_bench.results.records import Sample
+from etcray_bench.systems.system import System
+
+FACTOR: Final = 10
+CLIENTS_MAX: Final = 16_000
+"""Requests of the open loop that may be outstanding."""
+DEADLINE_SECONDS: Final = 5.0
+NORMAL_PUTS: Final = 20
+"""So many puts in a row that take at most twice the p99 from before mean that the overload is over."""
+
+LOADS: Final[dict[str, dict[str, Any]]] = {
+    "small puts": {"workload": "put"},
+    "puts of 100 kB": {"workload": "put", "value_bytes": 100_000, "keys": 200},
+    "ranges of 500 kB": {"workload": "range", "value_bytes": 1_000, "keys": 2_000, "keys_per_range": 500},
+}
+
+
+class Overload(Experiment):
+    name = "overload"
+    question = "How soon is latency normal after ten times the load that a cluster can serve?"
+    variables = (
+        Variable("transport", ("ray", "direct"), quick=("ray",)),
+        Variable("load", tuple(LOADS), quick=("puts of 100 kB",)),
+    )
+    plots = (Plot("bars", x="load", y="recovery_seconds", y_label="seconds until latency is normal"),)
+    repetitions = 1
+    seconds = 10.0
+    caption = (
+        "A closed loop finds the capacity. An open loop then schedules ten times as much, with at most "
+        f"{CLIENTS_MAX:,} requests outstanding. A separate client times small puts throughout."
+    )
+
+    def load(self, point: PointValues) -> dict[str, Any]:
+        return LOADS[str(point["load"])]
+
+    def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
+        load, edges = self.load(point), list[float]()
+        with probes.Writer(system.endpoints) as idle:
+            time.sleep(settings.seconds / 4)
+        normal = 2 * probes.percentile(idle.waits, 0.99)
+        served = measure_load(system, load, seconds=settings.seconds / 4, warmup_seconds=0.5, tell=tell)
+        term = _term(system)
+        too_much = {
+            **load,
+            "rate": FACTOR * served.requests_per_second,
+            "clients": CLIENTS_MAX,
+            "tolerate_failures": True,
+            "request_seconds_max": DEADLINE_SECONDS,
+        }
+        with probes.Writer(system.endpoints) as writer:
+            sample = measure_load(
+                system,
+                too_much,
+                seconds=settings.seconds,
+                warmup_seconds=0.0,
+                tell=tell,
+                on_edge=lambda: edges.append(time.time()),
+            )
+            time.sleep(settings.seconds / 2)
+        figures = {
+            "capacity_per_second": served.requests_per_second,
+            "recovery_seconds": _recovery(writer, edges[-1], normal),
+            "elections": _term(system) - term,
+        }
+        return replace(sample, figures=figures)
+
+
+def _term(system: System) -> int:
+    with probes.connect(system.endpoints) as client:
+        return client.status().raft_term
+
+
+def _recovery(writer: probes.Writer, ended_at: float, normal: float) -> float:
+    """If latency never was normal again: the time for which it was watched."""
+    for place, begun in enumerate(writer.starts[: -NORMAL_PUTS + 1]):
+        if begun >= ended_at and max(writer.waits[place : place + NORMAL_PUTS]) <= normal:
+            return begun - ended_at
+    return writer.starts[-1] + writer.waits[-1] - ended_at

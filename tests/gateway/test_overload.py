@@ -1,0 +1,109 @@
+"""What keeps a slow cluster from getting more work: no resends, no requests of clients that have left."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+import pytest
+
+from etcray.gateway.dispatch.budget import Budget
+from etcray.gateway.dispatch.delivery import REQUEST_SECONDS, RESEND_SECONDS, SILENCE_SECONDS, Delivery, Lane
+from etcray.gateway.dispatch.reads import Reads
+from etcray.protocol import member as api
+from etcray.protocol.tuning import DEFAULT_TUNING
+from etcray_storage import commands
+from etcray_storage.commands import CommandKind, ReadKind
+from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.types import Term
+from tests.gateway.simulated_cluster import MEMBERS
+from tests.gateway.test_proposals import opened
+
+LEADER = MEMBERS[0]
+
+
+@pytest.mark.parametrize("lane", Lane)
+def test_a_call_is_sent_again_only_once_its_member_no_longer_works_on_it(lane):
+    delivery = Delivery(MEMBERS)
+    delivery.heard(LEADER, LEADER, Term(1))
+    delivery.add(lane, b"", 17)
+    assert len(delivery.sends(0.0)) == 1
+    for step in range(1, 300):
+        now = step * SILENCE_SECONDS / 2
+        delivery.working(now, LEADER, (5, 17))
+        delivery.tick(now)
+        assert delivery.sends(now) == []
+        assert not delivery.should_probe(now)
+    now += RESEND_SECONDS
+    delivery.working(now, LEADER, (5,))
+    delivery.working(now, MEMBERS[1], (17,))
+    delivery.tick(now)
+    assert len(delivery.sends(now)) == 1
+
+
+def test_reads_wait_while_the_cluster_works_and_time_out_when_it_stops():
+    delivery = Delivery(MEMBERS)
+    delivery.heard(LEADER, LEADER, Term(1))
+    reads = Reads(delivery, linearizable=True)
+    reads.submit(0.0, ReadKind.RANGE, b"", "sent")
+    reads.advance(0.0)
+    (send,) = delivery.sends(0.0)
+    reads.submit(0.0, ReadKind.RANGE, b"", "queued")
+    delivery.working(60.0, LEADER, (api.decode_read_request(send.data).call,))
+    assert reads.tick(60.0) == []
+    assert {one.ticket for one in reads.tick(60.0 + REQUEST_SECONDS)} == {"sent", "queued"}
+
+
+def test_reads_of_clients_that_have_left_are_not_sent():
+    delivery = Delivery(MEMBERS)
+    reads = Reads(delivery, linearizable=False)
+    reads.is_over = lambda ticket: ticket != 7
+    for number in range(5_000):
+        reads.submit(0.0, ReadKind.RANGE, b"%d" % number, number)
+    reads.advance(SILENCE_SECONDS)
+    assert [api.decode_read_request(send.data).requests for send in delivery.sends(1.0)] == [[b"7"]]
+    assert reads.pending_count == 1
+
+
+def test_writes_of_clients_that_have_left_are_not_sent():
+    sim = opened()
+    sim.proposals.is_over = lambda ticket: ticket != "k7"
+    for number in range(5_000):
+        sim.put(f"k{number}")
+    sim.pass_time(2 * SILENCE_SECONDS)
+    sim.run_until_settled(2)
+    assert [len(commands.decode_batch(send.data).requests) for send in sim.sends] == [1]
+    assert (sim.version_of("k7"), sim.version_of("k8"), sim.proposals.pending_count) == (1, 0, 0)
+
+
+def test_full_batches_of_large_values_do_not_wait_for_each_other():
+    sim = opened()
+    request = rpc.PutRequest(key=b"k", value=random.randbytes(1_000_000)).SerializeToString()
+    for number in range(20):
+        sim.proposals.submit(sim.now, CommandKind.PUT, request, number)
+    sim.advance()
+    assert len(sim.sends) == DEFAULT_TUNING.gateway_batches_in_flight
+    sim.run_until_settled(21)
+
+
+def test_a_budget_goes_by_rank_and_survives_cancellation():
+    async def story():
+        budget, order = Budget(10), []
+
+        async def use(name, amount, rank):
+            async with budget.take(amount, rank):
+                order.append((name, budget.taken))
+                await asyncio.sleep(0)
+
+        async with budget.take(10):
+            wishes = [("huge", 50, 2), ("cancelled", 1, 0), ("a", 6, 1), ("b", 4, 1), ("granted", 1, 0)]
+            tasks = {wish[0]: asyncio.create_task(use(*wish)) for wish in wishes}
+            await asyncio.sleep(0)
+            tasks["cancelled"].cancel()
+        tasks["granted"].cancel()  # before it could run
+        await asyncio.wait(tasks.values())
+        assert [name for name, _ in order] == ["a", "b", "huge"]
+        assert [taken <= 10 for _, taken in order] == [True, True, False]
+        assert (order[-1], budget.taken) == (("huge", 50), 0)
+
+    asyncio.run(story())
