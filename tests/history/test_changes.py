@@ -1,13 +1,16 @@
 """The change feed: every change once and in order, with its previous value, whatever happens meanwhile."""
 
 import asyncio
+import json
 import pickle
 import random
 import threading
 from itertools import takewhile
 
 import pytest
+from typer.testing import CliRunner
 
+from etcray.cli.main import app
 from etcray.client import (
     AccessDeniedError,
     AsyncClient,
@@ -207,6 +210,24 @@ def test_wrong_arguments_and_an_absent_history_are_errors(served, monkeypatch):
     monkeypatch.setattr(served.gateway.server.sql, "is_kept", False)
     with pytest.raises(UnavailableError, match="without history"):
         next(served.kv.changes("/"))
+
+
+def test_the_command_prints_changes_with_their_previous_values(served, monkeypatch):
+    first = served.kv.put("/cli/a", "one").revision
+    served.kv.put("/cli/a", "two")
+    served.kv.delete("/cli/a")
+    feed = Client.changes
+    monkeypatch.setattr(Client, "changes", lambda *given, since: feed(*given, since=since, follow=False))
+
+    def run(*options):
+        command = ["log", "--follow", "/cli/", *options, f"--endpoints={served.gateway.address}"]
+        return CliRunner().invoke(app, command, catch_exceptions=False).stdout.splitlines()
+
+    ends = ["/cli/a  v1  one", "/cli/a  v2  two  (was: one)", "/cli/a  deleted  (was: two)"]
+    assert [line[line.index("/cli/") :] for line in run()] == ends
+    assert len(run("-n", "1")) == 1
+    second, _ = map(json.loads, run("--json", "--since", str(first)))
+    assert (second["value"], second["previous_value"], second["ends_revision"]) == ("two", "one", True)
 
 
 def test_a_user_follows_only_a_prefix_that_is_wholly_readable_and_only_while_it_is(tmp_path):

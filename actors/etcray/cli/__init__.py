@@ -37,7 +37,7 @@ Modules
     recover      offline recovery from the loss of a quorum
     sql          one query; `sql_prompt`: the interactive prompt; `tables` formats results
     history      log and diff; `history_export`, `history_restore`, `history_status`, `history_prune`,
-                 `history_erase`
+                 `history_erase`, `history_follow`
 
 Importing `main` imports neither Ray nor DuckDB, which would take longer than a whole `get`.
 """

@@ -158,7 +158,10 @@ def _beginning(text: str) -> str:
 
 def log_json(row: dict[str, Any]) -> dict[str, Any]:
     texts = {**_texts(row, "key"), **_texts(row, "value")}
-    return {**json_value({**row, **texts}), **_decoded(row, "")}
+    if "previous_value" not in row:
+        return {**json_value({**row, **texts}), **_decoded(row, "")}
+    texts |= _texts(row, "previous_value")
+    return {**json_value({**row, **texts}), **_decoded(row, ""), **_decoded(row, "previous_")}
 
 
 def _diff_json(row: dict[str, Any]) -> dict[str, Any]:

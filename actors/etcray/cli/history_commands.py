@@ -11,6 +11,7 @@ import typer
 from etcray.cli.client_options import PatientAt
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import DataDirectory, Key, Prefix, Running
+from etcray.errors import OptionsError
 
 Stale = Annotated[
     bool,
@@ -98,13 +99,31 @@ def log(
     ] = 0,
     values: Annotated[bool, typer.Option("--values", help="Do not truncate values.")] = False,
     stale: Stale = False,
+    follow: Annotated[
+        bool,
+        typer.Option(
+            "--follow",
+            "-f",
+            help="Show the changes of all keys that start with KEY, oldest first and with their previous "
+            "values, then wait for more.",
+        ),
+    ] = False,
+    since: Annotated[
+        int | None,
+        typer.Option("--since", metavar="REVISION", min=0, help="With --follow: start after this revision."),
+    ] = None,
     *,
     at: PatientAt,
 ) -> None:
     """Show the changes of a key, newest first, with their time and author."""
-    from etcray.cli import history
+    from etcray.cli import history, history_follow
 
-    history.log(key, at, prefix=prefix, limit=limit, full=values, stale=stale)
+    if follow:
+        history_follow.follow(key, at, since=since, limit=limit, full=values, stale=stale)
+    elif since is not None:
+        raise OptionsError("--since needs --follow")
+    else:
+        history.log(key, at, prefix=prefix, limit=limit, full=values, stale=stale)
 
 
 @app.command()

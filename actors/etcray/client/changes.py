@@ -35,7 +35,8 @@ _PAGE: Final = """WITH page AS MATERIALIZED (
     earlier AS (
         SELECT key, max(mod_revision) AS mod_revision FROM history SEMI JOIN page USING (key)
         WHERE {keys} AND mod_revision <= {first} AND (mod_revision < {first} OR key < $key) GROUP BY key)
-    SELECT mod_revision, key, op, value, sub_revision, create_revision, version, lease, committed_at, author
+    SELECT mod_revision, key, op, value, sub_revision, create_revision, version, lease, committed_at, author,
+        lease_expired
     FROM history SEMI JOIN (FROM page UNION ALL FROM earlier) USING (key, mod_revision)
     WHERE {keys} AND mod_revision <= {last}
     UNION ALL BY NAME (
@@ -63,6 +64,8 @@ class Change:
     committed_at: datetime
     author: str
     """The user who made the change, if authentication was enabled."""
+    lease_expired: bool
+    """It is a delete because the key's lease expired."""
     sub_revision: int | None
     """Its position within the transaction; None unless you may read all keys."""
     ends_revision: bool
@@ -184,6 +187,7 @@ def _change(row: dict[str, Any], before: dict[str, Any] | None, ends_revision: b
         lease=row["lease"],
         committed_at=row["committed_at"],
         author=row["author"],
+        lease_expired=bool(row["lease_expired"]),
         sub_revision=row["sub_revision"],
         ends_revision=ends_revision,
     )
