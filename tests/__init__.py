@@ -1,1 +1,1 @@
-"""etcray's tests, in rings: README.md has the map, and the commands of the long proofs."""
+"""etcray's tests. README.md says what each folder tests, and has the commands of the long campaigns."""

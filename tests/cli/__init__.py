@@ -1,1 +1,1 @@
-"""The command line without a cluster: where options come from, and what is refused."""
+"""The command line without a cluster: where options come from, and which are rejected."""

@@ -1,1 +1,1 @@
-"""The Python client, as users see it: the same tests for both clients, against a real etcd."""
+"""The blocking and the asyncio client, with the same tests, against a real etcd and an etcray gateway."""

@@ -1,1 +1,1 @@
-"""What a user installs: a wheel, whose fastest modules are compiled. All other tests run the sources."""
+"""The wheel and its compiled modules. All other tests run the uncompiled sources."""

@@ -1,6 +1,5 @@
 """The console in a real browser.
 
-`browser` drives a headless Chromium, the one that Debian has; without one these tests are skipped. They do
-what users do, with mouse and keyboard, and fail when a script of the page does, or when its security policy
-had to forbid something.
+`browser` drives Debian's headless Chromium; without it these tests are skipped. They use the mouse and the
+keyboard as a user would, and fail on any script error or violation of the content security policy.
 """

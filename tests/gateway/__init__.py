@@ -1,1 +1,1 @@
-"""The gateway: its pure dispatch under a scripted clock, and the whole of it under real clients."""
+"""The gateway: its pure dispatch logic with a scripted clock, and the whole server with real clients."""

@@ -1,1 +1,1 @@
-"""The history: rows from the members, the actor that keeps and queries them, and the ways to ask it."""
+"""The history: replication from the members, the actor that stores and queries it, and its clients."""

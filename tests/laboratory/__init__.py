@@ -1,12 +1,12 @@
-"""Experiments: results, reports, comparisons, sweeps; and that every experiment can be run.
+"""Experiments: results, reports, comparisons and sweeps, and a short run of every experiment.
 
-synthetic                made-up measurements with known medians, for what reads results
-test_results             a results file: round trip, versions, resuming
-test_report              the page has the data, and its titles the right numbers
+synthetic                synthetic measurements with known medians, for the code that reads results
+test_results             the results file: round trip, versions, resuming
+test_report              the data and the titles of a report
 test_comparison          ratios, spreads and verdicts
-test_versus              the bar, and the tables of versus-etcd
+test_versus              the targets and the tables of versus-etcd
 test_choices             points, values, options and their errors
-test_interrupted         kill -9 in the middle of a sweep, then the rest of it
+test_interrupted         resuming a sweep after kill -9
 test_experiments_run     every experiment, at one quick point, on real clusters
 test_several_nodes       members and generators on several Ray nodes
 """

@@ -1,1 +1,1 @@
-"""Whole members, without Ray: three of them in one process, calling each other directly."""
+"""Whole members without Ray: three in one process, which call each other directly."""

@@ -1,1 +1,1 @@
-"""What /cluster says and does, over real members, with a supervisor that only plans."""
+"""The /cluster routes, with real members and a supervisor that only plans changes."""

@@ -1,0 +1,1 @@
+"""The Raft core: examples, recorded scenarios (`scripts`), properties and random networks."""

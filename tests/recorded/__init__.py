@@ -1,6 +1,6 @@
 """Answers of etcd 3.7.4, kept in files so that comparisons with it need no etcd.
 
-With `ETCRAY_ORACLE` set to an etcd program, a test asks that etcd instead and writes its file anew. Do that
+With `ETCRAY_ORACLE` set to an etcd program, a test asks that etcd instead and rewrites its file. Do that
 after changing what a test asks.
 """
 

@@ -1,50 +1,48 @@
 """Deterministic simulation: whole clusters in one thread, in virtual time, from a seed.
 
-    python -m tests.simulation --seeds 1000 --jobs 2       # many
-    python -m tests.simulation --seed 17                   # one again: the same to the last message
-    python -m tests.simulation --seeds 100000 --ray        # over the CPUs of a Ray cluster
+    python -m tests.simulation --seeds 1000 --jobs 2       # many seeds
+    python -m tests.simulation --seed 17                   # repeat one, message for message
+    python -m tests.simulation --seeds 100000 --ray        # on the CPUs of a Ray cluster
     pytest tests/simulation --seeds 5000
 
 What is real
-    Everything that a member is in production: `etcray.member.Member` with all its threads, locks, queues
-    and time-outs, the consensus core, the state machine, leases, snapshots, recovery, the event ring; and a
-    gateway's rules of retry and delivery. Not one line of them knows that it is simulated.
+    The production code of a member, unchanged: `etcray.member.Member` with its threads, locks, queues and
+    timeouts, the Raft core, the state machine, leases, snapshots, recovery and the event ring. Also the
+    gateway's retry and delivery logic.
 
 What is simulated
-    *Threads and time* (`scheduler`, `primitives`). A thread of the product is a greenlet. It gives up
-    control where it waits, and now and then where it takes a lock, so that races between the threads of
-    one member are found as well as those between members. Which task goes on is drawn from the seed. Time
-    stands still while anybody can run; then it jumps to the next event. Each process has its own clock,
-    which may run at half or twice the speed, and a wall clock that may be wrong.
-    *Disks* (`disk`, `files`, `snapshot_files`). A write takes time; a crash in it decides whether it is there
-    afterwards. Disks fill up, fail, slow down, flip bits, and are lost.
-    *The network* (`network`). Calls and their replies are lost, late, doubled, held back, cut one way.
-    *The supervisor* (`hosts`, `controller`). It starts what died, tells members of each other, changes the
-    membership, and replaces members whose disk is damaged by way of the membership protocol.
+    *Threads and time* (`scheduler`, `primitives`). Each thread is a greenlet. It yields when it waits, and
+    sometimes when it takes a lock, which finds races within a member as well as between members. The seed
+    decides which task runs next. Time stands still while any task can run, then jumps to the next event. Each
+    process has its own clock, which may run at half or double speed, and a wall clock that may be wrong.
+    *Disks* (`disk`, `files`, `snapshot_files`). A write takes time, and may or may not survive a crash during
+    it. Disks fill up, fail, slow down, flip bits and are lost.
+    *The network* (`network`). Calls and replies are lost, delayed, duplicated, held or partitioned one way.
+    *The supervisor* (`hosts`, `controller`). It restarts members, distributes their addresses, changes the
+    membership, and replaces members with damaged disks through the membership protocol.
 
 What is checked
-    At every step (`checker`): one leader a term; logs match; a new leader has everything committed; what a
-    leader commits is durable on a majority of its configuration, and of its own term; votes and acks leave
-    only when they are durable; nothing is applied that could still be lost; every member that applies an
-    entry gets the same changes, answers and state hash, and, every few entries and after every restart or
-    snapshot, the same whole state; what a gateway is answered is what the log's entry did when it was first
-    applied; two configurations in a row share a voter in any two majorities; each core's own invariants.
-    By watchers: every event, once, in order, from any member, over compactions and snapshots.
-    By a user whose permissions change (`users`): no request is judged by older ones than were seen.
-    When the faults are over: every request is answered, broken members are replaced, alarms end, all
-    members are in the same state, within a bound of virtual time.
-    In the end: the clients' history is strictly serializable, decided exactly by revision
-    (`tests.consistency`), and no lease ended before the fastest clock allows.
+    At every step (`checker`): one leader per term; logs match; a new leader has all committed entries; what a
+    leader commits is of its own term and durable on a quorum of its configuration; votes and acknowledgements
+    are sent only when durable; nothing is applied that could still be lost; all members that apply an entry
+    get the same changes, responses and state hash, and have the same whole state every few entries and after
+    every restart or snapshot; a gateway gets the response from the entry's first application; any quorums of
+    two consecutive configurations overlap; each Raft core's own invariants hold.
+    Watchers get every event once and in order, from any member, across compactions and snapshots.
+    A user whose permissions change (`users`) is never checked against older ones than were already observed.
+    After the faults end, within a bound of virtual time: every request is answered, damaged members are
+    replaced, alarms clear, and all members have the same state.
+    At the end: the clients' history is strictly serializable (`tests.consistency`), and no lease expired
+    earlier than the fastest clock allows.
 
 When a seed fails
-    The error has the state of all members and the command that runs it again. A seed draws one of
-    `profiles.PROFILES`; it means something only for one state of the source, so what a seed has found is
-    written down as a story in `test_regressions`. `substitution` replaces globals of the product's modules by
-    their stand-ins; mistakes are planted so, too (`mutants`).
+    The error shows the state of all members and the command that repeats the run. A seed picks one of
+    `profiles.PROFILES`. It is reproducible only with the same source, so write each finding as a scripted
+    scenario in `test_regressions`. `substitution` replaces globals of the product's modules with simulated
+    ones; `mutants` plants bugs in the same way.
 
-What it leaves out
-    DuckDB, real files and syncs (`tests.crash_images`), Ray and real processes (`tests.cluster`), the
-    gateway's protocols. Python's own memory model: a switch happens at calls of primitives only, so a race
-    inside a single statement is not found here. Damage that nobody can detect: the simulated checksums find
-    every flipped bit.
+Out of scope
+    DuckDB, real files and fsync (`tests.crash_images`), Ray and real processes (`tests.cluster`), and the
+    gateway's protocols. Races within a single statement: tasks switch only at calls of primitives.
+    Undetectable corruption: the simulated checksums find every flipped bit.
 """

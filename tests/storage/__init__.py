@@ -1,0 +1,1 @@
+"""The log, the MVCC store and the state machine, including crashes and damaged files."""

@@ -1,0 +1,1 @@
+"""The supervisor's logic: actor life cycle, placement, reconciliation and status reports."""

@@ -1,15 +1,15 @@
-"""What released versions offered, sent and stored, checked against this one. Each release has three files.
+"""Checks this version against the API, messages and data of released versions. Each release has three files.
 
-`offered_by_COMMIT.txt` is what programs could use (`surface`): names, parameters, commands, options, HTTP
-routes, metrics with their types and labels, SQL tables and columns.
+`offered_by_COMMIT.txt` is its public API (`surface`): names, parameters, commands, options, HTTP routes,
+metrics with their types and labels, SQL tables and columns.
 
 `spoken_by_COMMIT.txt` has every field of every message between its processes (`messages`), nested ones
 included. Members of two versions serve together during an upgrade, so messages may only grow.
 
-`stored_by_COMMIT.tar.xz` is the data directory of three members as SIGKILL leaves it (`stored`): journals,
-segments, defragmented tables, a compaction, leases and a history. That of 8399d82 has a write-ahead log of
-DuckDB and history parts; that of 7824fbb has users, a TLS certificate, a prefix quota, an audit trail and
-backups. `expected.json` in it is what clients were told.
+`stored_by_COMMIT.tar.xz` is the data directory of three members after SIGKILL (`stored`): journals, segments,
+defragmented tables, a compaction, leases and a history. That of 8399d82 has a DuckDB write-ahead log and
+history parts; that of 7824fbb has users, a TLS certificate, a prefix quota, an audit log and backups. Its
+`expected.json` has the responses that clients got.
 
 Recorded files never change; a new release adds its own.
 """

@@ -1,1 +1,1 @@
-"""Watches: the guarantees as functions, the hub under random schedules, real clients."""
+"""Watches: checkers of their guarantees, the hub under random schedules, and real clients."""
