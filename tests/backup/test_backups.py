@@ -118,7 +118,7 @@ def test_damage_is_found(store: HistoryStore, model: Model, tmp_path: Path) -> N
     checker = Checker(directory)
     assert [bool(checker.why_damaged(one)) for one in backups] == [False, True]
     assert find(directory, Point(revision=50), str).backup.number == 1
-    with pytest.raises(DataDirectoryError, match=r"backup 2 is damaged: .* has another checksum"):
+    with pytest.raises(DataDirectoryError, match=r"backup 2 is damaged: .* has a checksum mismatch"):
         find(directory, Point(revision=60), str)
     manifest = directory / "backup-00000001.json"
     manifest.write_bytes(manifest.read_bytes()[:-40])

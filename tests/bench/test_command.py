@@ -81,7 +81,7 @@ def test_json_is_the_whole_result_and_csv_a_line_for_each_operation(entered: Pat
 @pytest.mark.parametrize(
     ("arguments", "code", "message"),
     [
-        (("put", "--endpoints", "127.0.0.1:1"), 1, "nothing listens at 127.0.0.1:1"),
+        (("put", "--endpoints", "127.0.0.1:1"), 1, "nothing is listening at 127.0.0.1:1"),
         (("put", "--keys", "0"), 2, "--keys must be from 1"),
         (("write",), 2, "there is no workload 'write'; choose from put"),
         (("put", "--json", "--csv"), 2, "--json and --csv are mutually exclusive"),

@@ -85,4 +85,4 @@ def test_a_connection_ends_before_its_stream_ids_do(socket: Socket) -> None:
     socket.connection.data_received(b"")
     socket.connection._transport.abort.assert_called_once()
     socket.connection.connection_lost(None)
-    assert "stream ids" in str(socket.connection.lost.exception())
+    assert "stream IDs" in str(socket.connection.lost.exception())

@@ -59,9 +59,9 @@ def invent(client: Client) -> None:
     ("tamper", "found"),
     [
         (delete, "was written at revision"),
-        (overwrite, "nobody wrote"),
+        (overwrite, "never written"),
         (rewrite, "was last written at revision"),
-        (put_back, "nobody wrote"),
+        (put_back, "never written"),
         (invent, "never written"),
     ],
 )
@@ -90,7 +90,7 @@ def test_a_lease_that_vanishes_fails_the_check(server: str) -> None:
     part = run_part(load, prepared)
     with Client(server) as client:
         client.find_lease(min(part.ledger.leases)).revoke()
-    with pytest.raises(CheckFailedError, match=r"1 of \d+ leases were granted, and are not there"):
+    with pytest.raises(CheckFailedError, match=r"1 of \d+ leases were granted, but are missing"):
         conclude(load, prepared, [part])
 
 
@@ -134,11 +134,11 @@ def range_answer(*pairs: kv_pb2.KeyValue) -> bytes:
 @pytest.mark.parametrize(
     ("answer", "found"),
     [
-        (range_answer(pair(6, 1)), "a later read found the one of 6"),
-        (range_answer(), "a later read finds none"),
+        (range_answer(pair(6, 1)), "a later read returned revision 6"),
+        (range_answer(), "a later read did not find it"),
         (range_answer(pair(7, 1)), "two values at revision 7"),
         (range_answer(pair(8, 1, key=4)), "was answered with b'load/00000004'"),
-        (range_answer(pair(8, 1, of=4)), "nobody wrote to it"),
+        (range_answer(pair(8, 1, of=4)), "never written to it"),
     ],
 )
 def test_a_read_that_is_stale_or_of_something_else_is_found(answer: bytes, found: str) -> None:
@@ -173,7 +173,7 @@ def read_once(answer: bytes, *, serializable: bool) -> bool:
 def test_an_old_value_is_right_for_a_serializable_read_only() -> None:
     old = range_answer(pair(6, 1))
     assert read_once(old, serializable=True)
-    with pytest.raises(CheckFailedError, match="a later read found the one of 6"):
+    with pytest.raises(CheckFailedError, match="a later read returned revision 6"):
         read_once(old, serializable=False)
 
 
@@ -186,7 +186,9 @@ def test_a_failed_compare_with_the_revision_that_is_there_is_found() -> None:
             rpc_pb2.ResponseOp(response_range=rpc_pb2.RangeResponse.FromString(range_answer(pair(7))))
         ],
     )
-    with pytest.raises(CheckFailedError, match="a compare with revision 7 of key 3 failed, and it has that"):
+    with pytest.raises(
+        CheckFailedError, match="a compare with revision 7 of key 3 failed, although that is its revision"
+    ):
         steps.send(lost.SerializeToString())
 
 
@@ -210,7 +212,7 @@ def test_watchers_must_see_what_was_acknowledged_and_nothing_else() -> None:
     check_changes(ledger, [(5, 1, 10)])
     with pytest.raises(CheckFailedError, match="missed 1 changes, one of revision 5"):
         check_changes(ledger, [(6, 1, NOTHING)])
-    with pytest.raises(CheckFailedError, match="revision 7 for key 2 is of no known write"):
+    with pytest.raises(CheckFailedError, match="revision 7 for key 2 matches no known write"):
         check_changes(ledger, [(5, 1, 10), (6, 1, NOTHING), (7, 2, 21)])
 
 

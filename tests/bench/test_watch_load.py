@@ -71,7 +71,7 @@ def test_what_is_no_event_is_told_apart() -> None:
     watch_id, tail = split(created.SerializeToString())
     assert (watch_id, has_events(tail)) == (4, False)
     created.canceled = True
-    with pytest.raises(CheckFailedError, match="a watcher was told"):
+    with pytest.raises(CheckFailedError, match="unexpected watch response"):
         has_events(split(created.SerializeToString())[1])
 
 
@@ -101,9 +101,9 @@ def test_repeated_and_missing_events_fail_the_check() -> None:
     def check(watchers: Watchers, stream: WatchStream, key: bytes, value: bytes) -> None:
         first, second = (11, key, value), (12, key, value)
         stream.received(response(0, first), 1.0)
-        with pytest.raises(CheckFailedError, match="watcher 0 has got 1 changes, and now number 1"):
+        with pytest.raises(CheckFailedError, match="watcher 0 expected change 2, but got 1"):
             stream.received(response(0, first), 1.0)
-        with pytest.raises(CheckFailedError, match="revision 11 came behind one of 11"):
+        with pytest.raises(CheckFailedError, match="revision 11 arrived after one of 11"):
             stream.received(response(0, first, second), 1.0)
         with pytest.raises(CheckFailedError, match="two watchers saw different events"):
             stream.received(response(1, second), 1.0)
@@ -116,7 +116,7 @@ def test_an_altered_event_fails_the_check() -> None:
         later = value[:19] + b"1" + value[20:]
         for event, found in (
             ((11, key, later), "nobody waits for put 1 of 0"),
-            ((11, key, value[:-1]), "29 bytes that nobody wrote"),
+            ((11, key, value[:-1]), "29 bytes that were never written"),
             ((11, b"other", value), "other"),
         ):
             with pytest.raises(CheckFailedError, match=found):

@@ -155,7 +155,7 @@ def test_silent_server_is_asked_and_then_given_up() -> None:
     assert server.connection.look_after_silence(asked_at + PING_ANSWER_SECONDS) > 0.0
     asked_at = 3000.0
     server.connection.look_after_silence(asked_at)
-    with pytest.raises(Fault, match="does not answer"):
+    with pytest.raises(Fault, match="stopped responding"):
         server.connection.look_after_silence(asked_at + PING_ANSWER_SECONDS)
 
 

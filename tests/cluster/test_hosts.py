@@ -139,7 +139,7 @@ def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts) -> None:
     assert answers == {f"10.99.0.{number}": [f"https://10.99.0.{number}:2379", "a task"] for number in (1, 2)}
     own = hosts.directory / "host1" / "data" / "jobs"
     assert observer.status()["transport"] == "direct", "this Ray would send keys and values in the clear"
-    assert "this Ray asks for no token" in (own / "up.log").read_text()
+    assert "this Ray cluster has no token authentication" in (own / "up.log").read_text()
 
 
 def test_behind_a_firewall_ray_serves_and_direct_names_the_port_that_it_needs(hosts: Hosts) -> None:

@@ -166,7 +166,7 @@ def test_a_damaged_state_file_is_refused(tmp_path: Path, content: str) -> None:
 
 def test_a_changed_token_is_refused(tmp_path: Path) -> None:
     state_file.save(tmp_path, msgspec.structs.replace(make_spec(tmp_path), token="another"))
-    with pytest.raises(DataDirectoryError, match="cluster id"):
+    with pytest.raises(DataDirectoryError, match="cluster ID"):
         state_file.load(tmp_path, "here")
 
 
@@ -234,7 +234,7 @@ def test_two_launches_do_not_share_a_directory(tmp_path: Path) -> None:
     first = state_file.LaunchLock(tmp_path)
     with pytest.raises(ClusterRunningError, match=str(os.getpid())) as refused:
         state_file.LaunchLock(tmp_path)
-    assert f"Cluster.connect({tmp_path.name!r}) is that one" in str(refused.value)  # for a notebook
+    assert f"Cluster.connect({tmp_path.name!r}) connects to it" in str(refused.value)  # for a notebook
     first.release()
     state_file.LaunchLock(tmp_path).release()
 

@@ -52,7 +52,7 @@ def test_a_lost_majority_is_recovered_with_one_command(tmp_path: Path) -> None:
         assert [member.name for member in cluster.status().members] == ["m2"]
         running = recover(tmp_path)
         assert running.returncode == 1
-        assert "is running already" in running.stderr
+        assert "is already running" in running.stderr
         with cluster.client() as client:
             pair = client.get("kept")
             assert pair is not None

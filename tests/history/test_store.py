@@ -271,7 +271,7 @@ def test_a_damaged_part_is_dropped_and_fetched_again(tmp_path: Path, damage: str
     part.chmod(0o600)
     if damage == "flip":
         part.write_bytes(content[:40] + bytes([content[40] ^ 1]) + content[41:])
-        assert store.verify() == [f"{part.name} has another checksum"]
+        assert store.verify() == [f"{part.name} has a checksum mismatch"]
     else:
         part.write_bytes(
             content[:-200] + b"\xff" * 192 + content[-8:] if damage == "footer" else content[:-9]

@@ -234,7 +234,7 @@ def test_a_second_run_continues(source: Client, target: Client, compacts: bool) 
     source.put("k2", "again")
     if compacts:
         compact(source)
-    assert ("goes on from there" in migrate(source, target)[0]) != compacts
+    assert ("continuing from there" in migrate(source, target)[0]) != compacts
     assert_identical(source, target)
 
 
@@ -412,7 +412,7 @@ def test_real_members_keep_a_lease_that_they_had_before(source: Client, tmp_path
             witness = target.lease(5)
             until(lambda: witness.time_to_live().granted_ttl == 0)
             until_movable(migration)
-            assert "goes on from there" in told[0]
+            assert "continuing from there" in told[0]
             assert_identical(source, target)
             fill(source, 600)
             source.find_lease(0xAB).revoke()
@@ -443,7 +443,7 @@ def test_a_target_from_a_snapshot_gets_the_same_history(tool: Tool, tmp_path: Pa
             with Client(old.endpoints[0], **login) as source, Client(new.endpoints[0], **login) as target:
                 with Migration(source, target, print) as migration:
                     assert migration.source_has_users()
-                assert "goes on from there" in migrate(source, target)[0]
+                assert "continuing from there" in migrate(source, target)[0]
                 revision = source.range("a").revision
                 for at in range(revision - 60, revision + 1):
                     assert target.get_prefix("", revision=at).kvs == source.get_prefix("", revision=at).kvs

@@ -109,16 +109,16 @@ def refusal(path: Path, content: bytes) -> str:
 
 def test_damage_is_named(tmp_path: Path, whole: bytes) -> None:
     path = tmp_path / "db"
-    assert refusal(path, b"") == "it ends within its first page"
-    assert refusal(path, b"PK\x03\x04" * 9_000) == "it does not begin as a bbolt database does"
-    assert refusal(path, whole[:-PAGE_BYTES]).startswith("it is cut short: it has ")
+    assert refusal(path, b"") == "it is truncated within its first page"
+    assert refusal(path, b"PK\x03\x04" * 9_000) == "it is not a bbolt database"
+    assert refusal(path, whole[:-PAGE_BYTES]).startswith("it is truncated: it has ")
     assert refusal(path, whole + bytes(32)) == "it is damaged: its SHA-256 checksum does not match"
     odd = meta_page(Meta(5_000, 3, 2, 4, 2))
-    assert refusal(path, odd + odd) == "its pages would have 5000 bytes"
+    assert refusal(path, odd + odd) == "its page size is invalid: 5000 bytes"
     both = bytearray(whole)
     both[40] ^= 1
     both[PAGE_BYTES + 40] ^= 1
-    assert refusal(path, bytes(both)) == "the checksum of its first pages is wrong"
+    assert refusal(path, bytes(both)) == "the checksum of its meta pages does not match"
 
 
 def test_a_page_in_two_places_is_noticed(tmp_path: Path) -> None:
@@ -131,7 +131,7 @@ def test_a_page_in_two_places_is_noticed(tmp_path: Path) -> None:
     content = bytearray((tmp_path / "db").read_bytes())
     page = slice(root * PAGE_BYTES, (root + 1) * PAGE_BYTES)
     content[page] = content[page].replace(BUCKET_HEADER.pack(second, 0), BUCKET_HEADER.pack(first, 0))
-    assert refusal(tmp_path / "db", bytes(content)) == f"it is damaged: page {first} is in two places"
+    assert refusal(tmp_path / "db", bytes(content)) == f"it is damaged: page {first} is referenced twice"
 
 
 @pytest.mark.parametrize("damaged", [0, PAGE_BYTES])

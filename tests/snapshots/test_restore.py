@@ -183,7 +183,10 @@ def test_a_compaction_that_was_begun_counts(tmp_path: Path) -> None:
 def test_what_is_wrong_is_said_in_a_sentence(tmp_path: Path) -> None:
     assert refusal(tmp_path, {b"users": []}) == "it is a bbolt database, but not one of etcd's"
     good = pair(b"a", 2)
-    assert refusal(tmp_path, {b"meta": [], b"key": [(b"a", b"b")]}) == "it is damaged: 61 is no revision"
+    assert (
+        refusal(tmp_path, {b"meta": [], b"key": [(b"a", b"b")]})
+        == "it is damaged: 61 is not a valid revision key"
+    )
     assert "revision 2 cannot be read" in refusal(tmp_path, {b"meta": [], b"key": [(good[0], b"\xff")]})
     wrong = [(buckets.revision_key(9, 0), good[1])]
     assert "revision 9 says that it is 2" in refusal(tmp_path, {b"meta": [], b"key": wrong})
@@ -238,8 +241,8 @@ def test_users_roles_and_passwords_go_there_and_back(tmp_path: Path, tool: Tool)
 
 def test_damaged_users_are_refused(tmp_path: Path) -> None:
     store: dict[bytes, list[tuple[bytes, bytes]]] = {b"key": [], b"meta": []}
-    assert "revision of its users" in refusal(tmp_path, store | {b"auth": [(b"authRevision", b"1")]})
+    assert "its auth revision" in refusal(tmp_path, store | {b"auth": [(b"authRevision", b"1")]})
     assert "a user or a role cannot be read" in refusal(tmp_path, store | {b"authUsers": [(b"ann", b"\xff")]})
     own = OWN.encode()
     user = auth_pb2.User(name=own).SerializeToString()
-    assert "is no name of a user" in refusal(tmp_path, store | {b"authUsers": [(own, user)]})
+    assert "is not a valid user" in refusal(tmp_path, store | {b"authUsers": [(own, user)]})

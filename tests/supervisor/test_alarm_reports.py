@@ -89,7 +89,7 @@ def test_the_alarm_names_what_takes_the_space_the_largest_first() -> None:
 def test_a_full_disk_is_not_hidden_by_a_full_quota() -> None:
     (status,) = with_disk(99, (FIRST, NOSPACE), history=500)
     (alarm,) = report_alarms([msgspec.structs.replace(status, size_in_use_bytes=MIB, quota_bytes=MIB)])
-    assert "--quota-backend-bytes" in alarm.advice
+    assert "config set quota-backend-bytes" in alarm.advice
     assert "--keep 0`" in alarm.advice
 
 
@@ -134,8 +134,8 @@ def test_who_holds_other_data_is_named_if_anybody_can_tell() -> None:
 def test_a_cluster_that_refuses_writes_is_not_called_ready() -> None:
     full = report_alarms([status_of(FIRST, 9, 0, (FIRST, NOSPACE))])
     refusing, well = cluster_status(*full), cluster_status()
-    assert headline(refusing) == "cluster c (1) refuses puts; nobody leads"
-    assert headline(well) == "cluster c (1) is ready; nobody leads"
+    assert headline(refusing) == "cluster c (1) refuses puts; no leader"
+    assert headline(well) == "cluster c (1) is ready; no leader"
     line = f"alarm NOSPACE: {full[0].advice}"
     assert describe(refusing, "")[1] == line
     assert changes(well, refusing) == [headline(refusing), line]

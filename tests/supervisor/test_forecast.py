@@ -45,7 +45,7 @@ def test_what_would_be_refused_is_said_before() -> None:
 def test_what_would_wait_says_for_what() -> None:
     model = Model.of(3)
     model.change(model.named("member3"), serves=False)
-    assert foresee(model.facts(), Resize(3)).steps == ("Then it waits: waiting for member3.",)
+    assert foresee(model.facts(), Resize(3)).steps == ("Then the change waits: waiting for member3.",)
 
 
 @settings(max_examples=100, deadline=None)

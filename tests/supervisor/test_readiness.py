@@ -98,7 +98,7 @@ def test_a_start_that_stands_still_is_given_up_and_what_stands_still_is_named() 
     assert not waiting.is_over(stuck, 10.0 + STILL_SECONDS)
     with pytest.raises(NotReadyError, match="member1 loads keys, 40 %") as raised:
         waiting.is_over(stuck, 11.0 + STILL_SECONDS)
-    assert "1 of 2 members serve" in str(raised.value)
+    assert "1 of 2 members are serving" in str(raised.value)
     assert "data is unchanged" in str(raised.value)
 
 
@@ -151,14 +151,14 @@ def test_what_stops_a_member_is_told_while_it_is_tried_again() -> None:
 
 def test_damaged_disks_without_a_majority_are_for_a_recovery() -> None:
     damaged = msgspec.structs.replace(member(1, "refused", problem="it is damaged"), quarantined=True)
-    with pytest.raises(NotReadyError, match=r"damaged\. `etcray recover --name c --data-dir \S+` says what"):
+    with pytest.raises(NotReadyError, match=r"damaged\. `etcray recover --name c --data-dir \S+` shows what"):
         Waiting("c", now=0.0).is_over(cluster(damaged), 1.0)
 
 
 def test_what_is_missing_is_told_for_each_part() -> None:
     unborn = msgspec.structs.replace(member(2), process_id=0)
     assert describe_missing(cluster(member(1, opening=at(1, doing="reads its log")), unborn)) == (
-        "member1 reads its log; Ray starts member2; 0 of 2 members serve, and there is no leader"
+        "member1 reads its log; Ray is starting member2; 0 of 2 members are serving, and there is no leader"
     )
 
 
@@ -174,7 +174,7 @@ def test_lines_of_a_start_say_what_is_missing_and_then_what_changes(monkeypatch:
     told = [line.partition(" ")[2] for line in out.getvalue().splitlines()]
     assert told[:2] == [
         "starting",
-        "waiting: Ray starts member1, member2; 0 of 2 members serve, and there is no leader",
+        "waiting: Ray is starting member1, member2; 0 of 2 members are serving, and there is no leader",
     ]
     assert told[2].startswith("cluster c ")
     lines.show(cluster(member(1, "serving"), member(2, "waiting"), leader=1, serving=True))

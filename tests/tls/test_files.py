@@ -40,11 +40,11 @@ def test_one_sentence_says_which_file_it_is(
         (ClientTls(cert_file=server.cert, key_file=str(locked)), "locked.key are not .* without a password"),
         (
             ClientTls(cert_file=server.cert, key_file=server.key, trusted_ca_file=str(text)),
-            "no certificate in PEM in .*text.pem",
+            "text.pem contains no .*PEM certificate",
         ),
         (
             ClientTls(cert_file=server.cert, key_file=server.key, trusted_ca_file=ca, crl_file=ca),
-            "no revocation list in .*ca.pem",
+            "ca.pem contains no valid revocation list",
         ),
     ):
         with pytest.raises(TlsFileError, match=message):

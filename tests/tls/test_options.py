@@ -137,7 +137,7 @@ def test_a_person_hears_what_a_joined_ray_leaves_open(monkeypatch: pytest.Monkey
     monkeypatch.setattr(ray_settings, "ask_for_token", lambda: True)
     monkeypatch.setenv("RAY_USE_TLS", "0")
     elsewhere = RaySession(address="10.0.0.1:6379", worker="")
-    assert ["encrypts nothing" in line for line in ray_protection.notes(elsewhere)] == [True]
+    assert ["does not use TLS" in line for line in ray_protection.notes(elsewhere)] == [True]
     for reached_by_nobody in (
         RaySession(address="127.0.0.1:6379", worker=""),
         RaySession(address="10.0.0.1:6379", worker="", is_own=True),

@@ -274,7 +274,7 @@ def test_sockets_are_in_a_directory_of_the_users_own(tmp_path: Path, monkeypatch
     assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
     path.parent.rename(tmp_path / "moved")
     path.parent.symlink_to(tmp_path / "moved")
-    with pytest.raises(DataDirectoryError, match="not a directory of this user's"):
+    with pytest.raises(DataDirectoryError, match="not a directory that this user owns"):
         socket_path(MemberId(1), "/data/m1")
 
 
@@ -326,7 +326,7 @@ def test_members_on_other_hosts_are_reached_by_tcp(tmp_path: Path) -> None:
         connection = dial(elsewhere, credentials_of(cluster.spec), member, "member", 30.0)
         assert connection.family == socket.AF_INET
         connection.close()
-        with pytest.raises(MemberUnreachableError, match="no address for other hosts"):
+        with pytest.raises(MemberUnreachableError, match="has no TCP address"):
             dial(msgspec.structs.replace(elsewhere, port=0), credentials_of(cluster.spec), member, "member")
 
 

@@ -55,7 +55,7 @@ def check(directory: str, at: Answering) -> None:
     lines = [
         f"backup {backup.number} of cluster {backup.cluster}: revisions {backup.first_revision} to "
         f"{backup.revision}, until {show_time(backup.time_ms)}, {show_size(backup.bytes)}: "
-        f"{why or 'whole'}"
+        f"{why or 'intact'}"
         for backup, why in found
     ]
     at.answer({"backups": told, "damage": damage}, lines)

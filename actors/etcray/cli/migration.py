@@ -54,7 +54,7 @@ class Display:
         verified, last = status.verified, self._last
         if verified is None:
             if last is None or last.revision != status.revision or last.verified is not None:
-                say(f"in step at revision {status.revision} of the source, not verified yet")
+                say(f"caught up to revision {status.revision} of the source, not verified yet")
             return
         if last is None or last.verified != verified:
             say(_describe(verified, status.target_revision))

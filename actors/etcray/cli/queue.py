@@ -64,7 +64,7 @@ def list_queues(*, at: At) -> None:
 @queue_app.command()
 def stats(
     name: QueueName,
-    limit: Annotated[int, typer.Option("--limit", min=1, help="Show at most so many dead letters.")] = 20,
+    limit: Annotated[int, typer.Option("--limit", min=1, help="Show at most this many dead letters.")] = 20,
     *,
     at: At,
 ) -> None:

@@ -163,13 +163,14 @@ class LiveScreen:
 
 
 def headline(status: ClusterStatus) -> str:
-    leader = next((member.name for member in status.members if member.id == status.leader), "nobody")
+    leader = next((member.name for member in status.members if member.id == status.leader), "")
     refused = sorted({alarm.refuses for alarm in status.alarms if alarm.refuses})
     state = "is not ready"
     if status.serving:
         state = f"refuses {refused[-1]}" if refused else "is ready"
     changing = f"; {status.membership}" if status.membership else ""
-    return f"cluster {status.name} ({status.cluster_id:x}) {state}; {leader} leads{changing}"
+    leading = f"{leader} leads" if leader else "no leader"
+    return f"cluster {status.name} ({status.cluster_id:x}) {state}; {leading}{changing}"
 
 
 def alarm_line(alarm: AlarmReport) -> str:
@@ -233,7 +234,7 @@ def history_cells(history: HistoryReport) -> list[str]:
     """Its name, what it holds, how far behind it is, and the revision."""
     behind = "not replicating" if history.note else "starting to replicate"
     if history.is_following:
-        behind = "follows"
+        behind = "replicating"
     if history.lag_revisions:
         behind = f"{history.lag_revisions} behind"
     return [history.name, show_size(history.size_bytes), behind, str(history.revision)]
@@ -247,7 +248,7 @@ def retention_of(history: HistoryReport) -> str:
         None if history.retention_bytes is None else show_bytes(history.retention_bytes),
     ]
     told = [limit for limit in limits if limit is not None]
-    return f"keeps at most {', '.join(told)}" if told else "keeps everything"
+    return f"keeps at most {', '.join(told)}" if told else "has no retention limit"
 
 
 def backups_of(history: HistoryReport) -> str:
@@ -265,7 +266,7 @@ def state_of(actor: ActorReport) -> str:
     state = actor.phase
     if actor.phase == "serving":
         if actor.silent_seconds > 3:
-            state += f", silent for {actor.silent_seconds:.0f} s"
+            state += f", unresponsive for {actor.silent_seconds:.0f} s"
         if actor.restarts:
             state += f", restarted {actor.restarts} times" if actor.restarts > 1 else ", restarted once"
     if actor.explanation:

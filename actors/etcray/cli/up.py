@@ -170,7 +170,7 @@ def _serve(
     finally:
         if died is None:
             systemd.stopping()
-            screen.step("stopping: members flush their data")
+            screen.step("stopping: members are flushing their data")
         else:
             systemd.status(f"Ray's {died.process} died")
             screen.step(f"warning: Ray's {died.process} died; stopping the cluster to start it again")

@@ -76,7 +76,7 @@ class _Driver:
                     self._watch.cancel()
                 return self._watch
             case NextBatch():
-                assert isinstance(step.watch, AsyncWatch), f"{step.watch!r} is of another client"
+                assert isinstance(step.watch, AsyncWatch), f"{step.watch!r} belongs to another client"
                 left = None if self._deadline is None else max(0.0, self._deadline - time.monotonic())
                 batch = await step.watch.next_batch(left)
                 if batch is None:

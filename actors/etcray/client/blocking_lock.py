@@ -77,7 +77,7 @@ class _Driver:
                     self._watch.cancel()
                 return self._watch
             case NextBatch():
-                assert isinstance(step.watch, Watch), f"{step.watch!r} is of another client"
+                assert isinstance(step.watch, Watch), f"{step.watch!r} belongs to another client"
                 left = None if self._deadline is None else max(0.0, self._deadline - time.monotonic())
                 batch = step.watch.next_batch(left)
                 if batch is None:

@@ -200,7 +200,7 @@ class Http2:
             self.out += frames.frame(frames.PING, 0, 0, bytes(8))
         left = self._pinged_at + PING_ANSWER_SECONDS - now
         if left <= 0.0:
-            raise Fault(frames.NO_ERROR, "the server does not answer any more")
+            raise Fault(frames.NO_ERROR, "the server stopped responding")
         return left
 
     def _open_waiting(self) -> None:
@@ -213,7 +213,7 @@ class Http2:
                 self.out += frames.frame(frames.HEADERS, frames.END_HEADERS, call.number, self._head(call))
                 self._send_unsent(call)
                 if self._next_number >= frames.STREAM_MAX:
-                    self._leave(call.number, "the connection has used up its stream ids")
+                    self._leave(call.number, "the connection has run out of stream IDs")
 
     def _head(self, call: Call) -> bytes:
         block = self._heads.get((call.path, call.metadata))
@@ -271,11 +271,11 @@ class Http2:
         while len(data) - at >= frames.FRAME_HEAD_BYTES:
             high, low, kind, flags, number = _read_head(data, at)
             if not self.is_greeted and kind not in (frames.SETTINGS, frames.GOAWAY):
-                raise Fault(frames.PROTOCOL_ERROR, "what listens there does not speak gRPC")
+                raise Fault(frames.PROTOCOL_ERROR, "the endpoint does not speak gRPC")
             start = at + frames.FRAME_HEAD_BYTES
             after = start + (high << 8 | low)
             if after - start > frames.FRAME_BYTES_MAX:
-                raise Fault(frames.FRAME_SIZE_ERROR, f"a frame of {after - start} bytes")
+                raise Fault(frames.FRAME_SIZE_ERROR, f"frame too large: {after - start} bytes")
             if after > len(data):
                 break
             if not self.is_greeted and kind == frames.GOAWAY:
@@ -316,7 +316,7 @@ class Http2:
         while len(call.incoming) >= _PREFIX_BYTES:
             end = _PREFIX_BYTES + int.from_bytes(call.incoming[1:_PREFIX_BYTES], "big")
             if call.incoming[0]:
-                raise Fault(frames.PROTOCOL_ERROR, "a compressed message, which nobody asked for")
+                raise Fault(frames.PROTOCOL_ERROR, "unexpected compressed message")
             if len(call.incoming) < end:
                 break
             message = bytes(memoryview(call.incoming)[_PREFIX_BYTES:end])
@@ -325,7 +325,7 @@ class Http2:
             call.kept_bytes += len(message)
             call.changed()
         if flags & frames.END_STREAM:
-            self._end(call, CallError(Code.INTERNAL, "the answer has no status", Reach.OPEN))
+            self._end(call, CallError(Code.INTERNAL, "the response has no gRPC status", Reach.OPEN))
         else:
             self._return_credit(call)
 
@@ -340,7 +340,7 @@ class Http2:
         if not flags & frames.END_HEADERS:
             self._block, self._block_flags = block, flags
             if len(block) > HEADER_BLOCK_BYTES_MAX:
-                raise Fault(frames.ENHANCE_YOUR_CALM, "header fields without an end")
+                raise Fault(frames.ENHANCE_YOUR_CALM, "header block too large")
             return
         self._block, self._block_flags = b"", 0
         fields = self._decode(block)
@@ -361,9 +361,7 @@ class Http2:
             try:
                 fields = {str(name): str(value) for name, value in self._decoder.decode(block)}
             except hpack.HPACKError as error:
-                raise Fault(
-                    frames.COMPRESSION_ERROR, f"header fields that cannot be read: {error}"
-                ) from error
+                raise Fault(frames.COMPRESSION_ERROR, f"cannot decode headers: {error}") from error
             if _is_steady(block) and len(self._fields) < FIELDS_KEPT_MAX:
                 self._fields[block] = fields
             else:
@@ -377,7 +375,7 @@ class Http2:
             is_refused = reason == frames.REFUSED_STREAM and not call.is_answered
             reach = Reach.NOBODY if is_refused else call.reach
             code = _RESET_CODES.get(reason, Code.INTERNAL)
-            self._end(call, CallError(code, f"the server has reset the stream, for reason {reason}", reach))
+            self._end(call, CallError(code, f"the server reset the stream with error code {reason}", reach))
 
     def _take_settings(self, payload: bytes) -> None:
         for name, value in frames.read_settings(payload):
@@ -397,7 +395,7 @@ class Http2:
     def _take_goodbye(self, payload: bytes) -> None:
         """Calls behind the last one that the server names are not looked at by it."""
         last = int.from_bytes(payload[:4], "big") & frames.STREAM_MAX
-        self._leave(last, f"the server says goodbye: {payload[8:].decode(errors='replace')}")
+        self._leave(last, f"the server sent GOAWAY: {payload[8:].decode(errors='replace')}")
 
     def _leave(self, last: int, reason: str) -> None:
         """Begin no more calls. Those after stream `last` fail, and are safe to retry."""
@@ -439,7 +437,7 @@ def _failure_in(fields: dict[str, str]) -> CallError | None:
     if status == "0":
         return None
     if not status.isdecimal():
-        return CallError(Code.INTERNAL, "the answer has no status", Reach.OPEN)
+        return CallError(Code.INTERNAL, "the response has no gRPC status", Reach.OPEN)
     return CallError(
         _CODES.get(int(status), Code.UNKNOWN), unquote(fields.get("grpc-message", "")), Reach.SERVER
     )

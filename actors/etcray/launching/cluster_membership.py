@@ -32,7 +32,7 @@ def free_name(status: Callable[[], ClusterStatus], seconds: float) -> str:
     deadline = time.monotonic() + seconds
     while not (name := status().next_name):
         if time.monotonic() > deadline:
-            raise MembershipError("the supervisor does not know its members yet: is there a leader?")
+            raise MembershipError("the supervisor has not loaded the member list yet: is there a leader?")
         time.sleep(0.1)
     return name
 

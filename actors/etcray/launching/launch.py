@@ -225,7 +225,7 @@ def _start(
         check_against_stored(options, stored)
     if find_supervisor(options.name) is not None:
         raise ClusterRunningError(
-            f"a cluster named {options.name!r} is running already in this Ray. Use another --name, "
+            f"a cluster named {options.name!r} is already running in this Ray. Use another --name, "
             f"or `etcray down --name {options.name}` first"
         )
     if stored is None and not options.has_past:
@@ -250,7 +250,8 @@ def _start(
     )
     run_file.write(record)
     history_too = ", and the history" if spec.history is not None else ""
-    gateway_word = "gateway" if len(spec.gateways) == 1 else "gateways"
+    members = f"{len(spec.members)} member{'s' * (len(spec.members) != 1)}"
+    gateways = f"{len(spec.gateways)} gateway{'s' * (len(spec.gateways) != 1)}"
     if spec.tuning.durability is Durability.WRITTEN:
         tell(WRITTEN_WARNING)
     for line in changes(stored, spec) if stored is not None else ():
@@ -263,7 +264,7 @@ def _start(
         *ray_protection.notes(session),
     ):
         tell(line)
-    tell(f"creating {len(spec.members)} members, {len(spec.gateways)} {gateway_word}{history_too}")
+    tell(f"starting {members}, {gateways}{history_too}")
     supervisor = create_supervisor(spec, factories)
     return Launched(spec, directory, lock, session, supervisor, record)
 
@@ -366,7 +367,7 @@ def _new_spec(options: LaunchOptions, directory: Path) -> ClusterSpec:
 
 
 def _check_run_record(name: str, directory: Path, tell: Callable[[str], None]) -> RunRecord | None:
-    """Refuse a name that this user is running already, and clean up after a launcher that was killed.
+    """Refuse a name that this user is already running, and clean up after a launcher that was killed.
     Returns the earlier record, which is put back if this launch fails: its cluster may still run in a joined
     Ray, or the record may be needed to find the data after a crash."""
     record = run_file.read(name)
@@ -375,7 +376,7 @@ def _check_run_record(name: str, directory: Path, tell: Callable[[str], None]) -
     is_in_own_ray = bool(record.ray_directory)
     if record.launcher_lives and (is_in_own_ray or record.process_id != os.getpid()):
         raise ClusterRunningError(
-            f"a cluster named {name!r} is running already, launched by process {record.process_id}, with "
+            f"a cluster named {name!r} is already running, launched by process {record.process_id}, with "
             f"its data in {record.data_directory}. Use another --name, or `etcray down --name {name}` first"
         )
     before = Path(record.data_directory)

@@ -166,7 +166,7 @@ def check_against_stored(options: LaunchOptions, stored: ClusterSpec) -> None:
         kind = "backup" if options.from_backup is not None else "snapshot"
         raise OptionsError(
             f"there is a cluster {stored.name!r} in {Path(options.data_dir).absolute()} already, and a "
-            f"{kind} begins a new one. Leave --from-{kind} out to go on with what is stored; or choose "
+            f"{kind} would create a new one. Leave --from-{kind} out to start the stored cluster; or choose "
             "another --data-dir or --name"
         )
     if options.nodes is not None and options.nodes != stored.nodes:

@@ -267,7 +267,7 @@ def join(address: str, token_path: str = "", *, for_new_cluster: bool = False) -
             if ours is None or ours.sessions:
                 closing = "Cluster.close()" if ours else "ray.shutdown()"
                 raise RayError(
-                    f"this process is connected to the Ray at {current}, and can have no second connection "
+                    f"this process is connected to the Ray at {current}, and cannot also connect "
                     f"to the one at {address}. Call {closing} first, or use another process; `etcray.Client` "
                     "needs no connection to Ray"
                 )

@@ -25,12 +25,13 @@ def exposure(*, asks_for_token: bool, is_encrypted: bool) -> str:
     if not asks_for_token:
         also = "" if is_encrypted else f"; and {unencrypted}"
         return (
-            "this Ray asks for no token: anyone who reaches its ports can run code in it and controls every "
-            f"cluster there{also}. Set RAY_AUTH_MODE=token and RAY_USE_TLS=1 for all of Ray's processes"
+            "this Ray cluster has no token authentication: anyone who reaches its ports can run code in it "
+            f"and control all its clusters{also}. Set RAY_AUTH_MODE=token and RAY_USE_TLS=1 for all of "
+            "Ray's processes"
         )
     if is_encrypted:
         return ""
-    return f"this Ray encrypts nothing: {unencrypted}. Set RAY_USE_TLS=1 for all of Ray's processes"
+    return f"this Ray cluster does not use TLS: {unencrypted}. Set RAY_USE_TLS=1 for all of Ray's processes"
 
 
 def _is_encrypted() -> bool:

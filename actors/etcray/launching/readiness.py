@@ -90,7 +90,7 @@ def hopeless(status: ClusterStatus) -> str:
     way_out = ""
     if any(member.quarantined for member in refused):
         data = shlex.quote(str(Path(refused[0].data_directory).parent.parent))
-        way_out = f". `etcray recover --name {status.name} --data-dir {data}` says what can be saved"
+        way_out = f". `etcray recover --name {status.name} --data-dir {data}` shows what can be recovered"
     return f"{len(refused)} of {len(status.members)} members cannot be opened: {reasons}{way_out}"
 
 
@@ -104,12 +104,12 @@ def describe_missing(status: ClusterStatus) -> str:
     ]
     parts = [_describe(actor) for actor in actors if actor.name not in unborn]
     if unborn:
-        parts.append(f"Ray starts {', '.join(unborn)}")
+        parts.append(f"Ray is starting {', '.join(unborn)}")
     parts += [f"{a.name} {a.unreachable}" for a in (*status.members, *status.gateways) if a.unreachable]
     if not status.leader:
         serving = sum(member.phase == Phase.SERVING for member in status.members)
-        parts.append(f"{serving} of {len(status.members)} members serve, and there is no leader")
-    return "; ".join(parts) or "no reason is known"
+        parts.append(f"{serving} of {len(status.members)} members are serving, and there is no leader")
+    return "; ".join(parts) or "reason unknown"
 
 
 def _describe(actor: ActorReport) -> str:

@@ -69,7 +69,7 @@ def _check(status: ClusterStatus) -> None:
     away = [member.name for member in status.members if not _is_there(member)]
     if away or not status.serving:
         raise NotReadyError(
-            f"{', '.join(away) or 'the cluster'} does not serve: see `etcray status`, and wait"
+            f"{', '.join(away) or 'the cluster'} is not serving: see `etcray status`, and wait"
         )
 
 

@@ -88,7 +88,7 @@ class Member:
             if self._opened is None:
                 sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
                 self._job = opening = Job()
-                opening.begin("takes its directory")
+                opening.begin("locks its data directory")
                 links = PeerLinks(carrier_of(self.cluster, self.spec), self._receive)
                 opened = OpenMember(
                     self.cluster, self.spec, self._ray_node, self._measure_free, opening, links

@@ -118,7 +118,7 @@ class Migration:
             with suppress(CompactedError):
                 if self._target.get(plan.MARKER, self.revision - 1) is not None:
                     self._writer.compact()  # an earlier run ended between its copy and this step
-            self._tell(f"the target equals the source at revision {self.revision}, and goes on from there")
+            self._tell(f"the target equals the source at revision {self.revision}, continuing from there")
         else:
             self._copy(overwrite=overwrite)
 
@@ -193,7 +193,7 @@ class Migration:
                 return
             problem = (
                 f"the target may have keys of its own, such as {quoted(suspect.key)}: the source has "
-                "compacted the revision that would tell"
+                "compacted the revision needed to check"
             )
         raise CommandFailedError(
             f"{problem}. Use a new cluster. If the keys are from a snapshot of the source or an earlier "

@@ -147,7 +147,7 @@ def _advice(kind: int, member: MemberId, name: str, status: MemberStatus | None)
             f"{name} holds different data than the majority: `etcray member remove {name}` clears the alarm, "
             "and `etcray resize` adds a new member"
         )
-    return f"{shown} has an alarm that refuses nothing: `etcdctl alarm disarm` clears it"
+    return f"{shown} has an alarm that blocks no requests: `etcdctl alarm disarm` clears it"
 
 
 def _advice_on_space(name: str, status: MemberStatus | None) -> str:

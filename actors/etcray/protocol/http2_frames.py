@@ -71,20 +71,20 @@ def settings(values: dict[int, int]) -> bytes:
 def read_settings(payload: bytes) -> list[tuple[int, int]]:
     """Name and value of each, in order. Raises `Fault` for a value that cannot be."""
     if len(payload) % 6:
-        raise Fault(FRAME_SIZE_ERROR, "settings of an odd size")
+        raise Fault(FRAME_SIZE_ERROR, "SETTINGS length is not a multiple of 6")
     found = [(int(name), int(value)) for name, value in struct.iter_unpack(">HI", payload)]
     for name, value in found:
         if name == INITIAL_WINDOW_SIZE and value > WINDOW_BYTES_MAX:
-            raise Fault(FLOW_CONTROL_ERROR, f"a window of {value} bytes")
+            raise Fault(FLOW_CONTROL_ERROR, f"initial window size too large: {value}")
         if (name == ENABLE_PUSH and value > 1) or (
             name == MAX_FRAME_SIZE and not FRAME_BYTES_MAX <= value < 2**24
         ):
-            raise Fault(PROTOCOL_ERROR, f"setting {name} cannot be {value}")
+            raise Fault(PROTOCOL_ERROR, f"invalid value {value} for setting {name}")
     return found
 
 
 def number(payload: bytes) -> int:
     """The only content of some frames, without its highest bit, which means nothing."""
     if len(payload) != 4:
-        raise Fault(FRAME_SIZE_ERROR, f"4 bytes are expected, and not {len(payload)}")
+        raise Fault(FRAME_SIZE_ERROR, f"frame length must be 4, not {len(payload)}")
     return int.from_bytes(payload, "big") & 0x7FFF_FFFF

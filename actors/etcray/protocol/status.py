@@ -36,7 +36,7 @@ class ActorReport(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def doing(self) -> str:
         """What is under way before it serves; empty if that is not known."""
-        return "Ray starts its process" if self.phase == "opening" and not self.process_id else ""
+        return "Ray is starting its process" if self.phase == "opening" and not self.process_id else ""
 
     @property
     def explanation(self) -> str:

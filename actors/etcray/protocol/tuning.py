@@ -101,7 +101,7 @@ def tuned(stored: Tuning, durability: str | None, numbers: Mapping[str, int]) ->
     chosen = {name: value for name, value in numbers.items() if name not in GONE}
     for name in chosen:
         if name not in KNOBS:
-            raise OptionsError(f"--tune {name}: there is no such number. There are {', '.join(KNOBS)}")
+            raise OptionsError(f"--tune {name}: unknown tuning parameter. Choose from {', '.join(KNOBS)}")
     if durability not in (None, *Durability):
         raise OptionsError(f"--durability must be {' or '.join(Durability)}, not {durability!r}")
     try:

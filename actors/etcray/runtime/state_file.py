@@ -63,7 +63,7 @@ def load(directory: Path, name: str) -> ClusterSpec | None:
         )
     if spec.cluster_id != derive_cluster_id(spec.name, spec.token, spec.epoch):
         raise DataDirectoryError(
-            f"{path} was changed: its cluster id does not follow from its token. Restore it from a copy"
+            f"{path} was changed: its cluster ID does not match its token. Restore it from a copy"
         )
     return _at_home(spec, directory)
 
@@ -171,9 +171,9 @@ class LaunchLock:
             advice = f"`etcray status --name {name}` shows it, `etcray down --name {name}` stops it"
             if holder == str(os.getpid()):  # a notebook's cell that is run again
                 who = f"this program, process {holder}"
-                advice = f"Cluster.connect({name!r}) is that one, and its stop() ends it"
+                advice = f"Cluster.connect({name!r}) connects to it, and stop() stops it"
             raise ClusterRunningError(
-                f"the cluster in {directory} is running already, launched by {who}. {advice}"
+                f"the cluster in {directory} is already running, launched by {who}. {advice}"
             ) from error
         os.ftruncate(self._file, 0)
         os.pwrite(self._file, f"{os.getpid()}\n".encode(), 0)
@@ -220,7 +220,7 @@ def refuse_etcds(directory: Path) -> None:
     """Whoever starts etcray with an etcd's options expects its keys, not an empty cluster beside them."""
     if (directory / ETCDS).exists():
         raise DataDirectoryError(
-            f"{directory} has the data of an etcd: choose another --data-dir, and begin with them by "
+            f"{directory} has the data of an etcd: choose another --data-dir, and import the data with "
             f"--from-snapshot {directory / ETCDS}"
         )
 

@@ -93,7 +93,7 @@ class Supervisor:
         """The encoded `Forecast` of a goal. Nothing is done."""
         facts = self._membership.facts
         if facts is None:
-            return encode_forecast(Forecast(refusal="the supervisor does not know its members yet"))
+            return encode_forecast(Forecast(refusal="the supervisor has not loaded the member list yet"))
         return encode_forecast(foresee(facts, decode_goal(goal)))
 
     def spec(self) -> bytes:

@@ -28,7 +28,7 @@ def foresee(facts: Facts, goal: Goal) -> Forecast:
         if decided.is_done:
             return Forecast(tuple(steps))
         if decided.change is None and not decided.actors:
-            return Forecast((*steps, f"Then it waits: {decided.doing}."))
+            return Forecast((*steps, f"Then the change waits: {decided.doing}."))
         for action in decided.actors:
             act = _started if isinstance(action, StartActor) else _stopped
             facts = act(facts, action)

@@ -91,7 +91,7 @@ def spread(
 ) -> list[NodePin]:
     """Where so many more members live: each in the zone, and there on the node, that has the fewest by then,
     in the given order. Several Ray nodes with one pin (on one machine) count as so many."""
-    assert nodes, "no node to live on"
+    assert nodes, "no Ray node is available"
     load = Counter(pin for pin in taken if pin is not None)
     in_zone = Counter(zones[pin] for pin in taken if pin is not None and pin in zones)
     room = Counter(nodes)

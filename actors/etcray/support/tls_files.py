@@ -140,6 +140,6 @@ def load_authorities(context: ssl.SSLContext, path: str, content: bytes | None =
         with source(path, "CA certificate", content) as readable:
             context.load_verify_locations(readable)
     except ssl.SSLError as error:
-        raise TlsFileError(f"there is no certificate in PEM in {path}, or a damaged one") from error
+        raise TlsFileError(f"{path} contains no valid PEM certificate") from error
     if context.cert_store_stats()["x509"] == before:
-        raise TlsFileError(f"there is no certificate in PEM in {path}")
+        raise TlsFileError(f"{path} contains no PEM certificate")

@@ -53,7 +53,7 @@ class Changes:
         """Write all of it, unless the store has it already; returns the revision at the end."""
         there = client.get(LOADED_KEY)
         if there is not None:
-            assert there.text == str(self.count), f"{there.text} changes are there, not {self.count}"
+            assert there.text == str(self.count), f"{there.text} changes were written, not {self.count}"
             return there.mod_revision - 1
         revision = 0
         for transaction in self.transactions():

@@ -224,7 +224,7 @@ def lose(client: Client, history: dict[str, Any], held: int, *, files_too: bool)
             break
         except EtcrayError as error:
             if time.perf_counter() - begun > TIMEOUT_SECONDS:
-                raise SystemFailedError(f"the history did not come back: {error}") from error
+                raise SystemFailedError(f"the history did not restart: {error}") from error
             time.sleep(RETRY_SECONDS)
     away = time.perf_counter() - begun
     if found != held:

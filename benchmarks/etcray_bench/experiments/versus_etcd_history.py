@@ -118,7 +118,7 @@ class VersusEtcdHistory(Experiment):
         self._answers: dict[tuple[Any, Any], Any] = {}
 
     def spec(self, point: PointValues) -> SystemSpec:
-        purpose = f"questions about {Changes(int(point['changes'])).purpose}"
+        purpose = f"queries about {Changes(int(point['changes'])).purpose}"
         return SystemSpec(system=str(point["system"]), purpose=purpose)
 
     def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:

@@ -73,8 +73,8 @@ async def connect(endpoint: str) -> Connection:
         ) from error
     except OSError as error:
         if not is_made:
-            raise ConnectError(f"nothing listens at {endpoint}: {error}") from error
-        raise ConnectError(f"what listens at {endpoint} is not a gRPC server: {error}") from error
+            raise ConnectError(f"nothing is listening at {endpoint}: {error}") from error
+        raise ConnectError(f"{endpoint} is not a gRPC server: {error}") from error
     finally:
         # A timeout has cancelled `ready`. What is not closed here, uvloop waits for when its loop is closed.
         if connection.ready.cancelled() or not connection.ready.done():

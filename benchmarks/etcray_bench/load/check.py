@@ -63,7 +63,7 @@ def check_keys(client: Client, space: KeySpace, values: Values, ledger: Ledger) 
     for key, stamp in enumerate(ledger.stamps):
         if stamp != NOTHING and not found[key] and NOTHING not in ledger.unknown.get(key, ()):
             raise CheckFailedError(
-                f"{space.key(key)!r} was written at revision {ledger.revisions[key]}, and is not there"
+                f"{space.key(key)!r} was written at revision {ledger.revisions[key]}, but is missing"
             )
     unknown = sum(len(stamps) for stamps in ledger.unknown.values())
     return Checked(keys=sum(found), puts=puts, unknown_outcomes=unknown)
@@ -80,7 +80,7 @@ def check_pair(ledger: Ledger, key: int, pair: KeyValue, stamp: int) -> None:
     least, most = ledger.puts[key], ledger.puts[key] + len(unknown)
     if key not in ledger.deleted and not least <= pair.version <= most:
         raise CheckFailedError(
-            f"{pair.key!r} was written {least} times (and {len(unknown)} times perhaps), the store counts"
+            f"{pair.key!r} was written {least} times (and {len(unknown)} possibly), but its version is"
             f" {pair.version}"
         )
 
@@ -90,8 +90,8 @@ def check_leases(client: Client, ledger: Ledger) -> int:
     there = set(client.leases())
     certain = ledger.leases - ledger.revoked - ledger.uncertain_leases
     if missing := certain - there:
-        raise CheckFailedError(f"{len(missing)} of {len(certain)} leases were granted, and are not there")
+        raise CheckFailedError(f"{len(missing)} of {len(certain)} leases were granted, but are missing")
     revoked = ledger.revoked - ledger.uncertain_leases
     if left := revoked & there:
-        raise CheckFailedError(f"{len(left)} of {len(revoked)} leases were revoked, and are still there")
+        raise CheckFailedError(f"{len(left)} of {len(revoked)} leases were revoked, but still exist")
     return len(certain) + len(revoked)

@@ -356,7 +356,7 @@ class Connection(asyncio.Protocol):
                 if call is not None:
                     call.parts.append(payload)
                     if flags & frames.END_STREAM:
-                        self._over(stream, now, "the answer has no status")
+                        self._over(stream, now, "the response has no gRPC status")
                     elif self._kept:
                         self._on_kept_data(stream, call, now)
                 elif stream in self._streams:
@@ -374,7 +374,7 @@ class Connection(asyncio.Protocol):
             self._out.write(_window_update(0, self._received_bytes))
             self._received_bytes = 0
         if self._stream > STREAM_NUMBER_MAX:
-            self._lose(ConnectionError("the connection has used up its stream ids"))
+            self._lose(ConnectionError("the connection has run out of stream IDs"))
         self._flush()
 
     def _on_kept_data(self, stream: int, call: Call, now: float) -> None:
@@ -409,7 +409,7 @@ class Connection(asyncio.Protocol):
 
     def _on_new_headers(self, flags: int, block: bytes) -> str | None:
         """A block that could change the table, or ends a failed call: returns its error."""
-        assert flags & frames.END_HEADERS, "headers that span several frames are not understood"
+        assert flags & frames.END_HEADERS, "headers that span several frames are not supported"
         decoded = dict(self._decoder.decode(block, raw=True))
         if not _is_steady(block):
             self._steady_headers.clear()

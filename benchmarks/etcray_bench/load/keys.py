@@ -75,7 +75,9 @@ class Values:
             writer, sequence = _number(value, 7, 12, 16), _number(value, 12, STAMP_BYTES, 16)
             if writer >= 0 and sequence >= 0:
                 return writer << 32 | sequence
-        raise CheckFailedError(f"key {key} holds {len(value)} bytes that nobody wrote to it: {value[:24]!r}")
+        raise CheckFailedError(
+            f"key {key} holds {len(value)} bytes that were never written to it: {value[:24]!r}"
+        )
 
 
 def _number(text: bytes, start: i64, end: i64, base: i64) -> i64:

@@ -96,7 +96,7 @@ class Ledger:
         known = self.revisions[key]
         if revision < floor:
             raise CheckFailedError(
-                f"key {key} was changed at revision {floor}, and a later read found the one of {revision}"
+                f"key {key} was changed at revision {floor}, but a later read returned revision {revision}"
             )
         if revision > known:
             self.revisions[key] = revision

@@ -117,7 +117,9 @@ class Operations:
         self.ledger.conflicts += 1
         found = _txn_response(answer).responses[0].response_range.kvs
         if found and found[0].mod_revision == expected:
-            raise CheckFailedError(f"a compare with revision {expected} of key {key} failed, and it has that")
+            raise CheckFailedError(
+                f"a compare with revision {expected} of key {key} failed, although that is its revision"
+            )
         if found:
             self.accept(found[0], key, expected)
         return 0
@@ -149,7 +151,7 @@ class Operations:
             self.ledger.uncertain_leases.add(lease)
             raise
         if lease != _lease_grant_response(answer).ID:
-            raise CheckFailedError(f"lease {lease:x} was asked for, and another one granted")
+            raise CheckFailedError(f"lease {lease:x} was requested, but another ID was granted")
         self.ledger.leases.add(lease)
         return lease
 
@@ -213,7 +215,7 @@ class Operations:
             if not response.more:
                 return
             if not found:
-                raise CheckFailedError("a page has no keys, and there are more")
+                raise CheckFailedError("a page is empty, but has `more` set")
             at = found[-1].key + b"\0"
 
 

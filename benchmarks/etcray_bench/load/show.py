@@ -32,8 +32,7 @@ FAILURES_SHOWN: Final = 5
 STATUS_SECONDS_MAX: Final = 5.0
 
 NOT_COMPILED: Final = (
-    "the load generator is not compiled, and may be what limits the rate: "
-    "ETCRAY_COMPILE_BENCH=1 pip install ."
+    "the load generator is not compiled, and may be the bottleneck: ETCRAY_COMPILE_BENCH=1 pip install ."
 )
 
 Format = Literal["table", "json", "csv"]
@@ -240,14 +239,14 @@ def _notes(result: LoadResult) -> list[str]:
     if checked.unknown_outcomes:
         lines[0] += f"; {checked.unknown_outcomes:,} unanswered writes, either outcome accepted"
     if result.conflicts:
-        lines.append(f"guarded writes that lost a race: {result.conflicts:,}")
+        lines.append(f"conflicts of guarded writes: {result.conflicts:,}")
     if result.unstarted:
         lines.append(
             f"operations not started for lack of a free client: {result.unstarted:,}; more --clients may help"
         )
     if result.connections_lost:
         pause = result.longest_pause_ms
-        lines.append(f"connections lost: {result.connections_lost}; nothing was answered for {pause:,.0f} ms")
+        lines.append(f"connections lost: {result.connections_lost}; no responses for {pause:,.0f} ms")
     for text, count in list(result.failures.items())[:FAILURES_SHOWN]:
         lines.append(f"failed, {count:,} times: {text}")
     lines.append(

@@ -121,7 +121,9 @@ def accept_read(
     at = behind_header(message)
     if at == len(message) or message[at] != 0x12:
         if floor and key not in ledger.deleted:
-            raise CheckFailedError(f"key {key} was written at revision {floor}, and a later read finds none")
+            raise CheckFailedError(
+                f"key {key} was written at revision {floor}, but a later read did not find it"
+            )
         return
     at = behind_varint(message, at + 1) + 1
     start = behind_varint(message, at)

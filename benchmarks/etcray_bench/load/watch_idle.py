@@ -141,5 +141,5 @@ async def _check(endpoints: Sequence[str], streams: Sequence[IdleStream], keys: 
     await asyncio.sleep(LATE_SECONDS)
     told = sorted(pair for stream in streams for pair in stream.told)
     if told != sorted((key, key) for key in sample):
-        raise CheckFailedError(f"{len(sample)} keys were written, watchers were told of {len(told)}")
+        raise CheckFailedError(f"{len(sample)} keys were written, but watchers received {len(told)}")
     return len(sample)

@@ -58,7 +58,7 @@ def has_events(tail: bytes) -> bool:
     if tail != _CREATED:
         answer = rpc_pb2.WatchResponse.FromString(tail)
         if not answer.created or answer.canceled:
-            raise CheckFailedError(f"a watcher was told: {tail!r}")
+            raise CheckFailedError(f"unexpected watch response: {tail!r}")
     return False
 
 
@@ -82,7 +82,7 @@ class WatchStream:
     def __init__(self, watchers: Watchers, count: int) -> None:
         self._watchers = watchers
         self.seen = [0] * count
-        """By watcher: how many changes it has got."""
+        """By watcher: how many changes it has received."""
 
     def received(self, message: bytes, now: float) -> None:
         watch_id, tail = split(message)
@@ -94,7 +94,7 @@ class WatchStream:
             batch = self._watchers.decode(tail, self.seen[watch_id])
         if batch.at != self.seen[watch_id]:
             raise CheckFailedError(
-                f"watcher {watch_id} has got {self.seen[watch_id]} changes, and now number {batch.at + 1}"
+                f"watcher {watch_id} expected change {self.seen[watch_id] + 1}, but got {batch.at + 1}"
             )
         self.seen[watch_id] += batch.count
         if batch.writers:
@@ -169,7 +169,7 @@ class Watchers:
         for place, event in enumerate(events, start):
             change = self._change(event)
             if change[0] <= last:
-                raise CheckFailedError(f"an event of revision {change[0]} came behind one of {last}")
+                raise CheckFailedError(f"an event of revision {change[0]} arrived after one of {last}")
             last = change[0]
             if place == len(self.changes):
                 self.changes.append(change)
@@ -221,7 +221,7 @@ class Watchers:
         error = lost.exception()
         if error is not None:
             known = isinstance(error, LoadError)
-            self._driver.break_off(error if known else LoadError(f"a watcher was cut off: {error}"))
+            self._driver.break_off(error if known else LoadError(f"a watch ended: {error}"))
 
     async def finish(self) -> None:
         """Wait until all have what this process was acknowledged; raises CheckFailedError if it does not
@@ -234,9 +234,7 @@ class Watchers:
             if self._driver.broken.done():
                 self._driver.broken.result()
             if perf_counter() > deadline:
-                raise CheckFailedError(
-                    f"a watcher has got up to revision {position}, the last change is {last}"
-                )
+                raise CheckFailedError(f"a watcher stopped at revision {position}, the last change is {last}")
             await asyncio.sleep(0.02)
 
     def _position(self) -> int:
@@ -288,4 +286,4 @@ def check_changes(ledger: Ledger, seen: list[Change]) -> None:
         raise CheckFailedError(f"watchers missed {len(missed)} changes, one of revision {min(missed)[0]}")
     for revision, key, stamp in events - acknowledged:
         if stamp not in ledger.unknown.get(key, ()):
-            raise CheckFailedError(f"an event of revision {revision} for key {key} is of no known write")
+            raise CheckFailedError(f"an event of revision {revision} for key {key} matches no known write")

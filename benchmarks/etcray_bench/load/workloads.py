@@ -216,7 +216,9 @@ class KeepAlive(Operation):
         if not message.endswith(ending):
             response = rpc_pb2.LeaseKeepAliveResponse.FromString(message)
             if lease != response.ID or response.TTL <= 0:
-                raise CheckFailedError(f"lease {lease:x} was renewed, and the answer was {response.TTL} s")
+                raise CheckFailedError(
+                    f"lease {lease:x} was renewed, but the response has a TTL of {response.TTL} s"
+                )
         return True
 
     def failed(self, client: Client, error: str) -> None:

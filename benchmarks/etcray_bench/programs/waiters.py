@@ -69,7 +69,7 @@ async def run(endpoints: Sequence[str], waiters: int, permits: int, ttl: int) ->
         async with semaphore:
             served.set()
             inside.add(number)
-            require(len(inside) <= permits, f"{len(inside)} tasks are inside")
+            require(len(inside) <= permits, f"{len(inside)} tasks hold a permit")
             await asyncio.sleep(HOLD_SECONDS)
             inside.remove(number)
 

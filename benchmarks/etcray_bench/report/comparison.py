@@ -126,7 +126,7 @@ def summary(comparison: Comparison) -> str:
     counted = {verdict: verdicts.count(verdict) for verdict in (BETTER, WORSE, SAME, UNKNOWN)}
     parts = [
         f"{counted[BETTER]} better, {counted[WORSE]} worse, {counted[SAME]} the same within noise",
-        *([f"{counted[UNKNOWN]} with too few samples to say"] if counted[UNKNOWN] else []),
+        *([f"{counted[UNKNOWN]} with too few samples to compare"] if counted[UNKNOWN] else []),
     ]
     lines = [f"{len(comparison.rows)} figures: {', '.join(parts)}."]
     for which, points in (("first", comparison.only_before), ("second", comparison.only_after)):

@@ -45,11 +45,11 @@ def scaling(panel: Panel, plot: Plot) -> str:
     if plot.ideal == "linear" and float(first.x) > 0:
         ideal = float(last.x) / float(first.x)
         return f"{number(ratio)} times the {plot.y_label} {span}; ideal is {number(ideal)}{of_line(line)}"
-    change = f"{plot.y_label}: from {number(first.middle)} to {number(last.middle)} {span}"
+    change = f"{plot.y_label} changes from {number(first.middle)} to {number(last.middle)} {span}"
     if plot.ideal == "flat":
-        return f"{change}, which is {ratio:.0%}{of_line(line)}"
+        return f"{change}, which is {ratio:.0%} of the first{of_line(line)}"
     best = best_of(line.marks, plot)
-    return f"{change}; best at {shown(best.x)}{of_line(line)}"
+    return f"{change}; the best {name} is {shown(best.x)}{of_line(line)}"
 
 
 def tradeoff(panel: Panel, plot: Plot) -> str:

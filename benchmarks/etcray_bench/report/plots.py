@@ -121,7 +121,7 @@ def tradeoff(panel: Panel, plot: Plot) -> Drawn | None:
     drawing.plain_numbers(axes.xaxis)
     axes.set_xlabel("requests per second")
     axes.set_ylabel("latency, ms")
-    what = f"latency by throughput; beside the points: {plot.x_label}"
+    what = f"latency by throughput; point labels: {plot.x_label}"
     return _finish(panel, axes, findings.tradeoff(panel, plot), what)
 
 

@@ -84,7 +84,7 @@ class EtcraySystem(System):
     def kill_leader(self) -> float:
         leaders = [m for m in self.status()["members"] if m["role"] == "leader" and m["process_id"]]
         if not leaders:
-            raise SystemFailedError("there is no leader to be killed")
+            raise SystemFailedError("there is no leader to kill")
         victim = max(leaders, key=lambda member: member["term"])
         self._killed = victim["process_id"]
         at = time.perf_counter()

@@ -159,10 +159,10 @@ def read_change(key: bytes, value: bytes) -> Change:
     """Raises ForeignFileError."""
     tombstone = key[_REVISION.size :]
     if len(key) < _REVISION.size or tombstone not in (b"", _TOMBSTONE):
-        raise ForeignFileError(f"it is damaged: {key[:20].hex()} is no revision")
+        raise ForeignFileError(f"it is damaged: {key[:20].hex()} is not a valid revision key")
     main, separator, sub = _REVISION.unpack_from(key)
     if separator != _SEPARATOR or main > _INT64_MAX or sub > _INT64_MAX:
-        raise ForeignFileError(f"it is damaged: {key.hex()} is no revision")
+        raise ForeignFileError(f"it is damaged: {key.hex()} is not a valid revision key")
     try:
         return Change(main, sub, KeyValue.FromString(value), bool(tombstone))
     except DecodeError as error:
@@ -196,7 +196,7 @@ def read_auth(auth: Mapping[bytes, bytes]) -> tuple[bool, int]:
     """As `auth_pairs` takes it. Raises ForeignFileError."""
     revision = auth.get(_AUTH_REVISION, bytes(_NUMBER.size))
     if len(revision) != _NUMBER.size:
-        raise ForeignFileError("it is damaged: the revision of its users cannot be read")
+        raise ForeignFileError("it is damaged: its auth revision cannot be read")
     return auth.get(_AUTH_ENABLED) == b"\x01", _NUMBER.unpack(revision)[0]
 
 
@@ -210,6 +210,6 @@ def read_named(kind: type[NamedT], pairs: Iterable[tuple[bytes, bytes]]) -> list
         except (DecodeError, UnicodeDecodeError) as error:
             raise ForeignFileError("it is damaged: a user or a role cannot be read") from error
         if message.name != name or text in ("", OWN):
-            raise ForeignFileError(f"it is damaged: {name!r} is no name of a user or a role")
+            raise ForeignFileError(f"it is damaged: {name!r} is not a valid user or role name")
         found.append(message)
     return found

@@ -103,23 +103,23 @@ def meta_page(meta: Meta) -> bytes:
 
 
 def read_meta(page: bytes) -> Meta:
-    """Raises ForeignFileError for what is no meta page, or a damaged one."""
+    """Raises ForeignFileError for anything but an intact meta page."""
     if len(page) < META_BYTES:
-        raise ForeignFileError("it ends within its first page")
+        raise ForeignFileError("it is truncated within its first page")
     magic, version, page_bytes, _, root, _, freelist, pages, transaction = _META.unpack_from(
         page, HEADER_BYTES
     )
     if magic != MAGIC:
-        raise ForeignFileError("it does not begin as a bbolt database does")
+        raise ForeignFileError("it is not a bbolt database")
     if version != VERSION:
-        raise ForeignFileError(f"it has version {version} of bbolt's format, and only {VERSION} is known")
+        raise ForeignFileError(f"it has bbolt format version {version}; only {VERSION} is supported")
     if (
         checksum(page[HEADER_BYTES : HEADER_BYTES + _META.size])
         != _CHECKSUM.unpack_from(page, HEADER_BYTES + _META.size)[0]
     ):
-        raise ForeignFileError("the checksum of its first pages is wrong")
+        raise ForeignFileError("the checksum of its meta pages does not match")
     if not PAGE_BYTES_MIN <= page_bytes <= PAGE_BYTES_MAX or page_bytes & (page_bytes - 1):
-        raise ForeignFileError(f"its pages would have {page_bytes} bytes")
+        raise ForeignFileError(f"its page size is invalid: {page_bytes} bytes")
     return Meta(page_bytes, root, freelist, pages, transaction)
 
 
@@ -161,14 +161,14 @@ def elements_of(page: Page) -> Iterator[Element]:
     """The keys of a leaf, in order. Raises ForeignFileError if one is outside of it."""
     number, _, count, data = page
     if HEADER_BYTES + ELEMENT_BYTES * count > len(data):
-        raise damaged(number, f"cannot have {count} keys")
+        raise damaged(number, f"has an invalid key count: {count}")
     end = HEADER_BYTES + ELEMENT_BYTES * count
     position = HEADER_BYTES
     for flags, offset, key_bytes, value_bytes in _LEAF_ELEMENT.iter_unpack(data[HEADER_BYTES:end]):
         begin = position + offset
         middle = begin + key_bytes
         if begin < end or middle + value_bytes > len(data):
-            raise damaged(number, "has a key that is not on it")
+            raise damaged(number, "has a key outside its bounds")
         yield Element(flags, data[begin:middle], data[middle : middle + value_bytes])
         position += ELEMENT_BYTES
 
@@ -178,17 +178,17 @@ def children_of(page: Page) -> list[tuple[bytes, int]]:
     number, _, count, data = page
     end = HEADER_BYTES + ELEMENT_BYTES * count
     if end > len(data) or not count:
-        raise damaged(number, f"cannot have {count} children")
+        raise damaged(number, f"has an invalid child count: {count}")
     children = []
     heads = _BRANCH_ELEMENT.iter_unpack(data[HEADER_BYTES:end])
     for place, (offset, key_bytes, child) in enumerate(heads):
         begin = HEADER_BYTES + ELEMENT_BYTES * place + offset
         if begin < end or begin + key_bytes > len(data):
-            raise damaged(number, "has a key that is not on it")
+            raise damaged(number, "has a key outside its bounds")
         children.append((data[begin : begin + key_bytes], child))
     return children
 
 
 def damaged(page: int, what: str) -> ForeignFileError:
-    """The error to raise for a page that is not as it should be."""
+    """The error to raise for an invalid page."""
     return ForeignFileError(f"it is damaged: page {page} {what}")

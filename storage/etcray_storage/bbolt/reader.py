@@ -62,7 +62,7 @@ class Database:
             """If so, `meta` may be one transaction older than the file."""
             needed = self.meta.pages * self.meta.page_bytes
             if content_bytes < needed:
-                raise ForeignFileError(f"it is cut short: it has {content_bytes} bytes of {needed}")
+                raise ForeignFileError(f"it is truncated: it has {content_bytes} of {needed} bytes")
             if self.has_checksum:
                 self._verify_checksum(content_bytes)
             self._seen = bytearray(self.meta.pages)
@@ -118,7 +118,7 @@ class Database:
         while position < content_bytes:
             piece = self._read(position, min(_READ_BYTES, content_bytes - position))
             if not piece:
-                raise ForeignFileError("it became shorter while it was read")
+                raise ForeignFileError("it was truncated while it was being read")
             digest.update(piece)
             position += len(piece)
         if digest.digest() != self._read(content_bytes, _SHA256_BYTES):
@@ -129,7 +129,7 @@ class Database:
         for flags, name, value in _ascending(self._elements(self.meta.root), "buckets"):
             if flags & BUCKET:
                 if len(value) < BUCKET_HEADER.size:
-                    raise ForeignFileError(f"it is damaged: bucket {_shown(name)} is nowhere")
+                    raise ForeignFileError(f"it is damaged: bucket {_shown(name)} has a truncated header")
                 root: int = BUCKET_HEADER.unpack_from(value)[0]
                 buckets[name] = root or value[BUCKET_HEADER.size :]
         return buckets
@@ -157,14 +157,14 @@ class Database:
             raise ForeignFileError(f"it is damaged: it refers to page {number} of {pages}")
         data = self._read(number * page_bytes, page_bytes)
         if len(data) < page_bytes:
-            raise ForeignFileError("it became shorter while it was read")
+            raise ForeignFileError("it was truncated while it was being read")
         own_number, kind, count, overflow = PAGE_HEADER.unpack_from(data)
         if own_number != number or kind not in (BRANCH, LEAF):
-            raise damaged(number, "is none with keys")
+            raise damaged(number, "is not a valid branch or leaf page")
         if number + overflow >= pages:
-            raise damaged(number, "does not end within the file")
+            raise damaged(number, "extends beyond the end of the file")
         if any(self._seen[number : number + overflow + 1]):
-            raise damaged(number, "is in two places")
+            raise damaged(number, "is referenced twice")
         self._seen[number : number + overflow + 1] = b"\1" * (overflow + 1)
         if overflow:
             data = self._read(number * page_bytes, (overflow + 1) * page_bytes)
@@ -194,10 +194,10 @@ def _inline_page(data: bytes) -> Page:
     if not data:
         return Page(0, LEAF, 0, bytes(HEADER_BYTES))
     if len(data) < HEADER_BYTES:
-        raise ForeignFileError("it is damaged: a small bucket is cut short")
+        raise ForeignFileError("it is damaged: an inline bucket is truncated")
     _, kind, count, _ = PAGE_HEADER.unpack_from(data)
     if kind != LEAF:
-        raise ForeignFileError("it is damaged: a small bucket is none")
+        raise ForeignFileError("it is damaged: an inline bucket has no leaf page")
     return Page(0, LEAF, count, data)
 
 

@@ -3,7 +3,7 @@
 Whoever has all keys in order needs no tree to find their places: a leaf is written once it is full, and its
 first key goes to the branch above, which is written once that is full. So of the tree only one page of each
 level is in memory, however large the file becomes. The two meta pages come last, in their place at the
-beginning: a file that was not finished is none.
+beginning: an unfinished file is not a valid database.
 
 A branch always has two children or more: bbolt relies on that when it removes keys.
 """

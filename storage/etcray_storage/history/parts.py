@@ -164,7 +164,7 @@ def why_damaged(directory: Path, part: Part, thorough: bool) -> str:
         if size != part.bytes:
             return f"{part.name} has {size} bytes instead of {part.bytes}"
         if thorough and checksum(path) != part.checksum:
-            return f"{part.name} has another checksum"
+            return f"{part.name} has a checksum mismatch"
         rows = parquet.read_metadata(path).num_rows
         if rows != part.rows:
             return f"{part.name} has {rows} rows instead of {part.rows}"

@@ -33,7 +33,7 @@ def _after_conflict(context: Context, key: bytes, conflicts: int) -> Steps[KeyVa
     if conflicts >= CONFLICTS_MAX:
         raise ExhaustedError(
             Code.RESOURCE_EXHAUSTED,
-            f"{key.decode()} was not updated: other writers came first {conflicts} times; "
+            f"{key.decode()} was not updated: it conflicted with other writers {conflicts} times; "
             "spread the updates over several keys",
         )
     longest = min(BACKOFF_SECONDS_FIRST * 2.0 ** min(conflicts, 10), BACKOFF_SECONDS_MAX)

@@ -202,7 +202,7 @@ def _library() -> Any:
         import cryptography  # noqa: F401
         import jwt
     except ImportError as error:
-        raise OptionsError("--auth-token jwt needs two more libraries: pip install 'etcray[jwt]'") from error
+        raise OptionsError("--auth-token jwt needs the extra `jwt`: pip install 'etcray[jwt]'") from error
     return jwt
 
 

@@ -132,7 +132,7 @@ class Http2(Answering):
             if end < len(frames.PREFACE):
                 return 0
             if not data.startswith(frames.PREFACE):
-                raise Fault(frames.PROTOCOL_ERROR, "no preface")
+                raise Fault(frames.PROTOCOL_ERROR, "invalid connection preface")
             self._is_greeted = True
             at = len(frames.PREFACE)
         while end - at >= frames.FRAME_HEAD_BYTES:
@@ -141,12 +141,12 @@ class Http2(Answering):
             start: i64 = at + frames.FRAME_HEAD_BYTES
             after: i64 = start + size
             if size > frames.FRAME_BYTES_MAX:
-                raise Fault(frames.FRAME_SIZE_ERROR, f"a frame of {size} bytes")
+                raise Fault(frames.FRAME_SIZE_ERROR, f"frame too large: {size} bytes")
             if after > end:
                 break
             kind: i64 = head >> 32 & 0xFF
             if not self._has_settings and kind != frames.SETTINGS:
-                raise Fault(frames.PROTOCOL_ERROR, "the first frame is not of settings")
+                raise Fault(frames.PROTOCOL_ERROR, "the first frame must be SETTINGS")
             flags: i64 = head >> 24 & 0xFF
             number: i64 = (head << 8 | data[at + 8]) & 0x7FFFFFFF
             if kind == frames.DATA and not self._block_stream:
@@ -162,13 +162,13 @@ class Http2(Answering):
         size = after - start
         self.receive_window -= size
         if self.receive_window < 0:
-            raise Fault(frames.FLOW_CONTROL_ERROR, "more data than the connection's window")
+            raise Fault(frames.FLOW_CONTROL_ERROR, "connection flow-control window exceeded")
         if self.receive_window < CONNECTION_WINDOW_BYTES // 2:
             self.give_back(0)  # this frame may stay unconsumed, and leave the client without a window
         stream = self.live.get(number)
         if stream is None or stream.request_ended:
             if self._is_idle(number):
-                raise Fault(frames.PROTOCOL_ERROR, f"data on stream {number}, which is not open")
+                raise Fault(frames.PROTOCOL_ERROR, f"DATA on idle stream {number}")
             self.give_back(size)
             if stream is not None:
                 self.fail(number, frames.STREAM_CLOSED)
@@ -212,7 +212,7 @@ class Http2(Answering):
             if flags & frames.WITH_PRIORITY:
                 start += 5
             if start > after:
-                raise Fault(frames.PROTOCOL_ERROR, "a block of header fields that ends before it begins")
+                raise Fault(frames.PROTOCOL_ERROR, "HEADERS frame too short")
             block = block[start:after]
         if flags & frames.END_HEADERS:
             self._block_received(flags, number, block)
@@ -221,12 +221,12 @@ class Http2(Answering):
 
     def _continuation(self, flags: i64, number: int, more: bytes) -> None:
         if number != self._block_stream or not number:
-            raise Fault(frames.PROTOCOL_ERROR, "a block of header fields is interrupted")
+            raise Fault(frames.PROTOCOL_ERROR, "header block interrupted, or on the wrong stream")
         self._block += more
         # A frame without content counts as well: they could go on for ever.
         self._block_frames += 1
         if len(self._block) > BLOCK_BYTES_MAX or self._block_frames > BLOCK_FRAMES_MAX:
-            raise Fault(frames.ENHANCE_YOUR_CALM, "a block of header fields without an end")
+            raise Fault(frames.ENHANCE_YOUR_CALM, "header block too large")
         if flags & frames.END_HEADERS:
             block, self._block, self._block_stream, self._block_frames = self._block, b"", 0, 0
             self._block_received(self._block_flags, number, block)
@@ -234,7 +234,7 @@ class Http2(Answering):
     def _block_received(self, flags: i64, number: int, block: bytes) -> None:
         if number > self.last_stream:
             if number & 1 == 0:
-                raise Fault(frames.PROTOCOL_ERROR, f"stream {number} is not the client's to open")
+                raise Fault(frames.PROTOCOL_ERROR, f"client stream IDs must be odd, not {number}")
             self.last_stream = number
             head = self._heads.get(block)
             if head is None:
@@ -244,7 +244,7 @@ class Http2(Answering):
             self._open(number, head, flags & frames.END_STREAM != 0)
             return
         if self._is_idle(number):
-            raise Fault(frames.PROTOCOL_ERROR, f"header fields on stream {number}, which is not open")
+            raise Fault(frames.PROTOCOL_ERROR, f"HEADERS on idle stream {number}")
         fields = self._decode(block)
         stream = self.live.get(number)
         if stream is not None:
@@ -300,30 +300,30 @@ class Http2(Answering):
         elif kind == frames.RST_STREAM:
             frames.number(payload)
             if self._is_idle(number):
-                raise Fault(frames.PROTOCOL_ERROR, f"stream {number} is reset, which is not open")
+                raise Fault(frames.PROTOCOL_ERROR, f"RST_STREAM on idle stream {number}")
             self.abandon(number)
         elif kind == frames.PRIORITY:
             if not number:
-                raise Fault(frames.PROTOCOL_ERROR, "a priority of no stream")
+                raise Fault(frames.PROTOCOL_ERROR, "PRIORITY on stream 0")
             if len(payload) != 5:
                 if self._is_idle(number):  # which must not be reset
-                    raise Fault(frames.FRAME_SIZE_ERROR, f"a priority of {len(payload)} bytes")
+                    raise Fault(frames.FRAME_SIZE_ERROR, f"invalid PRIORITY length: {len(payload)}")
                 self.fail(number, frames.FRAME_SIZE_ERROR)
         elif kind == frames.PUSH_PROMISE:
-            raise Fault(frames.PROTOCOL_ERROR, "clients do not push")
+            raise Fault(frames.PROTOCOL_ERROR, "PUSH_PROMISE from a client")
         elif kind in (frames.SETTINGS, frames.PING, frames.GOAWAY):
             if number:
-                raise Fault(frames.PROTOCOL_ERROR, f"frame {kind} is not of a stream")
+                raise Fault(frames.PROTOCOL_ERROR, f"frame type {kind} must be on stream 0")
             self._of_connection(kind, flags, payload)
 
     def _of_connection(self, kind: i64, flags: i64, payload: bytes) -> None:
         if kind == frames.GOAWAY:
             if len(payload) < 8:
-                raise Fault(frames.FRAME_SIZE_ERROR, f"a GOAWAY of {len(payload)} bytes")
+                raise Fault(frames.FRAME_SIZE_ERROR, f"invalid GOAWAY length: {len(payload)}")
             self._take_no_more_streams()
         elif kind == frames.PING:
             if len(payload) != 8:
-                raise Fault(frames.FRAME_SIZE_ERROR, f"a ping of {len(payload)} bytes")
+                raise Fault(frames.FRAME_SIZE_ERROR, f"invalid PING length: {len(payload)}")
             if not flags & frames.ACK:
                 self.out.write(frames.frame(frames.PING, frames.ACK, 0, payload))
             elif payload == _LAST_PING and self._is_shutting_down:
@@ -334,7 +334,7 @@ class Http2(Answering):
             self.out.write(frames.frame(frames.SETTINGS, frames.ACK, 0, b""))
             self.send_waiting()
         elif payload:
-            raise Fault(frames.FRAME_SIZE_ERROR, "an acknowledgement with settings")
+            raise Fault(frames.FRAME_SIZE_ERROR, "SETTINGS acknowledgement with a payload")
 
     def _settings(self, values: list[tuple[int, int]]) -> None:
         """Apply them, and send nothing: the acknowledgement comes first."""
@@ -347,7 +347,7 @@ class Http2(Answering):
         if window == self.stream_window:
             return
         if not self._window_changes.allows(self._loop.time()):
-            raise Fault(frames.ENHANCE_YOUR_CALM, "too many changes of the windows of all streams")
+            raise Fault(frames.ENHANCE_YOUR_CALM, "too many changes of the initial window size")
         more = window - self.stream_window
         self.stream_window = window
         for stream in self.live.values():
@@ -358,11 +358,11 @@ class Http2(Answering):
         if number == 0:
             self.send_window += more
             if more == 0:
-                raise Fault(frames.PROTOCOL_ERROR, "the connection's window is widened by nothing")
+                raise Fault(frames.PROTOCOL_ERROR, "WINDOW_UPDATE with an increment of 0")
             if self.send_window > frames.WINDOW_BYTES_MAX:
-                raise Fault(frames.FLOW_CONTROL_ERROR, "the connection's window is too wide")
+                raise Fault(frames.FLOW_CONTROL_ERROR, "connection flow-control window overflow")
         elif self._is_idle(number):
-            raise Fault(frames.PROTOCOL_ERROR, f"stream {number} has no window: it is not open")
+            raise Fault(frames.PROTOCOL_ERROR, f"WINDOW_UPDATE on idle stream {number}")
         elif stream is not None:
             if more == 0:
                 self.fail(number, frames.PROTOCOL_ERROR)
@@ -373,7 +373,7 @@ class Http2(Answering):
     def _widen(self, stream: Stream, more: i64) -> None:
         stream.send_window += more
         if stream.send_window > frames.WINDOW_BYTES_MAX:
-            raise Fault(frames.FLOW_CONTROL_ERROR, f"the window of stream {stream.number} is too wide")
+            raise Fault(frames.FLOW_CONTROL_ERROR, f"window overflow on stream {stream.number}")
         if stream.send_window <= 0:
             self.sending.pop(stream.number, None)
         elif stream.queue:
@@ -413,7 +413,7 @@ def _without_padding(data: bytes, start: i64, after: i64) -> tuple[i64, i64]:
         start += 1
         if start + padding <= after:
             return start, after - padding
-    raise Fault(frames.PROTOCOL_ERROR, "more padding than there are bytes")
+    raise Fault(frames.PROTOCOL_ERROR, "padding exceeds the frame's length")
 
 
 def speaks_http2(opening: bytes) -> bool | None:

@@ -126,7 +126,7 @@ def _load_revoked(context: ssl.SSLContext, path: str, content: bytes) -> None:
         with source(path, "revocation list", content) as readable:
             context.load_verify_locations(readable)
     except ssl.SSLError as error:
-        raise TlsFileError(f"there is no revocation list in {path}, or a damaged one") from error
+        raise TlsFileError(f"{path} contains no valid revocation list") from error
     context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
 
 

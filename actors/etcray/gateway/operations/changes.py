@@ -74,7 +74,7 @@ def goal_of(wanted: Wanted, status: ClusterStatus) -> Goal:
 def _new_name(name: str, status: ClusterStatus) -> str:
     name = name or status.next_name
     if not name:
-        raise MembershipError("the supervisor does not know its members yet: retry in a moment")
+        raise MembershipError("the supervisor has not loaded the member list yet: retry in a moment")
     check_new_name(status, name)
     return name
 

@@ -90,7 +90,9 @@ async def _next_piece(link: AsyncLink, request: BackupRequest) -> BackupPiece:
         async with asyncio.timeout(PIECE_SECONDS_MAX):
             piece = api.decode_backup_piece(await link.call(Kind.BACKUP, api.encode(request)))
     except (MemberUnreachableError, TimeoutError) as error:
-        raise EtcdError(Code.UNAVAILABLE, "etcray: the member that made the snapshot is gone") from error
+        raise EtcdError(
+            Code.UNAVAILABLE, "etcray: the member that made the snapshot is unavailable"
+        ) from error
     if not piece.piece:
         raise EtcdError(Code.UNAVAILABLE, f"etcray: the snapshot is gone: {piece.problem}")
     return piece

@@ -110,7 +110,7 @@ class AsyncDirectLink:
                     tls = None if authority is None else context_of(authority, listens=False)
                     await loop.create_connection(lambda: connection, address.host, address.port, ssl=tls)
                 else:
-                    raise MemberUnreachableError(f"{address.unix_path} is not there")
+                    raise MemberUnreachableError(f"{address.unix_path} does not exist")
                 await connection.admitted
         except (OSError, TimeoutError) as error:
             connection.cut()
@@ -209,12 +209,12 @@ class _Connection(asyncio.Protocol):
             self._decoder.payload_bytes_max = STREAM_ANSWER_BYTES_MAX
             self.admitted.set_result(None)
         else:
-            raise FrameError(f"a frame of kind {frame.kind} in the handshake")
+            raise FrameError(f"unexpected frame type {frame.kind} in the handshake")
 
     def _answered(self, frame: Frame) -> None:
         future = self._calls.pop(frame.number, None)
         if future is None:
-            raise FrameError(f"an answer to call {frame.number}, which was not made")
+            raise FrameError(f"a response to call {frame.number}, which was not made")
         if future.done():
             return  # nobody waits for it any more
         if frame.kind == Kind.ANSWER:

@@ -72,7 +72,7 @@ def credentials_of(cluster: ClusterSpec) -> Credentials:
 
 def challenge(nonce: bytes) -> bytes:
     """The listener's first word."""
-    assert len(nonce) == NONCE_BYTES, f"a nonce of {len(nonce)} bytes"
+    assert len(nonce) == NONCE_BYTES, f"invalid nonce of {len(nonce)} bytes"
     return _GREETING + nonce
 
 

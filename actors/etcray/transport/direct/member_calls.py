@@ -99,7 +99,7 @@ class MemberCalls:
                 raise ConnectionResetError("the member closed the connection")
             for frame in decoder.feed(data):
                 if frame.number != _NUMBER or frame.kind not in (Kind.ANSWER, Kind.FAILED):
-                    raise FrameError(f"a frame of kind {frame.kind} as an answer")
+                    raise FrameError(f"unexpected frame type {frame.kind} in a response")
                 return frame
 
 

@@ -285,7 +285,7 @@ class StreamServer:
             except RuntimeError as error:
                 raise FrameError("the member is being closed") from error
         else:
-            raise FrameError(f"a frame of kind {frame.kind}")
+            raise FrameError(f"unexpected frame type {frame.kind}")
 
     def settle(self, write_seconds_max: float) -> None:
         if not self.is_closed:

@@ -74,7 +74,7 @@ def _make_private(directory: Path) -> None:
     except OSError as error:
         raise DataDirectoryError(f"cannot create {directory}: {error}. Set ETCRAY_RUN_DIR") from error
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid():
-        raise DataDirectoryError(f"{directory} is not a directory of this user's: set ETCRAY_RUN_DIR")
+        raise DataDirectoryError(f"{directory} is not a directory that this user owns: set ETCRAY_RUN_DIR")
     if found.st_mode & 0o077:
         directory.chmod(0o700)
 
@@ -162,7 +162,9 @@ def dial(
         elif address.port:
             connection = socket.create_connection((address.host, address.port), timeout=seconds)
         else:
-            raise MemberUnreachableError(f"{address.unix_path} is not there, and no address for other hosts")
+            raise MemberUnreachableError(
+                f"{address.unix_path} does not exist, and the member has no TCP address"
+            )
         prepare(connection)
         connection = secured(connection, credentials, listens=False)
         if isinstance(connection, TlsSocket):
@@ -199,5 +201,5 @@ def read_frame(connection: Wire, kind: Kind, deadline: float) -> bytes:
             raise ConnectionResetError("the connection was closed")
         frames = decoder.feed(data)
     if len(frames) > 1 or frames[0].kind != kind or not decoder.is_empty:
-        raise FrameError(f"a frame of kind {frames[0].kind} instead of {kind}")
+        raise FrameError(f"unexpected frame type {frames[0].kind} instead of {kind}")
     return frames[0].payload

@@ -109,7 +109,7 @@ function addButtons() {
 /** @param {Overview} overview */
 function showState(overview) {
   const { serving, ready, members } = overview;
-  const word = !serving ? "does not serve" : ready ? "serves" : "serves, but refuses writes";
+  const word = !serving ? "is not serving" : ready ? "serves" : "serves, but refuses writes";
   const revision = Math.max(...members.map((member) => member.revision));
   /** @type {[string, string, string?][]} */
   const facts = [

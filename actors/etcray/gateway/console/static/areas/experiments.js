@@ -23,7 +23,7 @@ export function open(place, signal) {
   const about = element(
     "p",
     { class: "quiet" },
-    "Reports are read in this page and sent nowhere. This command writes one: ",
+    "Reports are read in the browser and are not uploaded. This command writes one: ",
     element("code", {}, "etcray experiment report etcray-results.duckdb -o report.json"),
   );
   const content = element("div", { class: "runs" });
@@ -146,7 +146,7 @@ function showComparison(first, second) {
     return element("p", { class: "notice" }, "These two runs have no measured point in common.");
   }
   const counted = (/** @type {Difference["verdict"]} */ verdict) => found.filter((one) => one.verdict === verdict).length;
-  const unsure = counted("one sample") ? `, ${counted("one sample")} with too few samples to say` : "";
+  const unsure = counted("one sample") ? `, ${counted("one sample")} with too few samples to compare` : "";
   const changed = Object.keys({ ...first.environment, ...second.environment }).filter(
     (name) => name !== "load average" && first.environment[name] !== second.environment[name],
   );

@@ -23,7 +23,7 @@ export async function changeMembers(wanted) {
   const { title, action } = WORDS[wanted.change](wanted.member ?? "");
   const steps = element("div", { role: "status" });
   const progress = element("p", { class: "quiet", role: "status" });
-  const name = element("input", { placeholder: "chosen for you", maxlength: 63, onchange: foresee });
+  const name = element("input", { placeholder: "generated if empty", maxlength: 63, onchange: foresee });
   const learner = element("input", { type: "checkbox", onchange: foresee });
   const voters = element("select", { onchange: foresee }, [1, 3, 5, 7].map((size) => element("option", { selected: size === 3 }, size)));
 
@@ -48,7 +48,7 @@ export async function changeMembers(wanted) {
         steps,
         element("h3", {}, isNothing ? "Nothing would change." : "Planned steps"),
         element("ol", { class: "steps" }, forecast.steps.map((/** @type {string} */ step) => element("li", {}, step))),
-        forecast.refusal && element("p", { class: "notice bad" }, `It cannot be done: ${forecast.refusal}.`),
+        forecast.refusal && element("p", { class: "notice bad" }, `Not possible: ${forecast.refusal}.`),
       );
     } catch (error) {
       fill(steps, showError(error));

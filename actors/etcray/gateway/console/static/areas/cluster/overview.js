@@ -59,7 +59,7 @@ export const SILENT_SECONDS = 5;
 /** How an actor is, in a word or two. @param {Actor} actor */
 export function stateOf({ phase, silent_seconds, explanation }) {
   if (phase === "serving") {
-    return silent_seconds > SILENT_SECONDS ? `silent for ${Math.round(silent_seconds)} s` : "serving";
+    return silent_seconds > SILENT_SECONDS ? `unresponsive for ${Math.round(silent_seconds)} s` : "serving";
   }
   return explanation ? `${phase}: ${explanation}` : phase;
 }

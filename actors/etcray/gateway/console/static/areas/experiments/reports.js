@@ -22,7 +22,7 @@
 
 const FORMAT = "etcray experiment report";
 const VERSION = 1;
-const HOW = "`etcray experiment report RESULTS.duckdb -o report.json` writes what can be opened here.";
+const HOW = "`etcray experiment report RESULTS.duckdb -o report.json` writes a report that this page can open.";
 
 /** Read in the page; nothing is sent anywhere. @param {File} file @returns {Promise<Run[]>} */
 export async function readReport(file) {
@@ -39,7 +39,7 @@ export async function readReport(file) {
     throw new Error(`${file.name} is not an experiment report. ${HOW}`);
   }
   if (report.version !== VERSION) {
-    throw new Error(`${file.name} was written by another version of etcray: write it again with the one that serves this page.`);
+    throw new Error(`${file.name} was written by another version of etcray: write it again with the version that serves this page.`);
   }
   return report.runs.map((/** @type {Run} */ run) => ({ ...run, file: file.name }));
 }

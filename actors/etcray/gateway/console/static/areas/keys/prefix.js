@@ -44,7 +44,7 @@ export async function showPrefix(place, prefix, signal) {
           content,
           element("p", {}, `${several(keys, "key")}${next ? "" : `, ${bytes(total)}`}, the largest first:`),
           element("table", {}, element("thead", {}, element("tr", {}, heads)), element("tbody", {}, rows)),
-          next && element("p", { class: "quiet" }, `These are the first ${CHILDREN_MAX}. The tree has them all.`),
+          next && element("p", { class: "quiet" }, `These are the first ${CHILDREN_MAX}. The tree lists all of them.`),
         );
         return revision;
       },
