@@ -21,6 +21,7 @@ from etcray.launching.options import LaunchOptions
 from etcray.launching.ray_connection import RayDiedError
 from etcray.launching.readiness import describe_missing
 from etcray.launching.systemd import Notifier
+from etcray.runtime import run_file
 from tests.cli.test_running_clusters import STATUS
 from tests.examples.blocks import example
 
@@ -139,6 +140,23 @@ def test_a_detached_start_passes_on_warnings_the_error_and_the_exit_code(
     with pytest.raises(ClusterError) as failed:
         up.run_detached(LaunchOptions(data_dir=str(tmp_path)), False, [])
     assert (exit_code_of(failed.value), str(failed.value), capsys.readouterr().err) == (code, error, copied)
+
+
+def test_a_record_from_before_a_reboot_with_the_same_process_id_is_not_a_serving_cluster(
+    tmp_path, monkeypatch
+):
+    record = (
+        '{"name": "default", "data_directory": "/", "process_id": $$, "process_started": 1, '
+        '"is_command": true, "endpoints": ["127.0.0.1:1"], "boot_id": "earlier"}'
+    )
+    script = f"#!/bin/sh\ncat >{tmp_path}/default.json <<EOF\n{record}\nEOF\nsleep 0.3; exit 7"
+    (tmp_path / "python").write_text(script)
+    (tmp_path / "python").chmod(0o700)
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
+    monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path))
+    with pytest.raises(NotReadyError, match="exit code 7"):
+        up.run_detached(LaunchOptions(data_dir=str(tmp_path)), False, [])
+    assert run_file.read("default").endpoints
 
 
 @pytest.mark.parametrize("words", [[], ["--detach"]])

@@ -424,7 +424,7 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Of the disk that the member's directory is on."""
     low_on_space: bool = False
     stream: StreamAddress | None = None
-    """Where it listens, if members and gateways talk by streams."""
+    """Where it listens, with the transport `direct`."""
     counts: MemberCounts | None = None
     """None before it is open."""
     cluster_version: int = versions.FIRST
