@@ -4,6 +4,7 @@ Layers, from the disk up
 ------------------------
 - `engine`: the wrapper around DuckDB, with the settings and workarounds that everything else relies on.
   `query_engine` is the one for users' SQL, `result_types` maps its result types, and `sql_tokens` is a lexer.
+  `postgres_types` maps result types to PostgreSQL's.
 - `data_directory`: ownership of a directory: identity, lock, incarnation. `disk_space` checks free space, and
   `syncing` fsyncs files and directories.
 - `log`: the durable Raft log: a journal, segments in DuckDB, a checksum chain and a high-water mark.

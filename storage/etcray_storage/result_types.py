@@ -25,6 +25,8 @@ WARNING: Final = b"etcray.warning"
 """There, too: what is missing in the result, in words; empty if nothing is."""
 SQL_TYPE: Final = b"etcray.type"
 """In the metadata of a field."""
+POSTGRES_FUNCTION: Final = "postgres_"
+"""Begins the names of the functions that stand in for PostgreSQL's, and so those of their result columns."""
 
 _AS_TEXT: Final = frozenset({"uhugeint", "bignum", "bit", "time with time zone", "type"})
 _NESTED: Final = frozenset({"list", "array", "map", "struct", "tuple", "union"})

@@ -31,6 +31,8 @@ _TOKEN: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _COMMENT_MARK: Final = re.compile(r"/\*|\*/")
+_ESCAPE: Final = re.compile(r"''|\\[^0-7xuU]")
+_ESCAPED: Final = {"\\b": "\b", "\\f": "\f", "\\n": "\n", "\\r": "\r", "\\t": "\t"}
 _OPENING: Final = frozenset("([{")
 _CLOSING: Final = frozenset(")]}")
 
@@ -53,14 +55,16 @@ class Token(NamedTuple):
 
     @property
     def value(self) -> str:
-        """A name or a string without its quotes. Backslash escapes are not interpreted."""
+        """A name or a string without its quotes. Numeric escapes in E'...' are left as they are."""
         if self.kind == QUOTED:
             return self.text[1:-1].replace('""', '"')
         if self.kind == STRING and self.text[0] == "$":
             tag = self.text[: self.text.index("$", 1) + 1]
             return self.text.removeprefix(tag).removesuffix(tag)
+        if self.kind == STRING and self.text[0] == "'":
+            return self.text[1:-1].replace("''", "'")
         if self.kind == STRING:
-            return self.text.lstrip("eE")[1:-1].replace("''", "'")
+            return _ESCAPE.sub(lambda found: _ESCAPED.get(found[0], found[0][1]), self.text[2:-1])
         return self.word
 
 

@@ -36,6 +36,7 @@ STORED = {
     "advertise-client-urls": "http://db.example:1",
     "listen-client-http-urls": "http://127.0.0.1:4011",
     "listen-metrics-urls": "http://127.0.0.1:4021",
+    "listen-sql": "127.0.0.1:4031",
     "max-txn-ops": "1000",
     "max-request-bytes": "10M",
     "watch-progress-notify-interval": "250ms",

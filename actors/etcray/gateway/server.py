@@ -22,6 +22,7 @@ from etcray.gateway.member_ports import MemberPorts
 from etcray.gateway.metrics.pages import MetricsPages
 from etcray.gateway.operations.feed import Feed
 from etcray.gateway.operations.pages import ClusterPages
+from etcray.gateway.postgres.server import PostgresServer
 from etcray.gateway.refusals import Refusals
 from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.services.auth import AuthService
@@ -120,6 +121,7 @@ class GatewayServer:
         HealthService().register(self._router)
         self._passwords = Passwords(client_auth.bcrypt_cost)
         AuthService(self.context, self._passwords).register(self._router)
+        self.postgres = PostgresServer(self.context, self.sql, self._passwords, traffic, self._tls, listener)
         self._http = HttpServer(self._router, traffic, self._tls)
         self._others: list[HttpServer] = []
         """At further addresses."""
@@ -142,6 +144,8 @@ class GatewayServer:
 
     async def open_extra(self, address: ListenAddress) -> int:
         """Serve at a further address. Returns the port; raises `ListenError`."""
+        if address.is_sql:
+            return await self.postgres.listen(address)
         router = self._router
         if address.is_metrics:
             routes = HttpRoutes(only_added=True)
@@ -163,6 +167,7 @@ class GatewayServer:
         self.watches.stop()
         others = asyncio.gather(
             self.member_ports.close_others((), grace_seconds),
+            self.postgres.stop(grace_seconds),
             *(one.stop(grace_seconds) for one in self._others),
         )
         await self._http.stop(grace_seconds)  # at once: clients hear of it before their watches do
@@ -174,7 +179,7 @@ class GatewayServer:
         proposals, reads = self.dispatcher.proposals, self.dispatcher.reads.values()
         servers = (self._http, *self._others, *self.member_ports.servers)
         return GatewayCounters(
-            connections=sum(len(server.connections) for server in servers),
+            connections=sum(len(server.connections) for server in servers) + len(self.postgres.connections),
             calls=self._router.call_count,
             commands=proposals.command_count,
             command_batches=proposals.batch_count,

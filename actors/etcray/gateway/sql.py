@@ -4,7 +4,7 @@ The gateway is an event loop with many clients, so it does nothing here that gro
 answer is sent as it came, piece by piece as the client reads, and all else is made in a thread. A client that
 goes away cancels its query.
 
-The cluster says which keys the user may read at this moment, and that goes along with his statement.
+The cluster says which keys the user may read at this moment, and that goes along with the statement.
 """
 
 from __future__ import annotations
@@ -124,20 +124,23 @@ class SqlApi:
             return error_response(400, "invalid", f"invalid request: {error}")
         if body.timeout_ms < 0 or body.rows_max < 0:
             return error_response(400, "invalid", "timeout_ms and rows_max cannot be negative")
-        channel = self.channel
-        if channel is None:
-            status, message = (503, AWAY) if self.is_kept else (501, ABSENT)
-            return error_response(status, "unavailable", message)
-        if self._running >= SQL_REQUESTS_MAX:
-            return error_response(
-                429, "busy", f"{SQL_REQUESTS_MAX} queries are already running at this gateway: retry later"
-            )
+        if self.channel is None and not self.is_kept:
+            return error_response(501, "unavailable", ABSENT)
+        query = QueryRequest(
+            query_id="",
+            sql=body.query,
+            parameters=body.parameters,
+            stale=body.stale,
+            timeout_ms=body.timeout_ms,
+            rows_max=body.rows_max,
+            time_zone=body.time_zone,
+        )
+        reply = await self.query(by, query)
+        if reply.error_code:
+            status = int(_STATUSES.get(reply.error_code, _CLIENT_CLOSED_REQUEST))
+            return error_response(status, reply.error_code, reply.error_message)
         self._running += 1
         try:
-            reply = await self._ask(channel, body, await self._sight_of(by, body.stale))
-            if reply.error_code:
-                status = int(_STATUSES.get(reply.error_code, _CLIENT_CLOSED_REQUEST))
-                return error_response(status, reply.error_code, reply.error_message)
             accepted = (request.headers.get("accept") or b"").decode("latin-1").lower()
             if ARROW in accepted:
                 return _in_pieces(reply, ARROW, reply.arrow)
@@ -148,9 +151,26 @@ class SqlApi:
         finally:
             self._running -= 1
 
+    async def query(self, by: By | None, query: QueryRequest) -> QueryReply:
+        """Run it with this user's permissions, under a new id. Cancelling the task cancels the query.
+        Raises EtcdError if the members refuse the user or do not answer."""
+        channel = self.channel
+        if channel is None:
+            return QueryReply(error_code="unavailable", error_message=AWAY if self.is_kept else ABSENT)
+        if self._running >= SQL_REQUESTS_MAX:
+            text = f"{SQL_REQUESTS_MAX} queries are already running at this gateway: retry later"
+            return QueryReply(error_code="busy", error_message=text)
+        self._running += 1
+        try:
+            sight = await self._sight_of(by, query.stale)
+            query = msgspec.structs.replace(query, query_id=uuid.uuid4().hex, **sight._asdict())
+            return await self._ask(channel, query)
+        finally:
+            self._running -= 1
+
     async def _sight_of(self, by: By | None, stale: bool) -> _Sight:
-        """What he may read, and at which revision. Raises EtcdError. Where the answer may be old and there is
-        no leader, any member says what it knows."""
+        """What the user may read, and at which revision. Raises EtcdError. For a stale query without a
+        leader, any member answers."""
         dispatcher = self._context.dispatcher
         serializable = stale and not await dispatcher.has_leader()
         reading = dispatcher.read(ReadKind.READABLE, b"", by or ANYBODY, serializable=serializable)
@@ -164,24 +184,7 @@ class SqlApi:
         found = decode_readable(reply.body)
         return _Sight(None if found.is_all else list(found.intervals), reply.revision)
 
-    async def _ask(
-        self,
-        channel: HistoryChannel,
-        body: _Body,
-        sight: _Sight,
-    ) -> QueryReply:
-        query = QueryRequest(
-            query_id=uuid.uuid4().hex,
-            sql=body.query,
-            parameters=body.parameters,
-            stale=body.stale,
-            timeout_ms=body.timeout_ms,
-            rows_max=body.rows_max,
-            time_zone=body.time_zone,
-            readable=sight.readable,
-            readable_through=sight.readable_through,
-            is_as_last_heard=sight.is_as_last_heard,
-        )
+    async def _ask(self, channel: HistoryChannel, query: QueryRequest) -> QueryReply:
         try:
             return decode_query_reply(await channel.query(encode(query)))
         except HistoryUnreachableError:

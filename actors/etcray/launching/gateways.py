@@ -90,6 +90,9 @@ def extra_addresses(api: ClientApi) -> tuple[ListenAddress, ...]:
     if api.listen_metrics_urls:
         metrics = _addresses("listen-metrics-urls", api.listen_metrics_urls)
         more += [msgspec.structs.replace(one, is_metrics=True) for one in metrics]
+    if api.listen_sql:
+        sql = _addresses("listen-sql", api.listen_sql, count)
+        more += [msgspec.structs.replace(one, is_sql=True) for one in sql]
     found = [main]
     for one in more:
         if not one.host or not one.port:
@@ -131,6 +134,8 @@ def _client_urls(urls: str | Sequence[str] | None) -> Iterator[tuple[str, bool]]
 
 def notes(spec: ClusterSpec) -> Iterator[str]:
     """Warnings to print at the start."""
+    if spec.client_api.listen_sql and not spec.has_history:
+        yield "warning: queries to --listen-sql will fail, because this cluster runs with --no-history"
     for url, is_usable in _client_urls(spec.client_api.advertise_client_urls):
         if not is_usable:
             instead = ", ".join(client_urls(spec.gateways))

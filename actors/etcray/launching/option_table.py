@@ -195,6 +195,11 @@ class LaunchOptions:
         "Additional addresses that serve only /metrics, /health, /livez and /readyz.",
         setting="client_api.listen_metrics_urls",
     )
+    listen_sql: str | None = option(
+        text("HOST:PORT,...", OFF),
+        "Serve read-only SQL over the PostgreSQL protocol at these addresses, for psql, JDBC or Grafana.",
+        setting="client_api.listen_sql",
+    )
     max_txn_ops: int | None = _etcds(
         integer(),
         "Maximum number of operations in a transaction.",

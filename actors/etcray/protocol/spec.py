@@ -281,6 +281,7 @@ class ClientApi(msgspec.Struct, frozen=True, kw_only=True):
     advertise_client_urls: str = ""
     listen_client_http_urls: str = ""
     listen_metrics_urls: str = ""
+    listen_sql: str = ""
     max_txn_ops: int = TXN_OPS_MAX
     max_request_bytes: int = REQUEST_BYTES_MAX
     watch_progress_seconds: float = 600.0
@@ -295,6 +296,8 @@ class ListenAddress(msgspec.Struct, frozen=True, kw_only=True):
     """It uses TLS if the cluster does."""
     is_metrics: bool = False
     """It serves only metrics and health checks."""
+    is_sql: bool = False
+    """It speaks the PostgreSQL protocol."""
 
     @property
     def endpoint(self) -> str:

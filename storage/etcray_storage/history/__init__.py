@@ -39,8 +39,10 @@ untrusted code and DuckDB has no internal isolation, so there are four independe
 3. The kernel confines the process (`confinement`): it cannot write, execute, connect or exceed its memory.
 4. The process is disposable: its parent kills it after the timeout, and does not trust its output.
 
-`preparing` rewrites a statement before it is checked: `pivots` finds the columns of a PIVOT. `json_paths` and
-`kubernetes_view` are parts of `schema`. `raft_log` defines the table function over the members' logs.
+`preparing` rewrites a statement before it is checked: `pivots` finds the columns of a PIVOT, and for the
+PostgreSQL port `postgres_dialect` translates to DuckDB's spellings and `postgres_catalog` defines pg_catalog.
+`json_paths` and `kubernetes_view` are parts of `schema`. `raft_log` defines the table function over the
+members' logs.
 
 Out of scope
 ------------

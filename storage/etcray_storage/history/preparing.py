@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from etcray_storage.history import postgres_catalog
 from etcray_storage.history.allow_list import Allowed, RefusedError, check
 from etcray_storage.history.messages import Query
 from etcray_storage.history.pivots import PIVOT_VALUES_MAX, value_queries, with_enums
+from etcray_storage.history.postgres_dialect import to_duckdb
 from etcray_storage.history.schema import ROOT_ONLY
 from etcray_storage.limits import HISTORY_QUERY_SQL_BYTES_MAX
 from etcray_storage.query_engine import (
@@ -56,24 +58,30 @@ def prepare(parser: Parser, query: Query) -> Prepared:
     sql = query.sql
     if len(sql.encode(errors="replace")) > HISTORY_QUERY_SQL_BYTES_MAX:
         raise RefusedError(f"a statement may have at most {HISTORY_QUERY_SQL_BYTES_MAX} bytes")
+    catalog: frozenset[str] = frozenset()
+    if query.postgres is not None:
+        sql, catalog = to_duckdb(sql), postgres_catalog.NAMES
     prefix, rest = without_explain(sql)
     rest, wanted = with_enums(rest)
     _require_one(parser, prefix + rest)
     tree = parser.tree(rest)
-    allowed = check(tree)
+    allowed = check(tree, catalog)
     try:
         trees = value_queries(tree, wanted, parser.tree) if wanted else {}
     except (KeyError, RecursionError) as e:
         raise RefusedError("this PIVOT is not supported: list its values with IN (...)") from e
     enums = {name: parser.text(tree) for name, tree in trees.items()}
-    for one in (check(parser.tree(text)) for text in enums.values()):
+    for one in (check(parser.tree(text), catalog) for text in enums.values()):
         allowed = allowed._replace(
             names=allowed.names | one.names, log_calls=allowed.log_calls + one.log_calls
         )
     if query.readable is not None and allowed.names & ROOT_ONLY:
         name = min(allowed.names & ROOT_ONLY)
         raise RefusedError(f"only users with the role root may query the table {name}")
-    return Prepared(prefix + rest, allowed, allowed.names, [], enums)
+    sees_all = query.readable is None
+    tables = allowed.names.union(postgres_catalog.described_tables(allowed.names, sees_all=sees_all))
+    definitions = postgres_catalog.definitions(allowed.names, query.postgres or {}, sees_all=sees_all)
+    return Prepared(prefix + rest, allowed, tables, definitions, enums)
 
 
 def _require_one(parser: Parser, sql: str) -> None:

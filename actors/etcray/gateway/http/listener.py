@@ -245,7 +245,7 @@ class HttpServer:
                 self._accept, host, port, reuse_address=True, backlog=1024
             )
         except OSError as error:
-            raise ListenError(_listen_advice(host, port, error)) from error
+            raise ListenError(listen_advice(host, port, error)) from error
         self._looking = loop.create_task(self._look_for_vanished())
         bound: int = self._listener.sockets[0].getsockname()[1]
         return bound
@@ -299,7 +299,7 @@ class HttpServer:
             self._all_closed.set()
 
 
-def _listen_advice(host: str, port: int, error: OSError) -> str:
+def listen_advice(host: str, port: int, error: OSError) -> str:
     where = endpoint_of(host, port)
     if error.errno == errno.EADDRINUSE:
         return (

@@ -1,0 +1,202 @@
+"""Runs a session's queries as `/sql` does, and accounts for the results that wait for their client."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Protocol
+
+from etcray.gateway.audit import Answered, Listener
+from etcray.gateway.postgres import messages
+from etcray.gateway.postgres.messages import Column, PostgresError, data_row, sized
+from etcray.gateway.postgres.settings import time_zone
+from etcray.gateway.sql import SqlApi
+from etcray.protocol.history import QueryReply, QueryRequest
+from etcray_storage.commands import By
+from etcray_storage.errors import INVALID_AUTH_TOKEN, USER_EMPTY, Code, EtcdError
+from etcray_storage.limits import MIB
+from etcray_storage.postgres_types import TEXT
+
+HELD_BYTES_MAX: Final = 1_024 * MIB
+"""Results, parameters and prepared statements of all sessions of a gateway."""
+OWN_BYTES: Final = 1 * MIB
+"""A session may hold so much even when that limit is reached, so others' open cursors do not stop it."""
+
+_FAILURES: Final = {
+    "invalid": ("42000", Code.INVALID_ARGUMENT),
+    "refused": (messages.INSUFFICIENT_PRIVILEGE, Code.INVALID_ARGUMENT),
+    "retention": ("22003", Code.INVALID_ARGUMENT),
+    "timeout": (messages.QUERY_CANCELED, Code.DEADLINE_EXCEEDED),
+    "cancelled": (messages.QUERY_CANCELED, Code.CANCELED),
+    "too_many_rows": (messages.PROGRAM_LIMIT_EXCEEDED, Code.RESOURCE_EXHAUSTED),
+    "out_of_memory": (messages.OUT_OF_MEMORY, Code.RESOURCE_EXHAUSTED),
+    "busy": (messages.INSUFFICIENT_RESOURCES, Code.RESOURCE_EXHAUSTED),
+    "unavailable": (messages.CANNOT_CONNECT_NOW, Code.UNAVAILABLE),
+}
+"""By the error code of `/sql`: the SQLSTATE, and the code in the audit log."""
+_INVALID: Final = {
+    "Parser Error": messages.SYNTAX_ERROR,
+    "Conversion Error": messages.INVALID_TEXT_REPRESENTATION,
+    "Out of Range Error": "22003",
+}
+"""By the beginning of DuckDB's message."""
+
+
+class Rows(Protocol):
+    """The rows of a result that have not been sent yet."""
+
+    columns: list[Column]
+    remaining: int
+    warning: str
+
+    def skip(self, count: int) -> None: ...
+
+    def encode(self, count: int, described: Sequence[Column], are_binary: Sequence[bool]) -> bytes:
+        """The next rows: at least one, and at most `count`."""
+
+
+class TextRows:
+    """A small result of the gateway's own."""
+
+    def __init__(self, columns: Sequence[Column], rows: Sequence[Sequence[str]] = ()) -> None:
+        self.columns = list(columns)
+        self.remaining = len(rows)
+        self.warning = ""
+        self._rows = rows
+
+    def skip(self, count: int) -> None:
+        self.remaining -= count
+
+    def encode(self, count: int, described: Sequence[Column], are_binary: Sequence[bool]) -> bytes:
+        rows = self._rows[len(self._rows) - self.remaining :][:count]
+        self.remaining -= len(rows)
+        return b"".join(data_row([sized(value.encode()) for value in row]) for row in rows)
+
+
+def text_columns(*names: str) -> list[Column]:
+    return [Column(name, TEXT.oid) for name in names]
+
+
+@dataclass
+class Shared:
+    """What the sessions of a gateway have in common."""
+
+    sql: SqlApi
+    listener: Listener | None
+    held_bytes: int = 0
+
+
+class Queries:
+    """Of one session."""
+
+    def __init__(self, shared: Shared, by: By | None, address: str) -> None:
+        self._shared = shared
+        self._by = by
+        self._address = address
+        self._running: asyncio.Task[QueryReply] | None = None
+        self.held_bytes = 0
+        self.is_cancelled = False
+        """A cancel request came since the session last cleared this."""
+
+    def hold(self, size: int) -> None:
+        """A negative size releases. Raises PostgresError."""
+        if (
+            size > 0
+            and self._shared.held_bytes + size > HELD_BYTES_MAX
+            and self.held_bytes + size > OWN_BYTES
+        ):
+            raise PostgresError(
+                messages.OUT_OF_MEMORY,
+                f"open results at this gateway exceed {HELD_BYTES_MAX // MIB} MiB: close cursors, or retry",
+            )
+        self._shared.held_bytes += size
+        self.held_bytes += size
+
+    def cancel(self) -> None:
+        self.is_cancelled = True
+        if self._running is not None:
+            self._running.cancel()
+
+    def check_cancelled(self) -> None:
+        if self.is_cancelled:
+            raise PostgresError(messages.QUERY_CANCELED, "canceling statement due to user request")
+
+    async def run(
+        self, sql: str, parameters: list[Any], settings: dict[str, str], *, only_columns: bool = False
+    ) -> tuple[Rows, int]:
+        """The rows, and their size in bytes. Raises PostgresError."""
+        zone_name, zone = time_zone(settings["timezone"])
+        request = QueryRequest(
+            query_id="",
+            sql=sql,
+            parameters=parameters,
+            stale=settings["etcray.stale"] == "on",
+            timeout_ms=int(settings["statement_timeout"]),
+            rows_max=int(settings["etcray.rows_max"]),
+            time_zone=zone_name,
+            only_columns=only_columns,
+            postgres=settings,
+        )
+        reply = await self._ask(request)
+        if reply.error_code:
+            state = _FAILURES[reply.error_code][0]
+            if reply.error_code == "invalid":
+                state = _INVALID.get(reply.error_message.partition(":")[0], state)
+            raise PostgresError(state, reply.error_message)
+        return await asyncio.to_thread(_rows, reply.arrow, zone), len(reply.arrow)
+
+    async def _ask(self, request: QueryRequest) -> QueryReply:
+        self.check_cancelled()
+        began_at, code, size = time.monotonic(), Code.CANCELED, 0
+        self._running = running = asyncio.create_task(self._shared.sql.query(self._by, request))
+        try:
+            await asyncio.wait([running])
+            if running.cancelled():
+                self.check_cancelled()
+            reply = running.result()
+            code, size = _FAILURES[reply.error_code][1] if reply.error_code else Code.OK, len(reply.arrow)
+            return reply
+        except EtcdError as error:
+            code = error.code
+            raise refusal(error) from error
+        finally:
+            running.cancel()
+            self._running = None
+            user = "" if self._by is None else self._by[0]
+            audit(
+                self._shared, user, self._address, "/postgres/query", began_at, code, len(request.sql), size
+            )
+
+
+def audit(
+    shared: Shared,
+    user: str,
+    address: str,
+    method: str,
+    began_at: float,
+    code: Code,
+    received: int,
+    sent: int,
+) -> None:
+    if shared.listener is not None:
+        microseconds = round((time.monotonic() - began_at) * 1e6)
+        shared.listener(Answered(user, address, method, b"", b"", received, sent, microseconds, code))
+
+
+def refusal(error: EtcdError) -> PostgresError:
+    """A session whose login no longer counts is ended, so that a connection pool replaces it."""
+    if error.number in (USER_EMPTY.number, INVALID_AUTH_TOKEN.number):
+        text = f"{error.message}: authentication was enabled, or the user was changed; connect again"
+        return PostgresError(messages.INVALID_AUTHORIZATION, text, is_fatal=True)
+    if error.code is Code.PERMISSION_DENIED:
+        return PostgresError(messages.INSUFFICIENT_PRIVILEGE, error.message)
+    return PostgresError(messages.CANNOT_CONNECT_NOW, error.message)
+
+
+def _rows(arrow: bytes, zone: datetime.tzinfo) -> Rows:
+    from etcray.gateway.postgres.results import ArrowRows  # imports Arrow, which most gateways never need
+
+    return ArrowRows(arrow, zone)

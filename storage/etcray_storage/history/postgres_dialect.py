@@ -1,0 +1,136 @@
+# etcray: pure
+"""Rewrites the PostgreSQL spellings that clients and drivers send, and DuckDB does not understand.
+
+The language stays DuckDB's. The result is checked against the allow list like any other statement.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from typing import Any, Final
+
+from etcray_storage.history.postgres_catalog import FUNCTIONS, INFORMATION_SCHEMA, TABLES
+from etcray_storage.history.schema import NAMES
+from etcray_storage.postgres_types import parse_array
+from etcray_storage.result_types import POSTGRES_FUNCTION
+from etcray_storage.sql_tokens import (
+    PARAMETER,
+    QUOTED,
+    STRING,
+    WORD,
+    Edit,
+    Token,
+    closing_of,
+    edited,
+    literal,
+    tokenize,
+)
+
+_CASTS: Final = {
+    "oid": "BIGINT",
+    "jsonb": "JSON",
+    **dict.fromkeys(("name", "regclass", "regtype", "regproc", "regnamespace", "regrole"), "VARCHAR"),
+}
+_WITHOUT_BRACKETS: Final = frozenset(
+    {"user", "current_user", "session_user", "current_role", "current_schema", "current_catalog"}
+)
+_CLAUSES: Final = frozenset({"select", "from", "join", "on", "where", "by", "having"})
+_SET_RETURNING: Final = frozenset({"unnest", "generate_series"})
+_HEX: Final = re.compile(r"\\x((?:[0-9a-fA-F]{2})*)")
+_END: Final = Token("", "", 0, 0)
+
+
+def to_duckdb(sql: str) -> str:
+    sql = edited(sql, _without_schemas(tokenize(sql)))
+    tokens = tokenize(sql)
+    reads_catalog = any(token.value in TABLES for token in tokens if token.kind != STRING)
+    edits = [*_literals(tokens, reads_catalog), *_names(tokens)]
+    return edited(sql, [*_functions_as_tables(tokens), *edits] if reads_catalog else edits)
+
+
+def _at(tokens: Sequence[Token], index: int) -> Token:
+    return tokens[index] if 0 <= index < len(tokens) else _END
+
+
+def _without_schemas(tokens: Sequence[Token]) -> Iterator[Edit]:
+    for index, token in enumerate(tokens):
+        following = [one.value for one in tokens[index + 1 : index + 4]]
+        if token.word == "operator" and following == ["(", "pg_catalog", "."]:
+            closing = tokens[closing_of(tokens, index + 1)]
+            yield token.start, tokens[index + 3].end, " "
+            yield closing.start, closing.end, " "
+        elif token.word == "collate" and following == ["pg_catalog", ".", "default"]:
+            yield token.start, tokens[index + 3].end, " "
+        elif token.kind in (WORD, QUOTED) and len(following) > 1 and following[0] == ".":
+            name = tokens[index + 2]
+            if token.value == "pg_catalog" or (token.value == "public" and name.value in NAMES):
+                yield token.start, name.start, " "
+            elif token.value == "information_schema" and name.value.isidentifier():
+                yield token.start, name.end, f" {INFORMATION_SCHEMA}{name.value} "
+
+
+def _literals(tokens: Sequence[Token], reads_catalog: bool) -> Iterator[Edit]:
+    """Strings that PostgreSQL reads as bytes, as arrays, or as the oid of a table."""
+    for index, token in enumerate(tokens):
+        if token.kind not in (STRING, PARAMETER):
+            continue
+        cast = _at(tokens, index + 2).word if _at(tokens, index + 1).text == "::" else ""
+        is_array = (cast and _at(tokens, index + 3).text == "[") or (
+            _at(tokens, index - 1).text == "(" and _at(tokens, index - 2).word in ("any", "all")
+        )
+        if cast in ("regclass", "regtype"):
+            yield token.start, tokens[index + 2].end, f" {POSTGRES_FUNCTION}to_{cast}({token.text}) "
+        elif cast == "bytea" and (digits := _HEX.fullmatch(token.value)):
+            yield token.start, token.end, f" unhex('{digits[1]}')"
+        elif token.value.startswith("{") and (is_array or (reads_catalog and not cast)):
+            try:
+                yield token.start, token.end, f" {_list(parse_array(token.value))}"
+            except ValueError:
+                continue  # DuckDB says what is wrong with it
+
+
+def _list(items: Any) -> str:
+    if isinstance(items, list):
+        return f"[{', '.join(map(_list, items))}]"
+    return "NULL" if items is None else literal(items)
+
+
+def _names(tokens: Sequence[Token]) -> Iterator[Edit]:
+    """Functions and types that only PostgreSQL has, or that mean something else in DuckDB."""
+    aliases = {one.word for before, one in pairwise(tokens) if before.word == "as"}
+    for index, token in enumerate(tokens):
+        before, after = _at(tokens, index - 1), _at(tokens, index + 1)
+        if token.kind != WORD or before.text == ".":
+            continue
+        if before.text == "::" and token.word in _CASTS:
+            yield token.start, token.end, _CASTS[token.word]
+        elif after.text == "(" and token.word in FUNCTIONS:
+            yield token.start, token.end, POSTGRES_FUNCTION + token.word
+        elif token.word in _WITHOUT_BRACKETS - aliases and after.text not in ("(", "."):
+            yield token.start, token.end, f"{POSTGRES_FUNCTION}{token.word}()"
+
+
+def _functions_as_tables(tokens: Sequence[Token]) -> Iterator[Edit]:
+    """In PostgreSQL, `FROM f(...) x` names the column x too, and any function may stand there."""
+    clauses: dict[int, str] = {}
+    for index, token in enumerate(tokens):
+        if token.word in _CLAUSES:
+            clauses[token.depth] = token.word
+        elif token.text == "(":
+            clauses.pop(token.depth + 1, None)
+        elif token.word in (*_SET_RETURNING, "string_to_array") and _at(tokens, index + 1).text == "(":
+            closing = closing_of(tokens, index + 1)
+            place = closing + 1 + (_at(tokens, closing + 1).word == "as")
+            alias = _at(tokens, place)
+            is_named = alias.kind == WORD and alias.word not in (*_CLAUSES, "with", "order", "group", "limit")
+            if (
+                clauses.get(token.depth) in ("from", "join")
+                and is_named
+                and _at(tokens, place + 1).text != "("
+            ):
+                if token.word not in _SET_RETURNING:
+                    yield token.start, token.start, "(SELECT "
+                    yield tokens[closing].end, tokens[closing].end, ")"
+                yield alias.end, alias.end, f"({alias.text})"
