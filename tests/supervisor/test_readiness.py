@@ -9,7 +9,7 @@ import pytest
 
 from etcray.cli import screen
 from etcray.errors import NotReadyError
-from etcray.launching.readiness import STILL_SECONDS, Waiting, describe_missing
+from etcray.launching.readiness import OTHER_MEMBERS_SECONDS, STILL_SECONDS, Waiting, describe_missing
 from etcray.protocol.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport
 from etcray_storage.progress import Progress
 from etcray_storage.types import NOBODY, ClusterId, Index, MemberId, Term
@@ -116,6 +116,18 @@ def test_a_member_that_ends_and_begins_anew_for_ever_does_not_get_on() -> None:
                 now += 5.0
                 waiting.is_over(cluster(status), now)
     assert now < 2 * STILL_SECONDS
+
+
+def test_a_member_that_starts_after_the_quorum_is_awaited_briefly_and_one_with_a_problem_is_not() -> None:
+    def with_third(third: MemberReport) -> ClusterStatus:
+        return cluster(member(1, "serving"), member(2, "serving"), third, leader=1, serving=True)
+
+    waiting = Waiting("c", now=0.0)
+    assert not waiting.is_over(with_third(member(3)), 10.0)
+    assert waiting.is_over(with_third(member(3, "serving")), 10.5)
+    assert waiting.is_over(with_third(member(3, "waiting", problem="its node is gone")), 10.5)
+    assert waiting.is_over(with_third(member(3)), 10.0 + OTHER_MEMBERS_SECONDS)
+    assert Waiting("c", now=0.0, limit_seconds=2.0).is_over(with_third(member(3)), 2.0)
 
 
 def test_without_any_answer_the_supervisor_is_named() -> None:

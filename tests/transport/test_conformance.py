@@ -73,6 +73,7 @@ def members(request, tmp_path_factory):
     if request.param == "ray":
         options = {"data_dir": str(directory), "listen": "127.0.0.1:0", "history": False, "transport": "ray"}
         with Cluster.launch(nodes=3, name="conformance", **options) as cluster:
+            wait_for(lambda: all(one.ready for one in cluster.status().members) or None, "every member")
             yield OnRay(cluster, directory)
     else:
         with (LocalCluster if request.param == "memory" else StreamCluster)(directory) as cluster:

@@ -9,6 +9,7 @@ dies and begins anew, again and again, is not waited for, and neither are electi
 from __future__ import annotations
 
 import shlex
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +19,10 @@ from etcray.supervisor.supervision import Phase
 
 STILL_SECONDS: Final = 120.0
 """A start in which nothing has moved for so long is given up."""
+
+OTHER_MEMBERS_SECONDS: Final = 5.0
+"""Once a quorum serves, members that are starting for the first time are waited for this long. They are
+usually a moment behind, and the caller expects to find all of them."""
 
 _RANKS: Final = {Phase.OPENING: 1, Phase.SERVING: 2}
 
@@ -33,6 +38,7 @@ class Waiting:
         self._name = name
         self._limit = limit_seconds
         self._began = self._moved_at = now
+        self._serving_since = inf
         self._furthest: dict[str, Mark] = {}
         self._missing = "its supervisor has not answered yet"
 
@@ -41,7 +47,10 @@ class Waiting:
         not in time: the message says what is missing."""
         if status is not None:
             if status.serving:
-                return True
+                self._serving_since = min(self._serving_since, now)
+                is_late = self._limit is not None and now >= self._began + self._limit
+                has_waited = now >= self._serving_since + OTHER_MEMBERS_SECONDS
+                return is_late or has_waited or not any(map(_is_about_to_serve, status.members))
             if problem := hopeless(status):
                 raise NotReadyError(problem)
             self._missing = describe_missing(status)
@@ -65,6 +74,11 @@ class Waiting:
         }
         self._furthest |= further
         return bool(further)
+
+
+def _is_about_to_serve(member: MemberReport) -> bool:
+    is_starting = member.phase in (Phase.WAITING, Phase.OPENING)
+    return is_starting and not member.problem and not member.restarts
 
 
 def _marks(status: ClusterStatus) -> dict[str, Mark]:
