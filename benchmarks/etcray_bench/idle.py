@@ -2,12 +2,14 @@
 
     python -m etcray_bench.idle                       # the default: three members, a gateway, the history
     python -m etcray_bench.idle --nodes 1             # any options of `etcray up`
+    python -m etcray_bench.idle --ray-only            # the same Ray with six empty actors, for comparison
 
 Memory is the proportional set size, which divides shared pages among their processes, so it can be summed.
 """
 
 from __future__ import annotations
 
+import os
 import re
 import signal
 import subprocess
@@ -17,6 +19,8 @@ import time
 from pathlib import Path
 from typing import Final
 
+from etcray.launching import ray_connection
+from etcray.runtime import ray_runtime
 from etcray.support.processes import stat_fields
 from etcray_bench.etcd import free_ports
 from etcray_bench.processes import cpu_seconds
@@ -24,6 +28,8 @@ from etcray_bench.processes import cpu_seconds
 START_SECONDS_MAX: Final = 180.0
 SETTLE_SECONDS: Final = 20.0
 MEASURE_SECONDS: Final = 30.0
+DEFAULT_ACTORS: Final = 6
+"""Three members, a gateway, the history and the supervisor."""
 ETCRAY: Final = (sys.executable, "-m", "etcray.cli")
 
 
@@ -53,7 +59,35 @@ def _wait_until_serving(up: subprocess.Popen[bytes], endpoint: str) -> None:
             sys.exit(f"the cluster did not start; exit code {up.returncode}")
 
 
+def _measure(root: int) -> None:
+    time.sleep(SETTLE_SECONDS)
+    before = {one: cpu_seconds(one) for one in process_tree(root)}
+    time.sleep(MEASURE_SECONDS)
+    processes = process_tree(root)
+    cores = sum(cpu_seconds(one) - before.get(one, 0.0) for one in processes) / MEASURE_SECONDS
+    memory = sum(map(proportional_mib, processes))
+    print(f"{len(processes)} processes, {memory:,.0f} MiB, {cores:.0%} of one core")
+
+
+def _measure_empty_actors() -> None:
+    class Empty:
+        def ready(self) -> None:
+            pass
+
+    session = ray_connection.start_own()
+    try:
+        actors = [ray_runtime.actor_on(ray_runtime.own_node(), Empty) for _ in range(DEFAULT_ACTORS)]
+        if len(ray_runtime.wait_for([one.ready.remote() for one in actors], START_SECONDS_MAX)) < len(actors):
+            sys.exit("the actors did not start")
+        _measure(os.getpid())
+    finally:
+        ray_connection.leave(session)
+
+
 def main() -> None:
+    if sys.argv[1:] == ["--ray-only"]:
+        _measure_empty_actors()
+        return
     (port,) = free_ports(1)
     endpoint = f"127.0.0.1:{port}"
     with tempfile.TemporaryDirectory(prefix="etcray-idle-") as directory:
@@ -61,13 +95,7 @@ def main() -> None:
         up = subprocess.Popen([*ETCRAY, "up", *options], stdout=subprocess.DEVNULL)
         try:
             _wait_until_serving(up, endpoint)
-            time.sleep(SETTLE_SECONDS)
-            before = {one: cpu_seconds(one) for one in process_tree(up.pid)}
-            time.sleep(MEASURE_SECONDS)
-            processes = process_tree(up.pid)
-            cores = sum(cpu_seconds(one) - before.get(one, 0.0) for one in processes) / MEASURE_SECONDS
-            memory = sum(map(proportional_mib, processes))
-            print(f"{len(processes)} processes, {memory:,.0f} MiB, {cores:.0%} of one core")
+            _measure(up.pid)
         finally:
             up.send_signal(signal.SIGINT)
             up.wait()
