@@ -1,8 +1,9 @@
 """Secrets with real members: what SQL, backups, restores and all files hold after erasure and redaction."""
 
 import shutil
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
+import msgspec
 import pytest
 from typer.testing import CliRunner
 
@@ -12,16 +13,19 @@ from etcray.client import Put, Value
 from etcray.errors import OptionsError
 from etcray.history import cluster_reads, current_values
 from etcray.history.erasing import erase_directory
+from etcray.history.service import HistoryService
 from etcray.launching import history_options
 from etcray.launching.option_table import LaunchOptions
+from etcray.launching.reconfiguring import with_erasure
 from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.protocol.erasing import EraseRequest
+from etcray.protocol.spec import HistorySpec
 from etcray_storage.backup.files import read_backups
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history.erasing import request_erasure
 from tests.backup.test_restoring import restore
 from tests.cluster.test_launch_checks import make_spec
-from tests.history.local_history import rows_from, serving_history
+from tests.history.local_history import LocalLink, rows_from, serving_history
 from tests.history.searching import files_with, secret
 from tests.history.served import serving
 from tests.history.test_erasing import rotated
@@ -80,6 +84,10 @@ def test_an_erased_secret_is_in_no_table_and_after_the_printed_steps_in_no_file(
         reply = erase(served, b"/s/a", requested_by="ann@host")
         assert (reply.erased_values, reply.kept_values, reply.revision) == (3, 1, revision)
         assert tables_with(OLD, kv) == []
+        record = "SELECT kind, key, range_end, before_revision, requested_by, erased_values FROM erasures"
+        assert kv.sql(record).fetchall() == [("erase", b"/s/a", b"/s/a\0", revision + 1, "ann@host", 3)]
+        for keys, count in (((b"/s/", b"/s0"), 1), ((b"/public", b"/s/a"), 0), ((b"/s/a\0", b""), 0)):
+            assert len(rows_from(served.service, record, readable=[keys])) == count
         assert "kv" in tables_with(NEW, kv)
         rows = kv.sql("SELECT mod_revision, op, value FROM history_of('/s/a')").fetchall()
         assert rows == [(2, "put", None), (3, "put", None), (5, "put", None), (6, "put", NEW)]
@@ -208,6 +216,24 @@ def test_no_query_sees_a_value_whose_erasure_was_interrupted_or_whose_rows_are_f
             assert rows_from(again, values, stale=True) == [(None,), (NEW,)]
             assert not again.prune(None).problem
             assert rows_from(again, values, stale=True) == [(None,), (NEW,)]
+
+
+@pytest.mark.slow
+def test_a_history_that_lost_its_directory_repeats_the_erasures_of_the_spec(tmp_path):
+    with serving(tmp_path) as served:
+        served.kv.put("/s/a", OLD)
+        served.kv.put("/s/a", NEW)
+        spec = msgspec.structs.replace(
+            served.cluster.spec, history=HistorySpec(directory=str(tmp_path / "new"))
+        )
+        spec = with_erasure(spec, EraseRequest(key=b"/s/a"), erase(served, b"/s/a"))
+        with closing(HistoryService(spec)) as again:
+            again.open()
+            again.set_links({one.id: LocalLink(served.cluster, one.id) for one in spec.members})
+            values = "SELECT value FROM history ORDER BY mod_revision"
+            assert rows_from(again, values, stale=True) == [(None,), (NEW,)]
+            assert rows_from(again, "SELECT erased_values FROM erasures") == [(1,)]
+        assert files_with(OLD, tmp_path / "new") == []
 
 
 def test_a_stopped_history_is_erased_in_its_directory_and_the_user_is_told_what_remains(tmp_path):

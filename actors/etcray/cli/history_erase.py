@@ -6,7 +6,9 @@ import getpass
 import os
 import shlex
 import socket
+import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
@@ -14,20 +16,46 @@ import msgspec
 
 from etcray.cli.history_prune import ask_history, stopped_history
 from etcray.cli.options import Running
-from etcray.errors import CommandFailedError, OptionsError
+from etcray.cluster import CONFIGURE_SECONDS, Cluster
+from etcray.errors import ClusterNotFoundError, CommandFailedError, OptionsError
+from etcray.launching.backing_up import wait_for_history
+from etcray.launching.reconfiguring import store_erasure
 from etcray.protocol.erasing import EraseReply, EraseRequest, decode_erase_reply
 from etcray.protocol.history import encode
+from etcray.protocol.spec import supervisor_actor_name
+from etcray.runtime import ray_runtime
 from etcray.support.quantities import show_key
+from etcray.support.terminal import say
 
 
 def erase(key: str, prefix: bool, before: str | None, data_dir: str, at: Running) -> None:
     """Raises OptionsError, CommandFailedError or DataDirectoryError."""
     request = make_request(key, prefix, before)
-    answer = ask_history(at, "erase", encode(request), waits=True)
-    reply = _in_directory(request, data_dir, at.name) if answer is None else decode_erase_reply(answer)
+    by_actor = None
+    with suppress(ClusterNotFoundError), at.connected() as cluster:
+        by_actor = _by_actor(request, cluster)
+    reply = by_actor or _in_directory(request, data_dir, at.name)
     if reply.problem:
         raise CommandFailedError(reply.problem)
-    at.answer(msgspec.to_builtins(reply), lines(request, reply, at.name, is_running=answer is not None))
+    at.answer(msgspec.to_builtins(reply), lines(request, reply, at.name, is_running=by_actor is not None))
+
+
+def _by_actor(request: EraseRequest, cluster: Cluster) -> EraseReply | None:
+    """None if the history is not running."""
+    wait_for_history(cluster.status)
+    answer = ask_history(cluster, "erase", encode(request))
+    if answer is None:
+        return None
+    reply = decode_erase_reply(answer)
+    if not reply.problem:
+        supervisor = ray_runtime.find_actor(supervisor_actor_name(cluster.name))
+        if problem := store_erasure(supervisor, request, reply, CONFIGURE_SECONDS):
+            say(
+                f"Warning: the erasure is not in the cluster's settings ({problem}). It will not be repeated "
+                "if the history loses its directory before the members compact",
+                sys.stderr,
+            )
+    return reply
 
 
 def make_request(key: str, prefix: bool, before: str | None) -> EraseRequest:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
 from etcray.cli.options import Running
+from etcray.cluster import Cluster
 from etcray.errors import ClusterNotFoundError, CommandFailedError, OptionsError
-from etcray.launching.backing_up import wait_for_history
 from etcray.protocol.history import PruneReply, decode_prune_reply
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, history_actor_name
 from etcray.runtime import ray_runtime, state_file
@@ -21,7 +22,9 @@ def prune(keep: str | None, everything: bool, data_dir: str, at: Running) -> Non
     if everything == (keep is not None):
         raise OptionsError("give either --keep SIZE or --all")
     keep_bytes = None if keep is None else parse_bytes(keep)
-    answer = ask_history(at, "prune", keep_bytes)
+    answer = None
+    with suppress(ClusterNotFoundError), at.connected() as cluster:
+        answer = ask_history(cluster, "prune", keep_bytes)
     if answer is None:
         reply = _in_directory(keep_bytes, Path(data_dir).expanduser(), at.name)
     else:
@@ -31,22 +34,15 @@ def prune(keep: str | None, everything: bool, data_dir: str, at: Running) -> Non
     at.answer(msgspec.to_builtins(reply), _lines(reply, keep_bytes))
 
 
-def ask_history(at: Running, method: str, argument: object, *, waits: bool = False) -> bytes | None:
-    """Call the history actor. None if the cluster or its history is not running; `waits` for one that is
-    starting."""
-    try:
-        with at.connected() as cluster:
-            if waits:
-                wait_for_history(cluster.status)
-            report = cluster.status().history
-            history = ray_runtime.find_actor(history_actor_name(at.name))
-            if report is None or report.phase != "serving" or history is None:
-                return None
-            if not hasattr(history, method):
-                raise CommandFailedError("the history runs an older version: `etcray restart` upgrades it")
-            answer: bytes | None = ray_runtime.answer_of(getattr(history, method).remote(argument))
-    except ClusterNotFoundError:
+def ask_history(cluster: Cluster, method: str, argument: object) -> bytes | None:
+    """Call the history actor. None if it is not running."""
+    report = cluster.status().history
+    history = ray_runtime.find_actor(history_actor_name(cluster.name))
+    if report is None or report.phase != "serving" or history is None:
         return None
+    if not hasattr(history, method):
+        raise CommandFailedError("the history runs an older version: `etcray restart` upgrades it")
+    answer: bytes | None = ray_runtime.answer_of(getattr(history, method).remote(argument))
     if answer is None:
         raise CommandFailedError("the history stopped before it had finished. Try again in a moment")
     return answer

@@ -25,5 +25,7 @@ def _lines(history: HistoryReport) -> Iterator[str]:
     if history.gaps:
         yield f"lacks revisions {', '.join(f'{first} to {last}' for first, last in history.gaps)}"
     yield f"{retention_of(history)}; `etcray up --history-retention-...` changes that"
+    if history.redact:
+        yield f"keeps no values under {', '.join(history.redact)} (--history-redact)"
     yield f"{behind} {history.source}".rstrip() + f", pid {history.process_id or '-'}, {state_of(history)}"
     yield from filter(None, (backups_of(history), history.note))

@@ -14,10 +14,18 @@ import pyarrow.compute as compute
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError
 from etcray.history.following import Following
 from etcray.protocol.erasing import EraseReply, EraseRequest
+from etcray.protocol.spec import ClusterSpec
 from etcray.runtime.state_file import ASIDE
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.errors import StorageCorruptError, StorageFullError
-from etcray_storage.history.erasing import current_rows, erase_due, request_erasure, revision_at
+from etcray_storage.history.erasing import (
+    adopt,
+    current_rows,
+    erase_due,
+    request_erasure,
+    revision_at,
+    set_redacted,
+)
 from etcray_storage.history.erasures import NO_LIMIT, Erasure
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.retention import Retention
@@ -30,6 +38,28 @@ READERS_SECONDS: Final = 30.0
 LOOK_SECONDS: Final = 0.02
 
 _UNFINISHED: Final = "The erasure is recorded, and the history finishes it as soon as it can"
+
+
+def follow_spec(store: HistoryStore, cluster: ClusterSpec) -> None:
+    """Record the spec's redacted prefixes and erasures. Raises StorageFullError."""
+    assert cluster.history is not None, f"cluster {cluster.name} has no history"
+    set_redacted(store, [prefix.encode() for prefix in cluster.history.redact], wall_ms())
+    erasures = [
+        Erasure(
+            id=one.id,
+            kind="erase",
+            key=one.key,
+            is_prefix=one.is_prefix,
+            before=one.before_revision,
+            revision=one.revision,
+            requested_by=one.requested_by,
+            values=one.erased_values,
+            state="repeat",
+        )
+        for one in cluster.history.erasures
+        if one.cluster_id == cluster.cluster_id
+    ]
+    adopt(store, erasures)
 
 
 def erase_running(
@@ -110,6 +140,7 @@ def _reply(store: HistoryStore, erasure: Erasure) -> EraseReply:
     finally:
         snapshot.release()
     return EraseReply(
+        id=erasure.id,
         erased_values=sum(one.values for one in snapshot.erasures if one.id == erasure.id),
         kept_values=compute.sum(compute.invert(current["tombstone"]), min_count=0).as_py(),
         before_revision=erasure.before,

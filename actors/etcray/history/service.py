@@ -28,7 +28,7 @@ import pyarrow as pa
 
 from etcray.history.backups import Backups
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
-from etcray.history.erasing import erase_running
+from etcray.history.erasing import erase_running, follow_spec
 from etcray.history.following import Following
 from etcray.history.links import MemberLinks
 from etcray.history.member_logs import LogFetch
@@ -51,7 +51,6 @@ from etcray.transport.link import Link
 from etcray_storage.backup.writing import Origin
 from etcray_storage.disk_space import directory_bytes, free_bytes
 from etcray_storage.errors import DataDirectoryError
-from etcray_storage.history.erasing import set_redacted
 from etcray_storage.history.messages import BUSY, CANCELLED, INVALID, TIMEOUT, UNAVAILABLE, Query, QueryAnswer
 from etcray_storage.history.parts import may_be_damage
 from etcray_storage.history.pool import QueryPool
@@ -125,7 +124,7 @@ class HistoryService:
             spec.retention_seconds, spec.retention_revisions, spec.retention_bytes
         )
         opened.backups.set_plan(spec.backups)
-        set_redacted(opened.store, [prefix.encode() for prefix in spec.redact], wall_ms())
+        follow_spec(opened.store, newer)
 
     def member_died(self, member: MemberId) -> None:
         if self._opened is not None:
@@ -375,7 +374,7 @@ class _Opened:
             if self.keeps_requests or (directory / REQUESTS).is_dir():  # those of before can be asked, too
                 self.requests = RequestLog(directory, spec.audit_bytes or sys.maxsize)
             make_reserve(self.store)
-            set_redacted(self.store, [prefix.encode() for prefix in spec.redact], wall_ms())
+            follow_spec(self.store, cluster)
             self.pool = QueryPool(directory)
         except BaseException:
             self.store.close()

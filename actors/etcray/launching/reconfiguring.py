@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -12,8 +12,13 @@ from etcray.launching import history_options
 from etcray.launching.option_table import OPTIONS, UNSET, LaunchOptions, value_of, with_value
 from etcray.launching.options import check_cluster_version, upkeep_of
 from etcray.launching.settings import changes, settings_of
+from etcray.protocol.erasing import EraseReply, EraseRequest, StoredErasure
 from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec, encode_spec
 from etcray.runtime import ray_runtime
+
+STORED_ERASURES_MAX: Final = 1_000
+"""The newest are kept in the spec. A copy matters only until the members have compacted its revision."""
+STORE_ATTEMPTS: Final = 5
 
 
 def check_changeable(options: LaunchOptions) -> None:
@@ -49,6 +54,34 @@ def reconfigure(supervisor: Any, options: LaunchOptions, seconds: float) -> list
     if problem := _answer(call, seconds + ray_runtime.STATUS_SECONDS):
         raise CommandFailedError(problem)
     return list(changes(before, after))
+
+
+def with_erasure(spec: ClusterSpec, request: EraseRequest, reply: EraseReply) -> ClusterSpec:
+    assert spec.history is not None, f"cluster {spec.name} has no history"
+    stored = StoredErasure(
+        cluster_id=spec.cluster_id,
+        id=reply.id,
+        key=request.key,
+        is_prefix=request.is_prefix,
+        before_revision=reply.before_revision,
+        revision=reply.revision,
+        requested_by=request.requested_by,
+        erased_values=reply.erased_values,
+    )
+    erasures = (*(one for one in spec.history.erasures if one != stored), stored)[-STORED_ERASURES_MAX:]
+    return msgspec.structs.replace(spec, history=msgspec.structs.replace(spec.history, erasures=erasures))
+
+
+def store_erasure(supervisor: Any, request: EraseRequest, reply: EraseReply, seconds: float) -> str:
+    """Copy a finished erasure into the spec. Returns why that failed, or "". Raises NotReadyError."""
+    problem = "the supervisor is not running"
+    for _ in range(0 if supervisor is None else STORE_ATTEMPTS):  # the spec may change in between
+        before = decode_spec(_answer(supervisor.spec.remote(), seconds))
+        after = with_erasure(before, request, reply)
+        call = supervisor.configure.remote(encode_spec(before), encode_spec(after), seconds)
+        if not (problem := _answer(call, seconds + ray_runtime.STATUS_SECONDS)):
+            break
+    return problem
 
 
 def _answer(call: Any, seconds: float) -> Any:

@@ -22,6 +22,8 @@ class EraseReply(msgspec.Struct, frozen=True, kw_only=True):
 
     problem: str = ""
     """Empty if it succeeded."""
+    id: int = 0
+    """Of its row in the table `erasures`."""
     erased_values: int = 0
     kept_values: int = 0
     """Current values, which are never erased."""
@@ -36,6 +38,21 @@ class EraseReply(msgspec.Struct, frozen=True, kw_only=True):
     """Earlier copies of the history that were set aside, and were not changed."""
     files_in_use: list[str] = []
     """Old files that a running query or backup still reads."""
+
+
+class StoredErasure(msgspec.Struct, frozen=True, kw_only=True):
+    """A copy of an erasure in the cluster's spec. A history that has lost its directory copies the members'
+    revisions again, and has to repeat it."""
+
+    cluster_id: int
+    """A recovery changes the id, and may take the revision back: the copy is ignored then."""
+    id: int
+    key: bytes
+    is_prefix: bool
+    before_revision: int
+    revision: int
+    requested_by: str
+    erased_values: int
 
 
 decode_erase_request = msgspec.msgpack.Decoder(EraseRequest).decode

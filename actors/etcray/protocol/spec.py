@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from etcray.protocol.erasing import StoredErasure
 from etcray.protocol.tuning import Tuning
 from etcray_storage.limits import CACHE_BYTES, REQUEST_BYTES_MAX
 from etcray_storage.types import ClusterId, MemberId
@@ -175,6 +176,7 @@ class HistorySpec(msgspec.Struct, frozen=True, kw_only=True):
     """Requests to gateways are noted, and so much of it is kept; None: they are not. Stays as well."""
     redact: tuple[str, ...] = ()
     """Prefixes whose values the history does not store."""
+    erasures: tuple[StoredErasure, ...] = ()
 
 
 class Timing(msgspec.Struct, frozen=True, kw_only=True):

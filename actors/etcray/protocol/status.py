@@ -125,6 +125,8 @@ class HistoryReport(ActorReport, frozen=True, kw_only=True):
     """Damage that the newest scheduled backup found in its directory."""
     backup_problem: str = ""
     """Why there is no newer one."""
+    redact: tuple[str, ...] = ()
+    """Prefixes whose values it does not store."""
 
 
 class SupervisorReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -74,6 +74,15 @@ def set_redacted(store: HistoryStore, prefixes: Sequence[bytes], now_ms: int) ->
         store.amend(erasures=tuple(erasures))
 
 
+def adopt(store: HistoryStore, erasures: Sequence[Erasure]) -> None:
+    """Record those of these earlier erasures that the store does not know. Raises StorageFullError."""
+    with store.changing:
+        known = {one.id: one for one in store.manifest.erasures}
+        missing = {one.id: one for one in erasures if one.id not in known}
+        if missing:
+            store.amend(erasures=tuple(one for _, one in sorted((known | missing).items())))
+
+
 def _next_id(store: HistoryStore, now_ms: int) -> int:
     """Not before the newest row, whose time is of the leader's clock: `raft_log()` compares them."""
     snapshot = store.snapshot()
