@@ -151,3 +151,29 @@ def test_nothing_is_watched_while_nobody_looks(page: Page, client: Client, clust
     client.put("/hidden", "two")
     page.run(look.format("false") + tell)
     page.wait_for_text("two", "pre.value")
+
+
+def test_broken_json_is_saved_only_after_a_warning(page: Page, client: Client) -> None:
+    client.put("/json", '{"a": 1}')
+    page.go(f"{page.address}#/keys?key=/json")
+    for text, is_broken in (('{"a": 2}', False), ('{"a": 3,}', True)):
+        before = client.get("/json").text
+        page.wait_for_text(before[1:-1], "pre.value")
+        page.click("button", "Edit")
+        page.type(text, "dialog textarea")
+        page.click("dialog button", "Compare")
+        page.wait_for_text(text, "dialog .difference")
+        assert ("not valid JSON" in page.text("dialog")) == is_broken
+        assert client.get("/json").text == before
+        page.click("dialog button", "Save anyway" if is_broken else "Save")
+        page.wait("!document.querySelector('dialog')")
+        assert client.get("/json").text == text
+    page.click("button", "New key")
+    page.type("/new-json", "dialog input")
+    page.type('{"a": ', "dialog textarea")
+    page.click("dialog button", "Create")
+    page.wait_for_text("not valid JSON")
+    assert client.get("/new-json") is None
+    page.click("dialog button", "Create anyway")
+    page.wait("!document.querySelector('dialog')")
+    assert client.get("/new-json").text == '{"a": '

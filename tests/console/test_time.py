@@ -7,7 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from etcray import Client
+from etcray.protocol.erasing import EraseRequest
 from tests.console.browser import Page
+from tests.kubernetes.scenario import recorded
 from tests.metrics.served_cluster import ServedCluster
 
 pytestmark = pytest.mark.slow
@@ -79,8 +81,8 @@ def test_what_changed_between_two_moments(page: Page, revisions: list[int]) -> N
     page.wait_for_text("between revision")
     assert page.text(".detail table").split() == [
         *("Change", "Key", "Before", "After"),
-        *("changed", "/jobs/17/state", "20", "B", "17", "B"),
-        *("added", "/log/running", "1", "B"),
+        *("changed", "/jobs/17/state", '{"state":', '"running"}', '{"state":', '"done"}'),
+        *("added", "/log/running", "x"),
     ]
 
 
@@ -89,3 +91,32 @@ def test_names_that_are_no_text_are_in_the_tree(page: Page, revisions: list[int]
     page.click("[role=treeitem]", "jobs/")
     page.click("[role=treeitem]", "\\xff/")
     page.wait_for_text("raw", ".tree")
+
+
+def test_changes_of_long_values_show_the_changed_paths(page: Page, cluster: ServedCluster) -> None:
+    key = "/registry/deployments/shop/web"
+    with Client(cluster.address) as client:
+        values = [one.value for one in recorded() if one.key == key]
+        first, second = (client.put(key, value).revision for value in values[:2])
+    page.go(f"{page.address}#/time?since={first}&at={second}")
+    page.wait_for_text("spec.replicas: 2", ".changes td:nth-child(3)")
+    assert page.text(".changes td:nth-child(4)").split("\n") == ["metadata.generation: 2", "spec.replicas: 5"]
+    page.run("document.querySelector('.changes a').click()")
+    page.wait_for_text("replicas: 5", ".difference")
+    assert '"kind":"Deployment"' in page.text(".versions")
+    page.click("a", "See it as it is now")
+    page.wait_for_text("tier: frontend", "pre.value")
+
+
+def test_an_erased_value_is_neither_compared_nor_restored(page: Page, cluster: ServedCluster) -> None:
+    with Client(cluster.address) as client:
+        first, second = (client.put("/erased", value).revision for value in ("secret", "new"))
+        client.sql("SELECT 1")
+    cluster.server.sql.channel._service.erase(EraseRequest(key=b"/erased"))
+    page.go(f"{page.address}#/time?since={first}&at={second}")
+    page.wait_for_text("(erased)", ".changes td:nth-child(3)")
+    assert page.text(".changes td:nth-child(4)") == "new"
+    page.go(f"{page.address}#/time?key=/erased")
+    page.wait_for_text(f"the value at revision {first} was erased")
+    assert page.text(".versions").count("Restore") == 1
+    assert "secret" not in page.text("body")

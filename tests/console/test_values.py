@@ -10,7 +10,10 @@ from typing import Any
 import pytest
 import yaml
 
+from etcray_storage.kubernetes import object_json
 from tests.console.browser import Page
+from tests.kubernetes.samples import CASES, NOT_OBJECTS, nested
+from tests.kubernetes.scenario import recorded
 
 pytestmark = pytest.mark.slow
 
@@ -111,35 +114,24 @@ def test_numbers_keep_their_digits_and_members_their_order(page: Page) -> None:
     assert shown == '{\n  "b": 12345678901234567890.10,\n  "2": 1,\n  "1": 2\n}'
 
 
-def field(number: int, content: bytes) -> bytes:
-    assert len(content) < 128
-    return bytes([number << 3 | 2, len(content)]) + content
-
-
-def test_objects_of_kubernetes_are_read_without_their_schemas(page: Page) -> None:
-    created = field(8, b"\x08\x80\x9c\xd5\xac\x06")
-    labels = field(11, field(1, b"app") + field(2, b"web")) + field(11, field(1, b"tier") + field(2, b"1"))
-    metadata = field(1, b"web-7") + field(3, b"default") + created + labels
-    pod = field(1, metadata) + field(2, field(2, field(1, b"main")) + b"\x20\x1e")
-    value = b"k8s\0" + field(1, field(1, b"v1") + field(2, b"Pod")) + field(2, pod)
-    ((name, text),) = call(
-        page,
-        "views",
-        "(value) => [it.viewsOf(value)[0]].map((view) => [view.name, view.read()])[0]",
-        [encoded(value)],
-    )
-    assert name == "Kubernetes"
-    assert yaml.safe_load(text) == {
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": {
-            "name": "web-7",
-            "namespace": "default",
-            "creationTimestamp": "2024-01-03T12:07:28Z",
-            "labels": {"app": "web", "tier": "1"},
-        },
-        "spec": {"2": {"1": "main"}, "4": 30},
-    }
+def test_kubernetes_objects_are_decoded_as_in_sql(page: Page) -> None:
+    stored = [
+        (record.value, record.revision)
+        for record in recorded()
+        if record.value and record.value[:3] == b"k8s"
+    ]
+    stored += [(value, 0) for value in (*(value for value, _ in CASES.values()), nested(100), *NOT_OBJECTS)]
+    page.run(f"import('/console/shared/views.js').then((it) => it.prepareViews('{encoded(stored[0][0])}'))")
+    read = "(pair) => it.viewsOf(...pair).map((view) => [view.name, view.read()])"
+    shown = call(page, "views", read, [(encoded(value), revision) for value, revision in stored])
+    for pair, views in zip(stored, map(dict, shown), strict=True):
+        if expected := object_json(*pair):
+            whole = json.loads(expected)
+            assert json.loads(views["JSON"]) == whole
+            whole.get("metadata", {}).pop("managedFields", None)
+            assert yaml.safe_load(views["Kubernetes"]) == whole
+        else:
+            assert "Kubernetes" not in views
 
 
 def test_a_comparison_has_all_lines_of_both_sides_in_order(page: Page) -> None:

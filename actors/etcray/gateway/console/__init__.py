@@ -13,7 +13,7 @@ is enough for trees, lists and forms that change in few places.
 
     static/main.js     the router: maps the URL `#/keys?key=/a` to the area `areas/keys.js`
     static/areas/      one module per area (tab), and a folder of that name for the parts of a large one
-    static/shared/     requests: `calls` (JSON, SQL), `store`, `watches`, `streams`, `session`
+    static/shared/     requests: `calls` (JSON, SQL), `store`, `watches`, `streams`, `session`, `permissions`
                        rendering: `dom`, `components`, `format`, `tree`, `diff`, `chart`, `live_table`
                        values: `bytes`, and `views` of them as JSON, YAML, hex and Kubernetes objects
     static/style.css   colours and shared styles

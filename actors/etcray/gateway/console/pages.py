@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from etcray.gateway.http.messages import HttpRequest, HttpResponse, text_response
+from etcray_storage.kubernetes.table import TABLE_FILE
 
 PATH: Final = "/console/"
 _FILES: Final = Path(__file__).parent / "static"
@@ -15,6 +16,7 @@ _TYPES: Final = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
+    ".json": "application/json",
     ".svg": "image/svg+xml",
 }
 _POLICY: Final = "; ".join(
@@ -30,7 +32,7 @@ _POLICY: Final = "; ".join(
         "require-trusted-types-for 'script'",
     )
 )
-"""Scripts, styles and answers come from here alone, and text never becomes markup, also not by mistake."""
+"""Scripts, styles and data may come only from this origin, and text cannot become markup."""
 _GUARDS: Final = (
     ("content-security-policy", _POLICY),
     ("x-frame-options", "DENY"),
@@ -38,15 +40,15 @@ _GUARDS: Final = (
     ("referrer-policy", "no-referrer"),
     ("cross-origin-opener-policy", "same-origin"),
     ("cross-origin-resource-policy", "same-origin"),
-    ("cache-control", "no-cache"),  # kept, but asked for again: the answer is then a 304
+    ("cache-control", "no-cache"),  # cached, but revalidated
 )
 
 
 @cache
 def _files() -> dict[str, Path]:
-    """By their paths: nothing else of the disk can be named."""
+    """By URL path. No other file can be requested."""
     found = {PATH + path.relative_to(_FILES).as_posix(): path for path in _FILES.rglob("*.*")}
-    return {"/": _FILES / "index.html", **found}
+    return {"/": _FILES / "index.html", PATH + "kubernetes.json": TABLE_FILE, **found}
 
 
 def find_page(request: HttpRequest) -> HttpResponse | None:

@@ -5,6 +5,7 @@ import { fromParameter, toParameter } from "../shared/bytes.js";
 import { showError } from "../shared/components.js";
 import { element, fill, go } from "../shared/dom.js";
 import { several } from "../shared/format.js";
+import { mayWrite } from "../shared/permissions.js";
 import { levelsNow } from "../shared/store.js";
 import { Tree } from "../shared/tree.js";
 import { follow } from "../shared/watches.js";
@@ -34,12 +35,13 @@ export function open(place, signal) {
   search.addEventListener("change", () => go({ search: search.value || null }));
   const total = element("p", { class: "quiet" });
   const found = element("div", { class: "found", hidden: true });
+  const create = element("button", { type: "button", hidden: true, onclick: () => createKey(prefixOf(current)) }, "New key");
   const tools = element(
     "div",
     { class: "buttons" },
     total,
     element("button", { type: "button", onclick: () => go({ leases: "", key: null, prefix: null }) }, "Leases"),
-    element("button", { type: "button", onclick: () => createKey(prefixOf(current)) }, "New key"),
+    create,
   );
   const detail = element("section", { class: "detail", "aria-label": "Chosen" });
   place.append(element("section", { class: "list" }, search, tree.head, tree.element, found, tools), detail);
@@ -54,6 +56,9 @@ export function open(place, signal) {
   };
   const started = tree.start();
   started
+    .then(async () => {
+      create.hidden = !(await mayWrite(null, signal));
+    })
     .then(() => follow(refresh, () => tree.ranges, signal))
     .catch((error) => signal.aborted || tree.element.replaceWith(showError(error)));
 

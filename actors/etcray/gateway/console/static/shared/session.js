@@ -1,5 +1,5 @@
 /**
- * Who the reader is, where the cluster asks for it. The token lasts as long as the browser's tab.
+ * Logging in, when authentication is enabled. The token lasts as long as the browser's tab.
  */
 import { dialog } from "./components.js";
 import { element, fill } from "./dom.js";
@@ -11,6 +11,11 @@ const USER = "etcray.user";
 /** The token for the header `authorization`, or null. */
 export function token() {
   return sessionStorage.getItem(TOKEN);
+}
+
+/** Who is logged in, or null. */
+export function userName() {
+  return token() === null ? null : sessionStorage.getItem(USER);
 }
 
 /** @type {Promise<void> | null} */

@@ -2,7 +2,7 @@
  * The forms in which a value can be read.
  */
 import { toBytes, toText } from "./bytes.js";
-import { readKubernetes } from "./kubernetes.js";
+import { isKubernetes, loadTable, readKubernetes, withoutManagedFields } from "./kubernetes.js";
 import { readJson, toJson, toYaml } from "./structure.js";
 
 /** @import { Base64 } from "./bytes.js" */
@@ -11,14 +11,22 @@ import { readJson, toJson, toYaml } from "./structure.js";
 const HEX_BYTES_MAX = 65_536;
 const LINE = 16;
 
-/** The most telling one first. @param {Base64 | undefined} value @returns {View[]} */
-export function viewsOf(value) {
-  const text = toText(value);
-  const structure = text === null ? readKubernetes(toBytes(value)) : readJson(text);
+/** Load what `viewsOf` needs for these values. @param {...(Base64 | null | undefined)} values */
+export async function prepareViews(...values) {
+  if (values.some((value) => value && isKubernetes(toBytes(value.slice(0, 8))))) {
+    await loadTable();
+  }
+}
+
+/** The most readable one first. @param {Base64 | undefined} value @param {number} [revision] Of the value. @returns {View[]} */
+export function viewsOf(value, revision) {
+  const object = readKubernetes(toBytes(value), revision);
+  const text = object ? null : toText(value);
+  const structure = text === null ? object : readJson(text);
   /** @type {View[]} */
   const views = [];
   if (structure && text === null) {
-    views.push({ name: "Kubernetes", read: () => `${toYaml(structure)}\n` });
+    views.push({ name: "Kubernetes", read: () => `${toYaml(withoutManagedFields(structure))}\n` });
   }
   if (structure) {
     views.push({ name: "JSON", read: () => toJson(structure) });

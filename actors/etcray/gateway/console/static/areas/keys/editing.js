@@ -2,7 +2,7 @@
  * Writing: nothing is saved that was not shown, compared with what is there, and guarded by its revision.
  */
 import { fromBytes, fromParameter, fromText, nameOf, toBytes, toParameter, toText } from "../../shared/bytes.js";
-import { dialog, tell } from "../../shared/components.js";
+import { dialog, tell, textOf } from "../../shared/components.js";
 import { showDifference } from "../../shared/diff.js";
 import { element, fill, go } from "../../shared/dom.js";
 import { ChangedError, grantLease, remove, write } from "../../shared/store.js";
@@ -47,6 +47,32 @@ function shownAs(value) {
   return toText(value) ?? digitsOf(value).replace(/(.{48})/g, "$1\n");
 }
 
+/** Why a text is not JSON; empty if it is. @param {string | null} text */
+function jsonError(text) {
+  if (text === null) {
+    return "it is not UTF-8";
+  }
+  try {
+    JSON.parse(text.replace(/^\uFEFF/, ""));
+    return "";
+  } catch (error) {
+    return textOf(error);
+  }
+}
+
+/**
+ * A warning if the new value is not JSON although it is meant to be: the old one is a JSON object or array, or there is
+ * no old one and the new one begins like JSON. Else false.
+ * @param {Base64} before
+ * @param {Base64} after
+ */
+function jsonWarning(before, after) {
+  const [old, text] = [toText(before), toText(after)];
+  const isMeant = old ? /^\s*[{[]/.test(old) && !jsonError(old) : /^\s*(\{|\[\s*["{[])/.test(text ?? "");
+  const error = isMeant && jsonError(text);
+  return error ? element("p", { class: "notice warn", role: "alert" }, `The new value is not valid JSON: ${error}`) : false;
+}
+
 /** @param {Pair} pair */
 export async function editValue(pair) {
   const editor = editorOf(pair.value);
@@ -64,8 +90,7 @@ export async function editValue(pair) {
 }
 
 /**
- * Show what would change, and write it if the reader says so. If somebody else was faster, the comparison is with
- * what he wrote.
+ * Show what would change, and write it if the user confirms. After a concurrent write, compare with that value.
  * @param {Pair} pair As it was read.
  * @param {Base64} value
  * @param {string} [title]
@@ -88,7 +113,9 @@ export async function saveValue(pair, value, title = `Save ${nameOf(pair.key)}`)
       throw error;
     }
   };
-  if (await dialog(title, [comparison], { action: "Save", run, isWide: true })) {
+  const warning = jsonWarning(pair.value, value);
+  const action = warning ? "Save anyway" : "Save";
+  if (await dialog(title, [warning, comparison], { action, run, isWide: true, isDangerous: Boolean(warning) })) {
     tell("Saved.");
   }
 }
@@ -100,6 +127,10 @@ export async function createKey(prefix) {
   const value = element("textarea", { rows: 8, spellcheck: "false" });
   const seconds = element("input", { type: "number", min: 1, placeholder: "no expiry" });
   const run = async () => {
+    const warning = jsonWarning("", fromText(value.value));
+    if (warning && !(await dialog("Create this key?", [warning], { action: "Create anyway", run() {}, isDangerous: true }))) {
+      throw new Error("Nothing was written.");
+    }
     const lease = seconds.value ? await grantLease(Number(seconds.value)) : undefined;
     try {
       await write(fromParameter(key.value), fromText(value.value), 0, lease);

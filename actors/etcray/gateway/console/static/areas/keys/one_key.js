@@ -6,8 +6,9 @@ import { sql } from "../../shared/calls.js";
 import { backLink, button, copy, showError } from "../../shared/components.js";
 import { addressOf, element, fill } from "../../shared/dom.js";
 import { bytes, count, several, time } from "../../shared/format.js";
+import { mayWrite } from "../../shared/permissions.js";
 import { readPair } from "../../shared/store.js";
-import { viewsOf } from "../../shared/views.js";
+import { prepareViews, viewsOf } from "../../shared/views.js";
 import { follow } from "../../shared/watches.js";
 import { deleteKey, editValue } from "./editing.js";
 import { remainingOf } from "./leases.js";
@@ -25,11 +26,15 @@ let preferred = "";
 export async function showKey(place, key, signal) {
   const content = element("div", { class: "content" });
   fill(place, backLink(), element("h2", { class: "mono" }, nameOf(key)), content);
+  /** @type {boolean | undefined} */
+  let isWritable;
   try {
     await follow(
       async () => {
         const { pair, revision } = await readPair(key, signal);
-        fill(content, pair ? showPair(pair, signal) : showNothing(key));
+        isWritable ??= await mayWrite(key, signal); // after the first read, which may have asked for a login
+        await prepareViews(pair?.value);
+        fill(content, pair ? showPair(pair, isWritable, signal) : showNothing(key));
         return revision;
       },
       () => [{ key }],
@@ -48,8 +53,8 @@ function showNothing(key) {
   return element("p", { class: "notice" }, "There is no such key now. If there was one, see ", versions, ".");
 }
 
-/** @param {Pair} pair @param {AbortSignal} signal */
-function showPair(pair, signal) {
+/** @param {Pair} pair @param {boolean} isWritable @param {AbortSignal} signal */
+function showPair(pair, isWritable, signal) {
   const when = element("span");
   const lease =
     pair.lease === "0"
@@ -74,9 +79,9 @@ function showPair(pair, signal) {
     element(
       "div",
       { class: "buttons" },
-      button("Edit", () => editValue(pair), { class: "primary" }),
+      isWritable && button("Edit", () => editValue(pair), { class: "primary" }),
       button("Copy", () => copy(toText(pair.value) ?? pair.value), { title: "The value, in base64 if it is binary" }),
-      button("Delete", () => deleteKey(pair)),
+      isWritable ? button("Delete", () => deleteKey(pair)) : element("span", { class: "quiet" }, "You have read-only access."),
     ),
   ];
 }
@@ -98,7 +103,7 @@ async function tellTime(pair, place, signal) {
 
 /** @param {Pair} pair */
 function showValue(pair) {
-  const views = viewsOf(pair.value);
+  const views = viewsOf(pair.value, pair.mod_revision);
   const text = element("pre", { class: "value", tabindex: "0", "aria-label": "Value" });
   const rest = element("div");
   const tabs = views.map((view) =>

@@ -9,6 +9,17 @@ import { sql } from "../../shared/calls.js";
 
 const BARS = 150;
 const SLASH = 0x2f;
+/** Of a value in a list. */
+const CHARACTERS_MAX = 200;
+/** A list shows so many changed paths of a JSON value, if the value is longer than a line and not too large. */
+const PATHS_MAX = 5;
+const LINE_BYTES = 60;
+const COMPARED_BYTES_MAX = 32_768;
+
+/** SQL for a value as text: decoded if it is a Kubernetes object, NULL if it is binary. @param {string} column */
+function shown(column) {
+  return `CASE WHEN hex(${column}[:4]) = '6B387300' THEN ${column}_json::VARCHAR ELSE ${column}_text END`;
+}
 
 /**
  * @typedef {object} Extent
@@ -65,7 +76,7 @@ export function levelsAt(revision, signal) {
     `coalesce(nullif(regexp_extract(${rest}, '${pattern}'), ''), ${rest})`;
   const query = `
     WITH pairs AS (SELECT key, key_text, value, mod_revision FROM kv_at($revision) WHERE key >= $start AND ($is_open OR key < $end)),
-      named AS (SELECT octet_length(key) + octet_length(value) AS size, mod_revision,
+      named AS (SELECT octet_length(key) + coalesce(octet_length(value), 0) AS size, mod_revision,
         CASE WHEN key_text IS NULL THEN key[:$bytes] || unhex(${cut("substr(hex(key), 2 * $bytes + 1)", "^(?:..)*?2F")})
           ELSE key[:$bytes] || encode(${cut("substr(key_text, $characters + 1)", "^[^/]*/")}) END AS name
         FROM pairs)
@@ -102,8 +113,9 @@ export function levelsAt(revision, signal) {
  * @property {"put" | "delete"} op
  * @property {string} time
  * @property {string} author
- * @property {number} size
- * @property {string | null} begin Of the value, if that is text.
+ * @property {number | null} size Null if the value was erased.
+ * @property {string | null} begin Of the value, if that is text or a Kubernetes object.
+ * @property {boolean | null} isExpiry
  */
 
 /**
@@ -116,27 +128,39 @@ export function levelsAt(revision, signal) {
  */
 export async function versionsOf(key, before, limit, signal) {
   const query = `
-    SELECT mod_revision, version, op, committed_at, author, octet_length(value), substr(value_text, 1, 200)
+    SELECT mod_revision, version, op, committed_at, author, octet_length(value),
+      substr(${shown("value")}, 1, ${CHARACTERS_MAX}), lease_expired
     FROM history_of($key) WHERE $before = 0 OR mod_revision < $before ORDER BY mod_revision DESC LIMIT $limit`;
   const { rows } = await sql(query, { key: { base64: key }, before, limit }, { signal });
-  return rows.map(([revision, version, op, time, author, size, begin]) => ({ revision, version, op, time, author, size, begin }));
+  return rows.map(([revision, version, op, time, author, size, begin, isExpiry]) => (
+    { revision, version, op, time, author, size, begin, isExpiry }
+  ));
 }
 
-/** The value at a revision; null if there was no such key. @param {Base64} key @param {number} revision @param {AbortSignal} signal */
+/**
+ * The value at a revision, and when it was written. Null if there was no such key; `value` is null if it was erased.
+ * @param {Base64} key
+ * @param {number} revision
+ * @param {AbortSignal} signal
+ * @returns {Promise<{ value: Base64 | null, revision: number } | null>}
+ */
 export async function valueAt(key, revision, signal) {
-  const query = "SELECT op, value FROM history_of(?) WHERE mod_revision <= ? ORDER BY mod_revision DESC LIMIT 1";
+  const query = "SELECT op, value, mod_revision FROM history_of(?) WHERE mod_revision <= ? ORDER BY 3 DESC LIMIT 1";
   const { rows } = await sql(query, [{ base64: key }, revision], { signal });
-  const [op, value] = rows[0] ?? ["delete", null];
-  return /** @type {Base64 | null} */ (op === "delete" ? null : value);
+  const [op, value, written] = rows[0] ?? ["delete"];
+  return op === "delete" ? null : { value, revision: written };
 }
 
 /**
  * @typedef {object} Changed
  * @property {Base64} key
  * @property {"added" | "removed" | "changed"} change
- * @property {number | null} before Bytes of its value.
- * @property {number | null} after
+ * @property {Shown} before
+ * @property {Shown} after
+ * @property {[path: string, before: string | null, after: string | null][]} paths The first that changed, if any.
+ * @property {number} morePaths
  */
+/** @typedef {{ size: number | null, begin: string | null }} Shown `size` is null if the value is absent or erased. */
 
 /**
  * @param {Base64} prefix
@@ -149,12 +173,46 @@ export async function valueAt(key, revision, signal) {
 export async function changesOf(prefix, from, to, limit, signal) {
   const end = endOfPrefix(prefix);
   const query = `
-    SELECT key, change, octet_length(old_value), octet_length(new_value), count(*) OVER (PARTITION BY change)
+    SELECT key, change, count(*) OVER (PARTITION BY change)
     FROM changes($from, $to) WHERE key >= $start AND ($is_open OR key < $end) ORDER BY key LIMIT $limit`;
   const parameters = { from, to, limit, start: { base64: prefix }, end: { base64: end }, is_open: end === "AA==" };
   const { rows } = await sql(query, parameters, { signal });
   return {
-    changes: rows.map(([key, change, before, after]) => ({ key, change, before, after })),
-    counts: Object.fromEntries(rows.map(([, change, , , total]) => [change, total])),
+    changes: rows.length ? await valuesOf(rows[0][0], rows[rows.length - 1][0], from, to, signal) : [],
+    counts: Object.fromEntries(rows.map(([, change, total]) => [change, total])),
   };
+}
+
+/**
+ * A second query, so that only the listed keys are decoded and compared.
+ * @param {Base64} first
+ * @param {Base64} last
+ * @param {number} from
+ * @param {number} to
+ * @param {AbortSignal} signal
+ * @returns {Promise<Changed[]>}
+ */
+async function valuesOf(first, last, from, to, signal) {
+  const cut = (/** @type {string} */ text) => `substr(${text}, 1, ${CHARACTERS_MAX})`;
+  const query = `
+    SELECT key, change, octet_length(old_value), ${cut(shown("old_value"))}, octet_length(new_value), ${cut(shown("new_value"))},
+      list_transform(paths[:${PATHS_MAX}], lambda path:
+        [path, ${cut("try(json_extract(old_value_json, path))")}, ${cut("try(json_extract(new_value_json, path))")}]), len(paths)
+    FROM (SELECT *, CASE WHEN greatest(octet_length(old_value), octet_length(new_value)) BETWEEN ${LINE_BYTES} AND $compared
+            THEN list_filter(changed_paths(old_value_json, new_value_json), lambda path:
+              path NOT IN ('$', '$.metadata.resourceVersion') AND NOT starts_with(path, '$.metadata.managedFields')) END AS paths
+          FROM changes($from, $to) WHERE key BETWEEN $first AND $last)
+    ORDER BY key`;
+  const ask = (/** @type {number} */ compared) =>
+    sql(query, { from, to, compared, first: { base64: first }, last: { base64: last } }, { signal });
+  // If comparing takes too much memory, the list has the beginnings of the values.
+  const { rows } = await ask(COMPARED_BYTES_MAX).catch((error) => (error.code === "out_of_memory" ? ask(0) : Promise.reject(error)));
+  return rows.map(([key, change, oldSize, oldBegin, newSize, newBegin, paths, count]) => ({
+    key,
+    change,
+    before: { size: oldSize, begin: oldBegin },
+    after: { size: newSize, begin: newBegin },
+    paths: paths ?? [],
+    morePaths: Math.max(0, count - PATHS_MAX),
+  }));
 }

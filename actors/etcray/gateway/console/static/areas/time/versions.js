@@ -6,8 +6,9 @@ import { backLink, button, showError } from "../../shared/components.js";
 import { showDifference } from "../../shared/diff.js";
 import { addressOf, element, fill, go } from "../../shared/dom.js";
 import { bytes, count, time } from "../../shared/format.js";
+import { mayWrite } from "../../shared/permissions.js";
 import { readPair } from "../../shared/store.js";
-import { viewsOf } from "../../shared/views.js";
+import { prepareViews, viewsOf } from "../../shared/views.js";
 import { saveValue } from "../keys/editing.js";
 import { valueAt, versionsOf } from "./past.js";
 
@@ -33,12 +34,13 @@ export async function showVersions(place, key, address, until, signal) {
       fill(content, element("p", { class: "notice" }, "This key did not exist up to the time selected above."));
       return;
     }
+    const isWritable = await mayWrite(key, signal);
     const later = Number(address.get("new")) || versions[0].revision;
     const earlier = Number(address.get("old")) || (versions.find(({ revision }) => revision < later)?.revision ?? later - 1);
     const comparison = element("div", { class: "comparison" }, "…");
     const list = element("table", { class: "versions" }, head(), element("tbody", {}));
     const add = (/** @type {Version[]} */ more) =>
-      list.tBodies[0].append(...more.map((version) => row(key, version, earlier, later, signal)));
+      list.tBodies[0].append(...more.map((version) => row(key, version, earlier, later, isWritable, signal)));
     add(versions);
     const older = button("Older ones", async () => {
       const more = await versionsOf(key, Number(list.dataset.oldest), VERSIONS_MAX, signal);
@@ -68,9 +70,10 @@ function head() {
  * @param {Version} version
  * @param {number} earlier
  * @param {number} later
+ * @param {boolean} isWritable
  * @param {AbortSignal} signal
  */
-function row(key, version, earlier, later, signal) {
+function row(key, version, earlier, later, isWritable, signal) {
   const { revision } = version;
   const choice = (/** @type {string} */ side, /** @type {boolean} */ checked) =>
     element("input", {
@@ -80,7 +83,9 @@ function row(key, version, earlier, later, signal) {
       "aria-label": `revision ${revision} as the ${side} one`,
       onchange: () => go({ [side]: revision }),
     });
-  const what = version.op === "delete" ? "deleted" : version.version === 1 ? "created" : `version ${count(version.version)}`;
+  const end = version.isExpiry ? "lease expired" : "deleted";
+  const what = version.op === "delete" ? end : version.version === 1 ? "created" : `version ${count(version.version)}`;
+  const size = version.size === null ? "(erased)" : bytes(version.size);
   const restore = button("Restore", () => restoreVersion(key, revision, signal), { title: "Write this version again" });
   return element(
     "tr",
@@ -92,9 +97,9 @@ function row(key, version, earlier, later, signal) {
     element(
       "td",
       { class: "begin" },
-      version.op === "put" && [element("span", { class: "quiet" }, bytes(version.size)), " ", element("code", {}, version.begin)],
+      version.op === "put" && [element("span", { class: "quiet" }, size), " ", element("code", {}, version.begin)],
     ),
-    element("td", {}, version.op === "put" && restore),
+    element("td", {}, version.op === "put" && version.size !== null && isWritable && restore),
   );
 }
 
@@ -107,23 +112,30 @@ function row(key, version, earlier, later, signal) {
  */
 async function compare(place, key, earlier, later, signal) {
   const [before, after] = await Promise.all([earlier, later].map((revision) => valueAt(key, revision, signal)));
+  if (before?.value === null || after?.value === null) {
+    const erased = before?.value === null ? earlier : later;
+    fill(place, element("p", { class: "notice" }, `No comparison: the value at revision ${count(erased)} was erased.`));
+    return;
+  }
+  await prepareViews(before?.value, after?.value);
   const titles = [earlier, later].map((revision, side) =>
     [before, after][side] === null ? `revision ${count(revision)}: no such key` : `revision ${count(revision)}`,
   );
   fill(place, showDifference(textOf(before), textOf(after), [titles[0], titles[1]]));
 }
 
-/** In its most telling form: structures line by line. @param {Base64 | null} value */
-function textOf(value) {
-  return value === null ? "" : viewsOf(value)[0].read();
+/** In its most readable form: structures line by line. @param {{ value: Base64 | null, revision: number } | null} found */
+function textOf(found) {
+  return found === null ? "" : viewsOf(found.value ?? "", found.revision)[0].read();
 }
 
 /** @param {Base64} key @param {number} revision @param {AbortSignal} signal */
 async function restoreVersion(key, revision, signal) {
-  const value = await valueAt(key, revision, signal);
+  const value = (await valueAt(key, revision, signal))?.value ?? null;
+  if (value === null) {
+    throw new Error(`The value at revision ${count(revision)} is no longer in the history.`);
+  }
   const { pair } = await readPair(key, signal);
   const known = pair ?? { key, value: "", mod_revision: 0, create_revision: 0, version: 0, lease: "0" };
-  if (value !== null) {
-    await saveValue(known, value, `Write ${nameOf(key)} again as it was in revision ${count(revision)}`);
-  }
+  await saveValue(known, value, `Write ${nameOf(key)} again as it was in revision ${count(revision)}`);
 }
