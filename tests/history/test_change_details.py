@@ -8,14 +8,19 @@ from datetime import UTC, datetime, timedelta
 
 import duckdb
 import pytest
+from typer.testing import CliRunner
 
 from etcray import Client
+from etcray.cli.main import app
 from etcray_storage.history.json_paths import JSON_DEPTH_MAX
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.schema import EXPORT_COLUMNS, NAMES, statements
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
+from etcray_storage.mvcc.tables import Tables
 from tests.console.served import served_console
 from tests.history.model import Model, ask, open_store, rows_of, table_of
+from tests.storage.machine_driver import MachineDriver
+from tests.storage.tables_model import flush
 
 ABSENT = object()
 NAMES_IN_JSON = ("a", "b", "A", "a.b", 'q"', "", "0", "é", "back\\slash", "x[0]")
@@ -188,6 +193,24 @@ def test_changed_paths_of_unusual_documents(filled):
     assert rows_of(ask(filled[0], sql)) == [("$[0]", "changed", "1", "2"), ("$[1]", "removed", "null", None)]
 
 
+def test_the_mark_of_an_expiry_is_in_no_hash(tmp_path):
+    """Members of earlier versions write the rows of a revoked lease, and are compared with the others."""
+    found = []
+    for end, author in ((MachineDriver.expire, EXPIRY_AUTHOR), (MachineDriver.revoke, "")):
+        driver = MachineDriver()
+        driver.grant(7)
+        driver.put(b"key", lease=7)
+        end(driver, 7)
+        rows = list(driver.machine.take_flush().rows)
+        assert rows[-1].author == author
+        tables = Tables.open(tmp_path / end.__name__)
+        tables.stage(flush(1, rows))
+        tables.write()
+        found.append((driver.machine.changes.encoded, tables.hash_kv(0)))
+        tables.close()
+    assert found[0] == found[1]
+
+
 @pytest.mark.slow
 def test_only_an_expired_lease_marks_its_deletes(tmp_path):
     with served_console(tmp_path) as cluster, Client(cluster.address, timeout=30.0) as client:
@@ -204,6 +227,8 @@ def test_only_an_expired_lease_marks_its_deletes(tmp_path):
         assert client.sql(sql).fetchall() == [
             *(("/deleted", False, ""), ("/expired", True, ""), ("/later", False, ""), ("/revoked", False, ""))
         ]
+        log = CliRunner().invoke(app, ["log", "--prefix", "/", f"--endpoints={cluster.address}"]).stdout
+        assert [line.split()[3] for line in log.splitlines() if "(lease expired)" in line] == ["/expired"]
         assert client.sql("SELECT key_text, lease FROM lifetimes WHERE lease_expired").fetchall() == [
             ("/expired", expiring.id)
         ]
