@@ -137,6 +137,16 @@ def test_a_pin_keeps_compacted_rows_until_it_is_released(tmp_path):
             values.fill([reference])
 
 
+def test_apply_waits_for_the_tables_instead_of_filling_the_memory(tmp_path, monkeypatch):
+    monkeypatch.setattr(opened_module, "UNFLUSHED_BYTES_MAX", 2_000_000)
+    monkeypatch.setattr(opened_module.OpenMember, "_is_flush_due", lambda _: False)
+    with started(tmp_path, 1) as cluster:
+        (opened,) = all_opened(cluster)
+        for sequence in range(2, 8):
+            cluster.put(SESSION, sequence, b"key", bytes(1_100_000))
+            assert opened.applier.machine.unflushed_bytes < 3_000_000
+
+
 def test_writes_during_a_snapshot_do_not_make_another_one_necessary(tmp_path, monkeypatch):
     monkeypatch.setattr(opened_module, "LOG_CATCH_UP_ENTRIES", 2)
     exported, may_send = [], threading.Event()

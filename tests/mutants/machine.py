@@ -246,8 +246,8 @@ MUTANTS = (
         (
             Edit(
                 "ChangeWriter.add",
-                "pair or wire.delete_event(key, main)",
-                "pair",
+                "_write_delete_event(self._encoded, key, main)",
+                "pass",
             ),
         ),
         (_HASH + "::test_deletion_of_another_key_on_one_member_is_told",),

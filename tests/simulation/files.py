@@ -317,6 +317,7 @@ class Tables:
     def membership(self) -> Membership:
         return self._durable.meta.membership
 
+    staged_bytes: Final = 0
     size_bytes: Final = 8192
     size_in_use_bytes: Final = 4096
 

@@ -189,7 +189,7 @@ def test_what_is_wrong_is_said_in_a_sentence(tmp_path: Path) -> None:
     )
     assert "revision 2 cannot be read" in refusal(tmp_path, {b"meta": [], b"key": [(good[0], b"\xff")]})
     wrong = [(buckets.revision_key(9, 0), good[1])]
-    assert "revision 9 says that it is 2" in refusal(tmp_path, {b"meta": [], b"key": wrong})
+    assert "revision 9 has a key with mod_revision 2" in refusal(tmp_path, {b"meta": [], b"key": wrong})
     lease = [(bytes(8), b"\x08\x00")]
     assert "is refused: etcdserver: requested lease not found" in refusal(
         tmp_path, {b"meta": [], b"key": [good], b"lease": lease}

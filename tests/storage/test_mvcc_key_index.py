@@ -36,7 +36,7 @@ def test_a_key_written_once_has_no_history() -> None:
 def test_a_deleted_key_is_kept_while_its_history_can_be_read() -> None:
     index = KeyIndex()
     put(index, b"a", b"1", 2, 0)
-    assert index.delete(b"a", b"", 3) == [(b"a", wire.key_value(b"a", 2, 2, 1, b"1", 0))]
+    assert index.delete(b"a", b"", 3) == ([b"a"], [wire.key_value(b"a", 2, 2, 1, b"1", 0)])
     assert index.get(b"a") is None
     assert index.count(b"\0", UNBOUNDED) == 0
     assert (found(index, 2), found(index, 3)) == ({b"a": 2}, {})
@@ -126,11 +126,11 @@ def test_deleting_a_range_moves_exactly_its_keys() -> None:
     index = KeyIndex()
     for n in range(100):
         put(index, b"%02d" % n, b"", n + 2, 0)
-    assert [key for key, _ in index.delete(b"10", b"20", 200)] == [b"%02d" % n for n in range(10, 20)]
+    assert index.delete(b"10", b"20", 200)[0] == [b"%02d" % n for n in range(10, 20)]
     assert index.count(b"\0", UNBOUNDED) == 90
-    assert index.delete(b"10", b"20", 201) == []
-    assert index.delete(b"20", b"10", 201) == []
-    assert len(index.delete(b"\0", UNBOUNDED, 202)) == 90
+    assert index.delete(b"10", b"20", 201) == ([], [])
+    assert index.delete(b"20", b"10", 201) == ([], [])
+    assert len(index.delete(b"\0", UNBOUNDED, 202)[0]) == 90
     assert (index.count(b"\0", UNBOUNDED), len(found(index, 199)), len(found(index, 200))) == (0, 100, 90)
 
 
@@ -179,7 +179,7 @@ def test_what_can_be_read_is_right_whenever_it_is_trimmed_and_from_the_tables_to
             put(index, key, b"%d" % main, main, lease)
             rows.append(RevisionRow(main, 0, key, b"%d" % main, create, version + 1, lease, False, 0, ""))
             states[main] = states[main - 1] | {key: main}
-        elif index.delete(key, b"", main):
+        elif index.delete(key, b"", main)[0]:
             del lives[key]
             rows.append(RevisionRow(main, 0, key, b"", 0, 0, 0, True, 0, ""))
             states[main] = {other: at for other, at in states[main - 1].items() if other != key}

@@ -248,7 +248,7 @@ def test_receiver_forgets_one_snapshot_for_another(tmp_path: Path) -> None:
 def test_receiver_forgets_a_damaged_or_short_snapshot(tmp_path: Path, content: bytes) -> None:
     receiver = SnapshotReceiver(tmp_path)
     receiver.accept(SHA256, len(CONTENT), 0, content)
-    with pytest.raises(StorageCorruptError, match="damaged on its way"):
+    with pytest.raises(StorageCorruptError, match="damaged in transit"):
         receiver.finish(SHA256, len(CONTENT))
     assert receiver.accept(SHA256, len(CONTENT), 100, b"x") == 0
 

@@ -58,6 +58,27 @@ def test_only_small_values_are_compressed_and_any_of_them_are_found(tmp_path: Pa
         tables.rows(points)
 
 
+def test_the_file_is_reopened_after_a_checkpoint_of_large_values_unless_a_long_read_is_under_way(
+    tmp_path: Path,
+):
+    rows = rows_of(400, 10_000)
+    tables = written(Tables.open(tmp_path), rows[:300])
+    tables.stage(flush(2, rows[300:]))
+    tables.write()
+    stale = tables._file
+    with tables.reading() as engine:
+        tables.maintain()
+        assert tables._file is stale
+        assert engine.query("SELECT count(*) FROM revisions") == [(400,)]
+    tables.maintain()
+    fresh = tables._file
+    assert (fresh is stale, fresh.number, fresh.wal_bytes()) == (False, stale.number, 0)
+    assert tables.rows([Point(row.key, row.main) for row in rows]) == rows
+    tables.maintain()
+    assert tables._file is fresh
+    tables.close()
+
+
 def test_a_start_loads_the_newest_values_that_fit_the_cache(tmp_path: Path):
     rows = rows_of(320, 1_000)
     tables = written(Tables.open(tmp_path), rows)

@@ -134,7 +134,7 @@ def test_rows_out_of_order_are_found(tmp_path: Path) -> None:
     tables = Tables.open(tmp_path)
     tables.stage(flush(1, [put(2, b"a", sub=1), put(2, b"b", sub=0)]))
     tables.write()
-    with pytest.raises(StorageCorruptError, match=r"revision 2\.0 stands behind 2\.1"):
+    with pytest.raises(StorageCorruptError, match=r"revision 2\.0 is out of order after 2\.1"):
         tables.verifier(nothing_differs).step()
     tables.close()
 
@@ -194,7 +194,7 @@ def test_memory_and_disk_that_differ_are_found(tmp_path: Path, damage: str) -> N
         rows[2] = put(rows[2].main, b"b")
     tables.stage(made._replace(rows=rows_of(rows)))
     tables.write()
-    with pytest.raises(StorageCorruptError, match="is not what memory holds"):
+    with pytest.raises(StorageCorruptError, match="differs from the copy in memory"):
         tables.verifier(driver.machine.find_difference).step()
     tables.close()
 

@@ -34,7 +34,7 @@ from etcray.support.waiters import Waiter
 from etcray_storage.commands import Answer, BatchAnswer
 from etcray_storage.machine.machine import INLINE_BYTES, StateMachine
 from etcray_storage.mvcc.range import Selection
-from etcray_storage.mvcc.rows import RowsNeededError, ValueReader
+from etcray_storage.mvcc.rows import RowsNeededError
 from etcray_storage.mvcc.store import WHOLE
 from etcray_storage.types import Entry, EntryKind, Index, Membership
 
@@ -88,8 +88,10 @@ class Applier:
         on_membership: Callable[[Index, Membership], None],
         on_failure: Callable[[BaseException], None],
         on_slow: Callable[[float, int], None] = lambda seconds, size: None,
+        throttle: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_slow` hears of entries that took longer than SLOW_APPLY_SECONDS: how long, and their bytes."""
+        """`on_slow` hears of entries that took longer than SLOW_APPLY_SECONDS: how long, and their bytes.
+        The applier's own thread calls `throttle` before each large entry, without a lock; it may block."""
         self.machine = machine
         self.settled_index = machine.applied_index
         """Up to here entries are applied, and their changes of members reported: the log may forget them."""
@@ -102,6 +104,7 @@ class Applier:
         """What watching gateways wait at; fed under `state`, so that it never lags behind the machine."""
         self._on_failure = on_failure
         self._on_slow = on_slow
+        self._throttle = throttle
         self.state = threading.Lock()
         self.values = Values(lambda: self.machine, self.state, on_failure)
         self._changing = threading.Lock()
@@ -195,7 +198,7 @@ class Applier:
         self,
         kinds: bytes,
         requests: Sequence[bytes],
-        tables: ValueReader | None = None,
+        tables: None = None,
         references: bool = False,
     ) -> list[Answer]:
         """Answer reads in order, each from one state. One that needs rows is interrupted, its rows are loaded
@@ -271,6 +274,8 @@ class Applier:
             committed = self._queue.popleft()
             self._queued_bytes -= committed.bytes
         for place, entry in enumerate(committed.entries):
+            if may_read and len(entry.data) > HERE_BYTES_MAX:
+                self._throttle()
             missing = self._uncached(entry)
             if missing and not may_read:
                 self._put_back(_Committed(committed.entries[place:], committed.at))

@@ -69,8 +69,10 @@ numbers allow."""
 FLUSH_BYTES: Final = 24 * MIB
 """The tables are also written once so many bytes of the log wait for it: large values would take too much
 memory and room."""
+UNFLUSHED_BYTES_MAX: Final = 2 * FLUSH_BYTES
+"""With so many bytes of rows in memory, apply waits for the tables."""
 FLUSH_BYTES_MIN: Final = 4 * MIB
-"""The same when so many bytes could exceed the quota: what the tables do not hold yet is not counted."""
+"""They are also written when so many bytes could exceed the quota, which counts only what they hold."""
 
 VERIFY_STEP_SECONDS: Final = 10.0
 """Between two steps of the check of what is stored; they take turns between the log and the tables."""
@@ -208,6 +210,7 @@ class OpenMember:
             on_failure=self.fail,
             on_leader=self._leader_log.note,
             on_slow_apply=self._notes.slow_apply,
+            throttle=self._flush_if_behind,
             on_state=self._notes.compare,
             upkeep=self.cluster.upkeep,
             live_bytes=lambda: self.tables.size_in_use_bytes,
@@ -266,6 +269,12 @@ class OpenMember:
                 # The core first: it must not look for an entry that the log has just let go of.
                 self.driver.log_compacted_to(through)
                 self.log.compact(through)
+
+    def _flush_if_behind(self) -> None:
+        """Writes that arrive faster than the tables take them wait here, instead of filling the memory."""
+        waiting = self.applier.machine.unflushed_bytes + self.tables.staged_bytes
+        if waiting >= UNFLUSHED_BYTES_MAX and not self._flush_again_at:
+            self.flush()
 
     def _is_flush_due(self) -> bool:
         """Whether enough waits to be written, or there was no room for it a while ago."""

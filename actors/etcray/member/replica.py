@@ -76,6 +76,7 @@ class Surroundings:
     streams: Streams
     """To the peers."""
     on_slow_apply: Callable[[float, int], None] = lambda seconds, size: None
+    throttle: Callable[[], None] = lambda: None
     """See `Applier`."""
     on_state: Callable[[StateMachine], None] = lambda machine: None
     """After each entry and each installed snapshot, under `Applier.state`. It must not wait."""
@@ -119,7 +120,12 @@ class Replica:
             self._self_report,
         )
         self.applier = Applier(
-            machine, self._applied, self._membership_applied, on_failure, surroundings.on_slow_apply
+            machine,
+            self._applied,
+            self._membership_applied,
+            on_failure,
+            surroundings.on_slow_apply,
+            surroundings.throttle,
         )
         self.driver = self._make_driver(config, log, hard_state, membership, surroundings)
         sequences = count(surroundings.rng.getrandbits(56) + 1)

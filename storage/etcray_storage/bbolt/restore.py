@@ -167,7 +167,9 @@ class _Rows:
         if tombstone:
             return RevisionRow(main, sub, pair.key, b"", 0, 0, 0, True, self._time_ms, "")
         if pair.mod_revision != main or not 0 < pair.create_revision <= main or pair.version < 1:
-            raise ForeignFileError(f"it is damaged: revision {main} says that it is {pair.mod_revision}")
+            raise ForeignFileError(
+                f"it is damaged: revision {main} has a key with mod_revision {pair.mod_revision}"
+            )
         numbers = (pair.create_revision, pair.version, pair.lease)
         return RevisionRow(main, sub, pair.key, pair.value, *numbers, False, self._time_ms, "")
 
@@ -175,7 +177,9 @@ class _Rows:
 def _read(pair: tuple[bytes, bytes]) -> Change:
     change = buckets.read_change(*pair)
     if change.sub > _SUB_MAX:
-        raise ForeignFileError(f"it is damaged: revision {change.main} would have {change.sub} changes")
+        raise ForeignFileError(
+            f"it is damaged: revision {change.main} has an invalid sub revision, {change.sub}"
+        )
     return change
 
 
@@ -286,4 +290,4 @@ class FirstState:
         refused = next((number for number in answer.errors if number), 0)
         if refused:
             reason = error_by_number(refused).message
-            raise ForeignFileError(f"it holds a lease, an alarm or a member that is refused: {reason}")
+            raise ForeignFileError(f"it has an invalid lease, alarm or member: {reason}")

@@ -110,9 +110,17 @@ class Segment:
             self.rows += 1
             self.bytes += len(row.payload)
             yield row
+        self._forget_blocks()
+
+    def _forget_blocks(self) -> None:
+        """Segments are read once, in order, so DuckDB need not cache them up to its memory limit."""
+        if self.bytes >= MIB:
+            self._engine.drop_cache()
 
     def rows_between(self, first: int, last: int) -> Iterator[tuple[int, Row]]:
         """The rows that exist from position `first` to `last`, in order, with their positions."""
+        if last >= self.rows - 1:
+            self._forget_blocks()
         if self.format == SEGMENT_FORMAT_BLOB:
             return self._blobs_between(first, last)
         writes = self._writes_between(first, last)
@@ -121,6 +129,8 @@ class Segment:
 
     def entry_rows(self, first: int, last: int, *, with_payload: bool) -> Iterator[tuple[int, EntryRow]]:
         """The entries of these rows, each with its row's position. Only in SEGMENT_FORMAT_COLUMNS."""
+        if last >= self.rows - 1:
+            self._forget_blocks()
         writes = self._writes_between(first, last)
         positions = {sequence: position for position, sequence, *_ in writes}
         payload = "payload" if with_payload else "NULL"

@@ -413,6 +413,11 @@ class StateMachine:
         """How many rows `take_flush` would give."""
         return self._store.pending_rows
 
+    @property
+    def unflushed_bytes(self) -> int:
+        """Their size, about. May be looked at without the lock."""
+        return self._store.pending_bytes
+
     def take_flush(self) -> Flush | None:
         """Everything that changed since the last call; None if nothing was applied since. From here
         on the reader must find the rows."""

@@ -154,7 +154,10 @@ class ChangeWriter:
         write_i32_le(records, i32(sub))
         write_i32_le(records, i32(len(key)))
         write_i32_le(records, i32(len(pair)))
-        self._encoded.write(pair or wire.delete_event(key, main))
+        if pair:
+            self._encoded.write(pair)
+        else:
+            _write_delete_event(self._encoded, key, main)
         if len(author):
             self._encoded.write(author.encode())
         self._before.write(key)
@@ -181,6 +184,15 @@ class ChangeWriter:
             self._encoded.truncate(0)
             self._before.truncate(0)
         return changes
+
+
+def _write_delete_event(writer: BytesWriter, key: bytes, main: i64) -> None:
+    """As `wire.delete_event`, without its temporary objects."""
+    wire.write_number(writer, 0x08, 1)
+    wire.write_number(writer, 0x12, wire.number_bytes(len(key)) + len(key) + wire.number_bytes(main))
+    wire.write_number(writer, 0x0A, len(key))
+    writer.write(key)
+    wire.write_number(writer, 0x18, main)
 
 
 @final

@@ -56,6 +56,8 @@ class RowWriter:
 
     def __init__(self) -> None:
         self.count: i64 = 0
+        self.size: i64 = 0
+        """Of the finished chunks."""
         self._chunks: list[Chunk] = []
         self._open: i64 = 0
         """So many rows are in the columns here, and in no chunk yet."""
@@ -98,7 +100,7 @@ class RowWriter:
         if self._open:
             self._end_chunk()
         rows = Rows(self._chunks)
-        self._chunks, self.count = [], 0
+        self._chunks, self.count, self.size = [], 0, 0
         return rows
 
     def _open_chunk(self) -> Chunk:
@@ -119,6 +121,7 @@ class RowWriter:
     def _end_chunk(self) -> None:
         """The writers keep their memory for the next one."""
         self._chunks.append(self._open_chunk())
+        self.size += self._chunks[-1].bytes_before(self._open)
         self._open = 0
         for numbers in (self._mains, self._subs, self._times, self._creates, self._versions, self._leases):
             numbers.truncate(0)

@@ -6,6 +6,8 @@ every connection of an instance with the first one.
 A checkpoint that finds no room is another story. The file and its WAL are as they were, but DuckDB gives the
 file up, and will not open it a second time while it has it open. So reads of it end, nobody begins one, and
 then it is closed and opened again.
+
+The same is done, if no long read is under way, to speed up reads of large values: see `TableFile.is_stale`.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from threading import Condition
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageFullError
@@ -22,9 +24,14 @@ from etcray_storage.mvcc.table_file import TableFile
 
 T = TypeVar("T")
 
+REFRESH_WAIT_SECONDS: Final = 0.05
+"""A refresh waits this long for the reads under way, and otherwise leaves the file as it is."""
+REOPEN_WAIT_SECONDS: Final = 1.0
+"""A long read waits this long for a file that is being reopened."""
+
 
 class CurrentFile:
-    """`replace`, `checkpoint` and `close` belong to whoever holds the tables' write lock."""
+    """`replace`, `checkpoint`, `refresh` and `close` belong to whoever holds the tables' write lock."""
 
     def __init__(self, file: TableFile) -> None:
         self._file = file
@@ -33,6 +40,7 @@ class CurrentFile:
         the fields."""
         self._is_reopening = False
         self._is_closed = False
+        self._long_readers = 0
 
     @property
     def file(self) -> TableFile:
@@ -77,9 +85,11 @@ class CurrentFile:
         """A connection for a read that holds no lock, however long it takes. None if the tables are closed,
         or cannot be read for a moment; if that happens in between, the block ends where it is."""
         with self._changed:
+            self._changed.wait_for(lambda: not self._is_reopening, REOPEN_WAIT_SECONDS)
             file = self._file
             engine = None if self._is_closed or self._is_reopening else file.new_cursor()
             file.readers += engine is not None
+            self._long_readers += engine is not None
         if engine is None:
             yield None
             return
@@ -91,6 +101,7 @@ class CurrentFile:
         finally:
             engine.close()
             with self._changed:
+                self._long_readers -= 1
                 self._end_read(file)
 
     def replace(self, file: TableFile) -> None:
@@ -105,17 +116,31 @@ class CurrentFile:
             self._file.checkpoint()
         except StorageFullError:
             if not self._file.is_usable():
-                self._reopen()
+                self._reopen(None)
             raise
 
-    def _reopen(self) -> None:
+    def refresh(self) -> None:
+        """Reopen the file, unless a long read is under way. Nobody may use `file` meanwhile. Raises
+        StorageFullError as `checkpoint` does."""
+        if not self._is_closed and self._wait_for_readers():
+            if self._file.wal_bytes():  # which reads would wait for, while it is replayed
+                self.checkpoint()
+            self._reopen(REFRESH_WAIT_SECONDS)
+
+    def _wait_for_readers(self) -> bool:
         with self._changed:
-            self._is_reopening = True
-            try:
-                self._changed.wait_for(lambda: not self._file.readers)
-                self._file.close(checkpoint=False)
-                self._file = self._file.opened_again()
-            finally:
+            return self._changed.wait_for(lambda: not self._long_readers, REFRESH_WAIT_SECONDS)
+
+    def _reopen(self, wait_seconds: float | None) -> None:
+        try:
+            with self._changed:
+                self._is_reopening = True
+                if not self._changed.wait_for(lambda: not self._file.readers, wait_seconds):
+                    return
+            self._file.close(checkpoint=False)
+            self._file = self._file.opened_again()
+        finally:
+            with self._changed:
                 self._is_reopening = False
                 self._changed.notify_all()
 

@@ -290,23 +290,23 @@ class KeyIndex:
             return found.main_behind(main)
         return 0
 
-    def delete(self, key: bytes, range_end: bytes, main: i64) -> list[tuple[bytes, bytes]]:
+    def delete(self, key: bytes, range_end: bytes, main: i64) -> tuple[list[bytes], list[bytes]]:
         """End the life of all keys in a range; an empty `range_end` means the single key. Returns
-        the keys, in order, each with its last pair."""
+        the keys, in order, and the last pair of each."""
         if not range_end:
             if not self.pair(key):
-                return []
+                return [], []
             keys = [key]
             self._live.remove(key)
             self._dead.add(key)
         else:
             keys = self.keys(key, range_end)
             if not keys:
-                return []
+                return [], []
             start, stop = _slice(self._live, key, range_end)
             del self._live[start:stop]
             self._dead.update(keys)
-        ended: list[tuple[bytes, bytes]] = []
+        ended: list[bytes] = []
         for name in keys:
             found = self._newest[name]
             if isinstance(found, bytes):
@@ -314,7 +314,7 @@ class KeyIndex:
             else:
                 record = found
             previous = record.key_value
-            ended.append((name, previous))
+            ended.append(previous)
             self._supersede(record, previous, main)
             record.history = append(record.history, main << 1 | 1)
             record.key_value = b""
@@ -324,7 +324,7 @@ class KeyIndex:
                 self._detach(name, attached)
             if len(ended) % EVERY == 0:
                 yield_gil()
-        return ended
+        return keys, ended
 
     def trim(self, compact_revision: int, steps_max: int | None = None) -> None:
         """Drop what no read at or above `compact_revision` can see, in at most `steps_max` steps.

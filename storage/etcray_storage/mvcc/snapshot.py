@@ -216,7 +216,7 @@ class SnapshotReceiver:
         size = path.stat().st_size if path.exists() else 0
         if size != total_bytes or self._sha256(path, size) != sha256:
             self.discard()
-            raise StorageCorruptError(f"snapshot {sha256} was damaged on its way: fetch it again")
+            raise StorageCorruptError(f"snapshot {sha256} was damaged in transit: fetch it again")
         sync_file(path)
         return path
 

@@ -270,9 +270,10 @@ class Store:
         """Delete a key (empty `range_end`) or a range; returns how many keys there were."""
         main = self.revision + 1
         self.deletes += 1
-        ended = self.index.delete(key, range_end, main)
+        keys, ended = self.index.delete(key, range_end, main)
         author = EXPIRY_AUTHOR if self.is_expiring else self.author
-        for name, previous in ended:
+        for place in range(len(keys)):
+            name, previous = keys[place], ended[place]
             self._pending.add(main, self._sub, name, b"", 0, 0, 0, self._time_ms, author)
             self._changed(main, self._sub, name, b"", previous)
             self._sub += 1
@@ -319,6 +320,11 @@ class Store:
     def pending_rows(self) -> int:
         """How many `take_pending` would give."""
         return self._pending.count
+
+    @property
+    def pending_bytes(self) -> int:
+        """Their size, about."""
+        return self._pending.size
 
     def take_pending(self) -> Rows:
         """The rows since the last call. From here on the reader finds them."""

@@ -12,6 +12,7 @@ from etcray_storage.errors import OperatingError
 from etcray_storage.limits import FLUSH_ROWS, MIB
 from etcray_storage.mvcc.generations import generation_path, wal_path
 from etcray_storage.mvcc.layout import (
+    LARGE_BYTES_MIN,
     SLOW_BYTES_MIN,
     choose_compression,
     complete_sizes,
@@ -41,6 +42,9 @@ class TableFile:
         """Of the rows since the last checkpoint (see `layout`). What a WAL from before holds is not known."""
         choose_compression(self.writer, self._large_bytes)
         self.compresses_all = compresses_all(self.writer)
+        self.is_stale = False
+        """A checkpoint has written large values since the file was opened. DuckDB 2.0 reads such a row group
+        2,048 values at a time, until it has loaded it from the file: 25 ms for one value instead of 1 ms."""
         self.readers = 0
         """Reads under way on connections of their own; changed under the tables' read lock."""
         self.is_retired = False
@@ -90,6 +94,7 @@ class TableFile:
         check_free_space(self.path.parent, self.wal_bytes())
         with self.cursor() as engine, engine.more_memory(WRITE_MEMORY_FACTOR * self.wal_bytes()):
             engine.execute("CHECKPOINT")
+        self.is_stale |= self._large_bytes >= LARGE_BYTES_MIN
         self._large_bytes = 0
         sync_directory(self.path.parent)
 

@@ -195,7 +195,7 @@ class Tables:
                 rows = loaded_rows(batch, newest)
                 if rows.mains and rows.mains[0] < last:
                     raise StorageCorruptError(
-                        f"{self.name} holds revision {rows.mains[0]} behind {last}: "
+                        f"{self.name} holds revision {rows.mains[0]} after {last}: "
                         "rebuild this member from its peers"
                     )
                 last = rows.mains[-1] if rows.mains else last
@@ -228,6 +228,11 @@ class Tables:
         """How many rows `write` would store."""
         return sum(len(flush.rows) for flush in self._staged)
 
+    @property
+    def staged_bytes(self) -> int:
+        """Their size, about."""
+        return sum(flush.rows.size for flush in self._staged)
+
     def write(self) -> bool:
         """Store everything staged, durably, in few transactions. False if there was nothing.
 
@@ -236,7 +241,7 @@ class Tables:
         """
         is_anything = False
         with self._write_lock:
-            is_busy = sum(flush.rows.size for flush in self._staged) >= BUSY_BYTES
+            is_busy = self.staged_bytes >= BUSY_BYTES
             while staged := first_of(self._staged, TABLES_WAL_BYTES):
                 size_bytes, wal_bytes = sum(flush.rows.size for flush in staged), self._file.wal_bytes()
                 if wal_bytes and wal_bytes + size_bytes > TABLES_WAL_BYTES:
@@ -393,6 +398,9 @@ class Tables:
                 )
             if compact_revision is not None and compact_revision <= max(pinned, self._complete_from):
                 self._rewrite(compact_revision, force, compress_all)
+            elif self._file.is_stale:
+                with self._write_lock:
+                    self._current.refresh()
             elif self._file.wal_bytes() >= TABLES_WAL_BYTES:
                 with self._write_lock:
                     self._current.checkpoint()

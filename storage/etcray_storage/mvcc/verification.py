@@ -80,7 +80,7 @@ class Verifier:
                 size += len(row.value)
             different = self._find_difference(fresh)
             if different is not None:
-                self._refuse(different, "is not what memory holds")
+                self._refuse(different, "differs from the copy in memory")
             rows += len(fresh)
             if rows >= VERIFY_STEP_ROWS or size >= VERIFY_STEP_BYTES:
                 break
@@ -89,7 +89,7 @@ class Verifier:
     def _check(self, row: RevisionRow) -> None:
         place = (row.main, row.sub)
         if place <= self._last:
-            self._refuse(row, f"stands behind {self._last[0]}.{self._last[1]}")
+            self._refuse(row, f"is out of order after {self._last[0]}.{self._last[1]}")
         self._last = place
         if row.tombstone:
             right = not (row.value or row.create_revision or row.version or row.lease)
