@@ -100,7 +100,7 @@ class Answers:
             return (yield from self._one_by_one(kinds, requests))
         else:
             columns = Columns([], [], [])
-            for answer in self._applier.read(kinds, requests, None, True):
+            for answer in self._applier.read(kinds, requests, references=True):
                 columns.append(answer)
         if request.takes_pieces:
             self._bound(columns)
@@ -141,7 +141,9 @@ class Answers:
             if reader is not None and (yield from self._range(reader, columns)):
                 total += len(columns.bodies[place])
             else:
-                columns.append(self._applier.read(kinds[place : place + 1], [requests[place]], None, True)[0])
+                columns.append(
+                    self._applier.read(kinds[place : place + 1], [requests[place]], references=True)[0]
+                )
                 kind = inner_kinds(kinds[place : place + 1], [requests[place]])[0]
                 if kind != ReadKind.LEASE_TIME_TO_LIVE:  # whose body the leader still changes
                     total += self._hold_if_large(columns, place)
