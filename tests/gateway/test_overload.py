@@ -9,6 +9,7 @@ import pytest
 
 from etcray.gateway.dispatch.budget import Budget
 from etcray.gateway.dispatch.delivery import REQUEST_SECONDS, RESEND_SECONDS, SILENCE_SECONDS, Delivery, Lane
+from etcray.gateway.dispatch.proposals import QUICK_ROUND_SECONDS
 from etcray.gateway.dispatch.reads import Reads
 from etcray.protocol import member as api
 from etcray.protocol.tuning import DEFAULT_TUNING
@@ -76,13 +77,18 @@ def test_writes_of_clients_that_have_left_are_not_sent():
     assert (sim.version_of("k7"), sim.version_of("k8"), sim.proposals.pending_count) == (1, 0, 0)
 
 
-def test_full_batches_of_large_values_do_not_wait_for_each_other():
+def test_full_batches_overlap_unless_the_cluster_is_slow():
     sim = opened()
     request = rpc.PutRequest(key=b"k", value=random.randbytes(1_000_000)).SerializeToString()
     for number in range(20):
         sim.proposals.submit(sim.now, CommandKind.PUT, request, number)
     sim.advance()
     assert len(sim.sends) == DEFAULT_TUNING.gateway_batches_in_flight
+    sim.pass_time(2 * QUICK_ROUND_SECONDS)
+    sim.run_until_settled(1 + 2 * len(sim.sends))
+    assert len(sim.sends) == DEFAULT_TUNING.gateway_batches_in_flight
+    sim.advance()
+    assert len(sim.sends) == DEFAULT_TUNING.gateway_batches_in_flight + 1
     sim.run_until_settled(21)
 
 

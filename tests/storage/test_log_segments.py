@@ -10,9 +10,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import duckdb
+import msgspec
 import pytest
 
-from etcray_storage.commands import Batch, Payload, encode_batch, encode_payload
+from etcray_storage.commands import Payload, encode_payload
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.limits import KIB
 from etcray_storage.log import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS, Log, Record, segment_writer, table
@@ -28,8 +29,9 @@ TIME_MS = 1_800_000_000_123
 
 
 def commands(*batches: tuple[int, int], time_ms: int = TIME_MS) -> bytes:
-    """An entry's data, from the session and the number of commands of each batch."""
-    encoded = [encode_batch(Batch(session, 1, 0, b"\1" * n, [b"request"] * n)) for session, n in batches]
+    """An entry's data, from the session and the number of commands of each batch. A batch has the five
+    fields that it had when the fixtures were written."""
+    encoded = [msgspec.msgpack.encode((session, 1, 0, b"\1" * n, [b"request"] * n)) for session, n in batches]
     return encode_payload(Payload(time_ms, encoded))
 
 

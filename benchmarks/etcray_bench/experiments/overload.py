@@ -14,7 +14,8 @@ from etcray_bench.systems.system import System
 
 FACTOR: Final = 10
 CLIENTS_MAX: Final = 16_000
-"""Requests of the open loop that may be outstanding."""
+OUTSTANDING_BYTES_MAX: Final = 400_000_000
+"""Requests of the open loop that may be outstanding, and their values: more than a gateway queues."""
 DEADLINE_SECONDS: Final = 5.0
 NORMAL_PUTS: Final = 20
 """So many puts in a row that take at most twice the p99 from before mean that the overload is over."""
@@ -54,7 +55,7 @@ class Overload(Experiment):
         too_much = {
             **load,
             "rate": FACTOR * served.requests_per_second,
-            "clients": CLIENTS_MAX,
+            "clients": min(CLIENTS_MAX, OUTSTANDING_BYTES_MAX // load.get("value_bytes", 1)),
             "tolerate_failures": True,
             "request_seconds_max": DEADLINE_SECONDS,
         }

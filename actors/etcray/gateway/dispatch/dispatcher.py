@@ -42,6 +42,11 @@ PROBE_SECONDS_MAX: Final = 0.3
 LEADER_CONFIRMED_SECONDS = 1.0
 """For how long an answer of the leader proves that there is one. Not final, because tests shorten it."""
 
+_KEY: Final = ReadKind.KEY
+_KEYS: Final = 0
+_RANGES: Final = 1
+_OTHERS: Final = 2
+
 
 class Dispatcher:
     """Carries commands and reads of one gateway to the cluster and the answers back."""
@@ -62,11 +67,11 @@ class Dispatcher:
         self.delivery.request_seconds = max(REQUEST_SECONDS, 5.0 + 2 * self.election_seconds)
         self.proposals = Proposals(self.delivery, rng, tuning)
         self.reads = {
-            (is_of_one_key, serializable): Reads(self.delivery, linearizable=not serializable, tuning=tuning)
-            for is_of_one_key in (True, False)
+            (queue, serializable): Reads(self.delivery, linearizable=not serializable, tuning=tuning)
+            for queue in (_KEYS, _RANGES, _OTHERS)
             for serializable in (True, False)
         }
-        """A read of one key does not travel with lists of thousands, nor wait for them."""
+        """Reads of one key, and of leases, members and permissions, do not wait behind lists."""
         self.keep_alives = KeepAlives(self.delivery)
         self._sources: tuple[Proposals | Reads | KeepAlives, ...] = (
             self.proposals,
@@ -111,7 +116,8 @@ class Dispatcher:
     ) -> None:
         """Have a validated read answered."""
         self._check_running()
-        reads = self.reads[kind is ReadKind.KEY, serializable]
+        queue = _KEYS if kind is _KEY else _RANGES if kind in (ReadKind.RANGE, ReadKind.TXN) else _OTHERS
+        reads = self.reads[queue, serializable]
         if by is not None:
             kind, request = read_by(by, kind, request)
         self._schedule_advance()

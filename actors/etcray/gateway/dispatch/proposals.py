@@ -22,7 +22,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from itertools import takewhile
-from typing import Any, NamedTuple, final
+from typing import Any, Final, NamedTuple, final
 
 from mypy_extensions import i64, mypyc_attr
 
@@ -41,6 +41,10 @@ from etcray_storage.errors import (
     error_by_number,
 )
 from etcray_storage.types import MemberId, Term
+
+QUICK_ROUND_SECONDS: Final = 0.2
+"""Full batches overlap only while the last one was answered this quickly. Heartbeats travel behind
+entries, so megabytes in flight to members that are short of CPU would cause elections."""
 
 
 class Reply:
@@ -143,6 +147,8 @@ class Proposals:
         self._answered_ahead: set[int] = set()
         self._pending_bytes = 0
         """Of those in `_pending`."""
+        self._round_seconds = 0.0
+        """How long the last batch took."""
         self.is_over: Callable[[Any], bool] = is_never_over
         """Whether the client of a ticket has left."""
         self.batch_count = 0
@@ -206,7 +212,8 @@ class Proposals:
         if self._next_sequence - self._acknowledged >= limits.SESSION_ANSWERS_MAX:
             return False  # one batch is stuck; its session must not remember more than it can
         if self._pending_bytes >= self._tuning.gateway_batch_bytes:  # a full batch gains nothing by waiting
-            return len(self._in_flight) < self._tuning.gateway_batches_in_flight
+            is_quick = self._round_seconds < QUICK_ROUND_SECONDS
+            return len(self._in_flight) < (self._tuning.gateway_batches_in_flight if is_quick else 1)
         return self.gathering.may_send(now, pending=len(self._pending), in_flight=len(self._in_flight))
 
     def _send_batch(self, now: float) -> None:
@@ -275,6 +282,7 @@ class Proposals:
         self._delivery.answered(parcel, member, leader, term)
         del self._in_flight[parcel]
         self._unanswered -= len(flight.commands) - flight.expired
+        self._round_seconds = now - flight.sent_at
         count = len(flight.commands)
         self.gathering.answered(
             now, sent_at=flight.sent_at, count=count, pending=len(self._pending), unanswered=self._unanswered
