@@ -11,7 +11,7 @@ from etcray.cli.history_erase import lines, make_request
 from etcray.cli.main import app
 from etcray.client import Put, Value
 from etcray.errors import OptionsError
-from etcray.history import cluster_reads, current_values
+from etcray.history import cluster_reads, current_values, following
 from etcray.history.erasing import erase_directory
 from etcray.history.service import HistoryService
 from etcray.launching import history_options
@@ -21,11 +21,12 @@ from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.protocol.erasing import EraseRequest
 from etcray.protocol.spec import HistorySpec
 from etcray_storage.backup.files import read_backups
-from etcray_storage.errors import DataDirectoryError
+from etcray_storage.errors import DataDirectoryError, StorageFullError
+from etcray_storage.history import erasing
 from etcray_storage.history.erasing import request_erasure
 from tests.backup.test_restoring import restore
 from tests.cluster.test_launch_checks import make_spec
-from tests.history.local_history import LocalLink, rows_from, serving_history
+from tests.history.local_history import LocalLink, ask_sql, rows_from, serving_history
 from tests.history.searching import files_with, secret
 from tests.history.served import serving
 from tests.history.test_erasing import rotated
@@ -182,6 +183,43 @@ def test_redacted_values_are_in_no_table_and_no_history_file_but_the_newest_back
         restore(BackupMoment(str(tmp_path / "all"), revision=lost), tmp_path / "refused", RestoreOptions())
     (backups / "parts" / read_backups(backups)[0][-1].current_values.name).unlink()
     assert "is missing" in CliRunner().invoke(app, ["backup", "--check", str(backups)]).output
+
+
+@pytest.mark.slow
+def test_the_state_that_a_history_copies_after_a_gap_is_redacted(tmp_path):
+    with serving(tmp_path) as served:
+        served.redact("/s/")
+        served.kv.put("/s/a", NEW)
+        served.kv.put("/public", "1")
+        served.kv.compact(served.kv.put("/public", "2").revision)
+        served.kv.sql("SELECT 1")
+        served.cluster.leader().defragment()
+        assert not served.service.prune(None).problem
+        assert rows_from(served.service, "SELECT value FROM kv ORDER BY key") == [(b"2",), (None,)]
+        assert rows_from(served.service, "FROM gaps") == [(1, 3)]
+        assert files_with(NEW, tmp_path / "history") == []
+
+
+@pytest.mark.slow
+def test_an_erasure_on_a_full_disk_says_so_blocks_queries_and_is_finished_later(tmp_path, monkeypatch):
+    def fail(*_):
+        raise StorageFullError("no space left")
+
+    monkeypatch.setattr(following, "STORAGE_SECONDS", 0.05)
+    with serving(tmp_path) as served:
+        served.kv.put("/s/a", OLD)
+        served.kv.put("/s/a", NEW)
+        with monkeypatch.context() as patched:
+            patched.setattr(erasing, "write_part", fail)
+            problem = served.service.erase(EraseRequest(key=b"/s/a")).problem
+            assert "no space left" in problem
+            assert "The erasure is recorded" in problem
+            refused = ask_sql(served.service, "FROM history", stale=True, timeout_ms=200)
+            assert "the history is erasing values" in refused.error_message
+        assert rows_from(served.service, "SELECT value FROM history ORDER BY mod_revision") == [
+            (None,),
+            (NEW,),
+        ]
 
 
 @pytest.mark.slow
