@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from etcray_storage import versions
 from tests.etcd_tools import require_etcdctl
 from tests.examples.blocks import example
 from tests.examples.machine import Machine
@@ -110,7 +111,8 @@ def test_settings_and_quotas(machine):
     for setting in ("quota-backend-bytes 8G", "quota-prefix /jobs/=500M", "auto-compaction-retention 1h"):
         assert re.search(setting.replace(" ", r"\W+"), shown)
     machine.retry("ls backups/backup-*.json")
-    assert "cluster version 2" in machine.run(f"{example('upgrades.md', 'cluster-version=')}etcray status")
+    upgrade = example("upgrades.md", "cluster-version=")
+    assert f"cluster version {versions.NEWEST}" in machine.run(f"{upgrade}etcray status")
 
 
 def test_authentication_users_and_roles(machine):

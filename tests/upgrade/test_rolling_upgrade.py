@@ -100,7 +100,11 @@ def test_a_released_cluster_is_upgraded_under_load(tmp_path):
         load.start()
         try:
             wait_for(lambda: load.rounds > 10 or load.error, "writes before the upgrade")
+            wait_for(lambda: machine.status()["history"]["phase"] == "serving", "the history")
             machine.install(ROOT)
+            for newer in (("config", "set", "quota-backend-bytes=4G"), ("history", "prune", "--all")):
+                with pytest.raises(AssertionError, match="older version"):
+                    machine.etcray(*newer)
             machine.etcray("restart")
             done = load.rounds
             wait_for(lambda: load.rounds > done + 10 or load.error, "writes after the upgrade")
@@ -110,6 +114,7 @@ def test_a_released_cluster_is_upgraded_under_load(tmp_path):
         assert load.error is None
         after = machine.status()
         assert (after["transport"], after["alarms"]) == ("direct", [])
+        assert {actor["restarts"] for actor in (*after["members"], after["history"])} == {1}
         assert (after["cluster_version"], after["supported_version"]) == (1, versions.NEWEST)
         with Client(after["endpoints"], timeout=60) as kv:
             counter = kv.get("counter")

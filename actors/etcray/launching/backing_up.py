@@ -37,7 +37,8 @@ def back_up(cluster: str, directory: str, keep: int | None = None) -> BackupRepl
             "`etcdctl snapshot save` works without the history"
         )
     path = str(Path(directory).expanduser().absolute())
-    if keep is not None and not hasattr(history, "erase"):  # which came with `keep`
+    # `erase` came in the same version as `keep`.
+    if keep is not None and ray_runtime.answer_of(ray_runtime.has_method(history, "erase")) is False:
         raise CommandFailedError("--keep needs a newer version of the history: `etcray restart` upgrades it")
     call = history.backup.remote(path) if keep is None else history.backup.remote(path, keep)
     answer = ray_runtime.answer_of(call)

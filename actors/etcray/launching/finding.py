@@ -56,7 +56,9 @@ def client_urls(status: ClusterStatus) -> dict[MemberId, tuple[str, ...]]:
     for gateway in status.gateways:
         key = gateway.name.removeprefix("gateway").removeprefix("-")
         actor = ray_runtime.find_actor(gateway_actor_name(status.name, key))
-        if gateway.phase == "serving" and hasattr(actor, "member_urls"):  # it may be of an older version
+        if gateway.phase != "serving" or actor is None:
+            continue
+        if any(ray_runtime.wait_for([ray_runtime.has_method(actor, "member_urls")], GATEWAY_SECONDS)):
             for told in ray_runtime.wait_for([actor.member_urls.remote(started)], GATEWAY_SECONDS):
                 return urls | {member: tuple(own) for member, own in told.items()}
     return urls

@@ -46,7 +46,7 @@ def reconfigured(spec: ClusterSpec, options: LaunchOptions) -> ClusterSpec:
 def reconfigure(supervisor: Any, options: LaunchOptions, seconds: float) -> list[str]:
     """Needs a connection to Ray. Returns a line for each changed setting, once all actors that serve have it.
     Raises OptionsError, or another ClusterError."""
-    if not hasattr(supervisor, "configure"):
+    if not _answer(ray_runtime.has_method(supervisor, "configure"), seconds):
         raise CommandFailedError("the cluster runs an older version of etcray: `etcray restart` upgrades it")
     before = decode_spec(_answer(supervisor.spec.remote(), seconds))
     after = reconfigured(before, options)

@@ -1,9 +1,8 @@
-"""Every process of a running cluster ends and begins anew, one after the other, while clients go on.
+"""The rolling restart: restarts every process of a cluster, one at a time, while it serves clients.
 
-So a cluster takes over another version that was installed on its machines meanwhile: Ray's new processes
-import what is there then. The supervisor comes first, because it creates the others; then members that
-follow, then the one that led, after it has handed over; then gateways and the history. The next one is only
-ended once the last one serves again, and has all that the leader has.
+The new processes import the version that is installed now, which is how a cluster is upgraded. The supervisor
+comes first, because it creates the others; then the followers, the leader after a leadership transfer, the
+gateways and the history. A process is stopped only once the previous one serves again and has caught up.
 """
 
 from __future__ import annotations
@@ -50,7 +49,9 @@ def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None]) -> No
     _wait(cluster, "the supervisor", seconds, lambda now: now.supervisor.process_id not in (0, before))
     members = sorted(status.members, key=lambda member: member.id == status.leader)
     for member in members:
-        now = _wait(cluster, "the cluster", seconds, lambda status: status.serving)
+        now = _wait(
+            cluster, "the cluster", seconds, lambda now: now.serving and all(map(_is_there, now.members))
+        )
         if member.id == now.leader and len(members) > 1:
             others = [one for one in now.members if one.id != member.id and not one.learner]
             if others:
@@ -65,7 +66,7 @@ def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None]) -> No
 
 
 def _check(status: ClusterStatus) -> None:
-    """Whoever is away is one too many."""
+    """With a member down, restarting another could lose the quorum."""
     away = [member.name for member in status.members if not _is_there(member)]
     if away or not status.serving:
         raise NotReadyError(
@@ -76,12 +77,13 @@ def _check(status: ClusterStatus) -> None:
 def _replace(
     cluster: Cluster, old: ActorReport, actor: str, seconds: float, tell: Callable[[str], None]
 ) -> None:
+    # It may have crashed and been restarted since the rolling restart began.
+    earlier = {old.process_id, *(now.process_id for now in cluster.status().actors if now.name == old.name)}
     _end(cluster, old.name, actor, tell)
 
     def is_back(status: ClusterStatus) -> bool:
         return any(
-            now.name == old.name and now.process_id != old.process_id and _is_there(now)
-            for now in status.actors
+            now.name == old.name and now.process_id not in earlier and _is_there(now) for now in status.actors
         )
 
     _wait(cluster, old.name, seconds, is_back)

@@ -97,6 +97,26 @@ def locator() -> Callable[[object], tuple[int, str]]:
     return locate
 
 
+def has_method(handle: Any, name: str) -> Any:
+    """Ask an actor that may be of an older version. Returns a reference to a bool.
+
+    `hasattr` on the handle does not tell: Ray builds a handle from the class in this process. And a call of a
+    method that the actor lacks kills the actor."""
+    return handle.__ray_call__.remote(lambda actor: hasattr(actor, name))
+
+
+def call_if_present(name: str) -> Callable[..., bool]:
+    """A function for `__ray_call__` that calls this method if the actor has it, and returns whether it did.
+    See `has_method`."""
+
+    def call(actor: object, *arguments: object) -> bool:
+        if is_present := hasattr(actor, name):
+            getattr(actor, name)(*arguments)
+        return is_present
+
+    return call
+
+
 def find_actor(name: str) -> Any:
     """The handle of a named actor of etcray's, or None."""
     import ray

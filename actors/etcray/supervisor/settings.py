@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from etcray.protocol.spec import ClusterSpec, HistorySpec, Upkeep, encode_spec
+from etcray.runtime.ray_runtime import call_if_present
 from etcray.supervisor.keeper import Keeper, News
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.watched import Watched, WatchedGateway, WatchedHistory
@@ -73,7 +74,8 @@ class SettingsKeeper:
         self._stored = [request for request in self._stored if not request.done.is_set()]
 
     def hear(self, news: News) -> None:
-        if news.call == CALL:
+        # An actor without the method stays in `_sent`, so that only its successor is called again.
+        if news.call == CALL and news.answer is not False:
             sent = self._sent.pop(news.name)
             if news.error is None:
                 self._taken[news.name] = sent
@@ -103,6 +105,7 @@ class SettingsKeeper:
     def _send(self, watched: Watched) -> None:
         """One call at a time, since Ray keeps no order. An actor of an older version has no such method."""
         wanted, sent = self._wanted(watched), self._sent.get(watched.name)
-        if (sent is None or sent[0] != wanted[0]) and hasattr(watched.handle, CALL):
+        if sent is None or sent[0] != wanted[0]:
             self._sent[watched.name] = wanted
-            self._keeper.call(watched, CALL, watched.handle.configure, encode_spec(self._spec_store.spec))
+            spec = encode_spec(self._spec_store.spec)
+            self._keeper.call(watched, CALL, watched.handle.__ray_call__, call_if_present(CALL), spec)
