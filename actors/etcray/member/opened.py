@@ -27,7 +27,7 @@ from etcray.member.row_feed import RowFeed
 from etcray.member.snapshots import SnapshotInstaller, SnapshotSender
 from etcray.member.watching import WatchServer
 from etcray.protocol.member import MemberStatus, PeerView
-from etcray.protocol.spec import ClusterSpec, MemberSpec
+from etcray.protocol.spec import ClusterSpec, MemberSpec, Transport
 from etcray.raft.config import RaftConfig
 from etcray.support.tick_clock import TickClock, wall_ms
 from etcray.support.waiters import Waiter, run
@@ -54,9 +54,10 @@ from etcray_storage.proto.rpc_pb2 import CORRUPT
 from etcray_storage.types import Index, MemberId
 from etcray_storage.versions import LOG_COLUMNS
 
-APPEND_PATIENCE_SECONDS: Final = 0.025
+APPEND_PATIENCE_SECONDS: Final = {Transport.DIRECT: 0.025, Transport.RAY: 0.075}
 """For how long an entry may wait for the followers that were sent it first, before all others are sent it,
-too; and for how long these may lack it in any case."""
+too; and for how long these may lack it in any case. After a later answer every entry goes to all followers
+for a second. On `ray` that doubles the leader's calls, and a busy follower often takes 25 ms."""
 
 DISK_LOOK_SECONDS: Final = 1.0
 """How often a member looks how much room its disk has."""
@@ -195,7 +196,7 @@ class OpenMember:
             member=self._spec.id,
             election_s=self.cluster.timing.election_seconds,
             heartbeat_s=self.cluster.timing.heartbeat_seconds,
-            append_patience_s=APPEND_PATIENCE_SECONDS,
+            append_patience_s=APPEND_PATIENCE_SECONDS[self.cluster.transport],
             append_bytes_max=self.cluster.tuning.append_bytes,
             appends_in_flight_max=self.cluster.tuning.appends_in_flight,
         )

@@ -12,6 +12,7 @@ Every carrier may lose a message, and fail a call that has run. None retries, an
 restarted member has a higher incarnation (`member.envelope`), so its former process is not heard.
 
 `calls` has all of the logic, and says how it saves calls: a batch of writes takes one from the gateway to
-the leader, and one to each follower. `ray` and `memory` only make a call. The simulation runs on `calls`.
+the leader, and one to each follower that a quorum needs (`raft.carriers`). `ray` and `memory` only make a
+call. The simulation runs on `calls`.
 `addresses` keeps the name under which a socket address is pickled.
 """
