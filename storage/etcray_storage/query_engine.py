@@ -1,6 +1,6 @@
 """DuckDB for strangers' SQL: an instance of its own for each query, in memory, locked.
 
-The other module that imports DuckDB (`engine`) owns files. This one never opens a database file: it sees
+The members' wrapper around DuckDB (`engine`) owns files. This one never opens a database file: it sees
 Parquet files that it is told by name, and Arrow tables that it is handed. Everything in here takes for
 granted that it runs in a process that may be killed.
 

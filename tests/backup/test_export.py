@@ -12,7 +12,7 @@ from etcray.cli import history_export
 from etcray.errors import CommandFailedError
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
-from tests.history.model import ask, rows_of, table_of
+from tests.history.model import ask, table_of
 
 
 @pytest.fixture
@@ -21,9 +21,7 @@ def export(store: HistoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
     def answer(_client, sql, parameters, _asked):
         found = ask(store, sql, *parameters)
-        return SimpleNamespace(
-            revision=found.revision, arrow=lambda: table_of(found), fetchall=lambda: rows_of(found)
-        )
+        return SimpleNamespace(revision=found.revision, arrow=lambda: table_of(found))
 
     monkeypatch.setattr(history_export, "ask", answer)
     at = SimpleNamespace(client=lambda: nullcontext(SimpleNamespace(timeout=9)), answer=lambda *_: None)
@@ -32,7 +30,7 @@ def export(store: HistoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 def test_an_export_can_be_repeated_but_replaces_nothing(export, tmp_path: Path, capsys) -> None:
     export(1, 20)
-    (file,) = (tmp_path / "out").iterdir()
+    (file,) = (tmp_path / "out").glob("*.parquet")
     export(1, 20)
     export(21, 30)
     assert "Warning" not in capsys.readouterr().err
@@ -50,7 +48,7 @@ def test_a_range_that_retention_dropped_is_reported(export, store: HistoryStore,
     store.retention = Retention(revisions=10)
     store.forget()
     export(2, 3)
-    assert not any((tmp_path / "out").iterdir())
+    assert not any((tmp_path / "out").glob("*.parquet"))
     assert "lacks revisions 2 to 3:" in capsys.readouterr().err
     export(41, 50)
     assert "Warning" not in capsys.readouterr().err

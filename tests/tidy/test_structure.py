@@ -122,7 +122,7 @@ def test_what_is_compiled_defines_no_message() -> None:
 
 
 def test_duckdb_is_imported_only_by_the_engines() -> None:
-    engines = ["storage/etcray_storage/engine.py", "storage/etcray_storage/query_engine.py"]
+    engines = [f"storage/etcray_storage/{name}.py" for name in ("engine", "history/exported", "query_engine")]
     assert importers(PRODUCT, {"duckdb"}) == engines
 
 

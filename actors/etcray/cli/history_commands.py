@@ -212,7 +212,12 @@ def erase(
 @history_app.command()
 def export(
     directory: Annotated[str, typer.Argument(metavar="DIRECTORY", show_default=False)],
-    from_revision: Annotated[int, typer.Option("--from", help="The first revision.")] = 1,
+    from_revision: Annotated[
+        int | None,
+        typer.Option(
+            "--from", help="The first revision. Default: all that DIRECTORY lacks.", show_default=False
+        ),
+    ] = None,
     to_revision: Annotated[
         int | None,
         typer.Option("--to", help="The last revision. Default: the current one.", show_default=False),
@@ -223,7 +228,11 @@ def export(
     *,
     at: PatientAt,
 ) -> None:
-    """Export revisions as Parquet files."""
+    """Export the history as Parquet files, with a database that the DuckDB shell opens.
+
+    `duckdb DIRECTORY/_history.duckdb` has the same tables and functions as `etcray sql`. Run the command
+    again to add new revisions, and to remove values that were erased since.
+    """
     from etcray.cli import history_export
 
     history_export.export(directory, from_revision, to_revision, rows_per_file, at)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import builtins
-from typing import Any, Self, Unpack
+from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from etcray.client import calls, results
 from etcray.client.asynchronous_auth import AsyncAuth
@@ -13,6 +13,7 @@ from etcray.client.asynchronous_lease import AsyncGrantedLease, AsyncSession, fi
 from etcray.client.asynchronous_lock import AsyncElection, AsyncLock
 from etcray.client.asynchronous_watch import AsyncWatch
 from etcray.client.keeping import LeaseOrId, OnLost, id_of
+from etcray.client.local_sql import Directory, LocalCopy
 from etcray.client.objects import queue_calls
 from etcray.client.objects.asynchronous_base import run
 from etcray.client.objects.asynchronous_queue import AsyncQueue
@@ -31,6 +32,9 @@ from etcray.client.sql import Parameters, SqlCall, SqlResult
 from etcray.client.values import Data
 from etcray.client.watchers import WatchersCall
 from etcray.client.watching import WatchOptions
+
+if TYPE_CHECKING:
+    from etcray_storage.history.exported import Connection
 
 
 class AsyncClient(AsyncCaller):
@@ -203,6 +207,13 @@ class AsyncClient(AsyncCaller):
         return await self._as_user(
             lambda token: call.run_in_thread(self._round, self._jitter, self._tls, token)
         )
+
+    async def duckdb(self, directory: Directory = None) -> Connection:
+        """A DuckDB connection in this process with the history's tables and functions, for joins with
+        DataFrames and files. It has what this user may read, as of this call. The rows are held in memory,
+        or with a `directory` in an export there, which later calls update incrementally.
+        Raises SqlError, UnavailableError, and CommandFailedError for a directory that cannot be used."""
+        return await LocalCopy(directory).run_in_thread(self.sql)
 
     @property
     def auth(self) -> AsyncAuth:

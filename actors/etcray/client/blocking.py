@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import builtins
-from typing import Any, Self, Unpack
+from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from etcray.client import calls, results
 from etcray.client.blocking_auth import Auth
@@ -14,6 +14,7 @@ from etcray.client.blocking_lease import GrantedLease, Session, find, grant
 from etcray.client.blocking_lock import Election, Lock
 from etcray.client.blocking_watch import Watch
 from etcray.client.keeping import LeaseOrId, OnLost, id_of
+from etcray.client.local_sql import Directory, LocalCopy
 from etcray.client.objects import queue_calls
 from etcray.client.objects.blocking_base import run
 from etcray.client.objects.blocking_queue import Queue
@@ -32,6 +33,9 @@ from etcray.client.sql import Parameters, SqlCall, SqlResult
 from etcray.client.values import Data
 from etcray.client.watchers import WatchersCall
 from etcray.client.watching import WatchOptions
+
+if TYPE_CHECKING:
+    from etcray_storage.history.exported import Connection
 
 
 class Client(Caller):
@@ -192,6 +196,13 @@ class Client(Caller):
             time_zone=time_zone,
         )
         return self._as_user(lambda token: call.run(self._round, self._jitter, self._tls, token))
+
+    def duckdb(self, directory: Directory = None) -> Connection:
+        """A DuckDB connection in this process with the history's tables and functions, for joins with
+        DataFrames and files. It has what this user may read, as of this call. The rows are held in memory,
+        or with a `directory` in an export there, which later calls update incrementally.
+        Raises SqlError, UnavailableError, and CommandFailedError for a directory that cannot be used."""
+        return LocalCopy(directory).run(self.sql)
 
     @property
     def auth(self) -> Auth:

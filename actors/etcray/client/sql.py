@@ -7,6 +7,7 @@ a cancelled task all end the work at the server, too.
 from __future__ import annotations
 
 import asyncio
+import html
 import http.client
 import importlib
 import json
@@ -47,7 +48,8 @@ CELL_CHARACTERS: Final = 60
 
 class SqlResult:
     """The result of a query. Rows are tuples of Python values, as from DuckDB's own client. A time that
-    Python cannot represent, such as one after the year 9999, is a string."""
+    Python cannot represent, such as one after the year 9999, is a string. A notebook shows it as a table,
+    and whatever reads the Arrow stream protocol takes it as it is."""
 
     def __init__(self, revision: int, stale: bool, elapsed_ms: float, data: bytes) -> None:
         import pyarrow as pa
@@ -90,6 +92,10 @@ class SqlResult:
 
         return polars.from_arrow(polars_table(self._table))
 
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        """The Arrow PyCapsule interface: DuckDB, polars and pyarrow read a result directly."""
+        return self._table.__arrow_c_stream__(requested_schema)
+
     def fetchall(self) -> list[tuple[Any, ...]]:
         return list(self)
 
@@ -104,22 +110,33 @@ class SqlResult:
         return int(self._table.num_rows)
 
     def __repr__(self) -> str:
+        rows = [self.columns, *self._first_rows()]
+        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+        rows.insert(1, ["-" * width for width in widths])
+        lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+        return "\n".join([*lines, *self._notes()])
+
+    def _repr_html_(self) -> str:
+        """How Jupyter and other notebooks show it."""
+
+        def row(tag: str, cells: list[str]) -> str:
+            return f"<tr>{''.join(f'<{tag}>{html.escape(cell)}</{tag}>' for cell in cells)}</tr>"
+
+        body = "".join(row("td", cells) for cells in self._first_rows())
+        notes = "".join(f"<p>{html.escape(note)}</p>" for note in self._notes())
+        return f"<table><thead>{row('th', self.columns)}</thead><tbody>{body}</tbody></table>{notes}"
+
+    def _first_rows(self) -> list[list[str]]:
         from etcray.sql.values import exact_values
 
         shown = map(exact_values, self._table.slice(0, REPR_ROWS).columns, self._table.schema)
-        cells = [[_text_of(cell) for cell in column] for column in shown]
-        widths = [max(map(len, [name, *column])) for name, column in zip(self.columns, cells, strict=True)]
-        rows = [self.columns, ["-" * width for width in widths], *zip(*cells, strict=True)]
-        lines = []
-        for row in rows:
-            padded = [cell.ljust(width) for cell, width in zip(row, widths, strict=True)]
-            lines.append("  ".join(padded).rstrip())
+        return [[_text_of(cell) for cell in row] for row in zip(*shown, strict=True)]
+
+    def _notes(self) -> list[str]:
         more = f", {REPR_ROWS} shown" if len(self) > REPR_ROWS else ""
         rows_told = "1 row" if len(self) == 1 else f"{len(self)} rows"
-        lines.append(f"({rows_told}{more}; revision {self.revision}{', stale' if self.stale else ''})")
-        if self.warning:
-            lines.append(f"Warning: {self.warning}")
-        return "\n".join(lines)
+        summary = f"({rows_told}{more}; revision {self.revision}{', stale' if self.stale else ''})"
+        return [summary, f"Warning: {self.warning}"] if self.warning else [summary]
 
 
 def _require(package: str, method: str) -> Any:

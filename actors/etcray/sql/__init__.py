@@ -1,6 +1,7 @@
 """Converts SQL results from Arrow, their wire format, to the formats that programs and people read.
 
 - `parameters`: the other direction, from Python values to the parameters of a query.
+- `export`: keeps a copy of the history in a directory, whose layout `export_files` has.
 - `values`: Python values, without losing digits, time zones or nanoseconds.
 - `frames`: pandas, polars and Parquet, which have fewer types.
 - `files`: JSON lines, CSV, Parquet and Arrow, for `etcray sql --format` and `POST /sql`.

@@ -42,7 +42,7 @@ untrusted code and DuckDB has no internal isolation, so there are four independe
 `preparing` rewrites a statement before it is checked: `pivots` finds the columns of a PIVOT, and for the
 PostgreSQL port `postgres_dialect` translates to DuckDB's spellings and `postgres_catalog` defines pg_catalog.
 `json_paths` and `kubernetes_view` are parts of `schema`. `raft_log` defines the table function over the
-members' logs.
+members' logs. `exported` defines the tables in a stock DuckDB, over an export.
 
 Out of scope
 ------------

@@ -1,0 +1,255 @@
+"""Brings an export directory up to date, through queries that run with the user's permissions.
+
+1. The files are compared with the history, so that no other cluster's revisions are appended to them.
+2. Values that were erased since the last export are removed from the files.
+3. The missing revisions are fetched. A revision is never split over two files.
+4. The database with the views is built anew.
+
+Every step can be interrupted and repeated. An export keeps revisions that the history's retention has dropped
+since, so it cannot simply be fetched again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final, Protocol
+
+import pyarrow as pa
+from pyarrow import compute, parquet
+
+from etcray.errors import OptionsError
+from etcray.sql.export_files import ExportDirectory, other_content
+from etcray_storage.history import exported
+from etcray_storage.history.rows import LOST_DELETION_SUB, Gap
+from etcray_storage.history.schema import EXPORT_COLUMNS
+from etcray_storage.limits import MIB
+
+ROWS_PER_FILE: Final = 500_000
+BYTES_PER_FILE: Final = 32 * MIB
+"""Of keys and values, before compression. It leaves a result room for decoded Kubernetes objects."""
+KEYS_PER_QUERY: Final = 100_000
+
+_BETWEEN: Final = "mod_revision BETWEEN ? AND ?"
+_ROWS: Final = (
+    f"SELECT {EXPORT_COLUMNS} FROM history WHERE {_BETWEEN} ORDER BY mod_revision, sub_revision, key"
+)
+_BOUNDARY: Final = f"""SELECT max(mod_revision)
+    FROM (SELECT mod_revision FROM history WHERE {_BETWEEN} ORDER BY mod_revision LIMIT ?)"""
+_SIZES: Final = f"""SELECT mod_revision, sum(octet_length(key) + coalesce(octet_length(value), 0))::BIGINT
+    FROM history WHERE {_BETWEEN} GROUP BY mod_revision ORDER BY mod_revision"""
+_FINGERPRINT: Final = f"""SELECT count(*), sum(mod_revision), sum(epoch_ms(committed_at)),
+    sum(octet_length(key)) FROM {{}} WHERE {_BETWEEN}"""
+_NEWEST: Final = """SELECT $1::BIGINT AS id, key, max(mod_revision) AS mod_revision FROM history
+    WHERE key >= $2 AND (key < $3 OR $3 = ''::BLOB) AND mod_revision <= $4 GROUP BY key"""
+_LOST: Final = f"""SELECT key, ''::BLOB AS value, $1::BIGINT AS mod_revision,
+        {LOST_DELETION_SUB} AS sub_revision, 0 AS create_revision, 0 AS version, 0 AS lease, 'delete' AS op,
+        $2 AS committed_at, '' AS author
+    FROM rows ANTI JOIN known USING (key) WHERE mod_revision < $1
+    GROUP BY key HAVING arg_max(op, mod_revision) = 'put' ORDER BY key"""
+
+
+class Answer(Protocol):
+    """What is used here of `SqlResult`."""
+
+    @property
+    def revision(self) -> int: ...
+
+    def arrow(self) -> pa.Table: ...
+
+
+Ask = Callable[[str, list[Any]], Answer]
+
+
+class Export:
+    """One run. Its methods raise what `ask` and the directory's methods raise."""
+
+    def __init__(self, directory: ExportDirectory, ask: Ask, rows_per_file: int = ROWS_PER_FILE) -> None:
+        self._directory = directory
+        self._ask = ask
+        self._rows_per_file = rows_per_file
+        answer = ask(_ROWS, [0, 0])
+        self._now = answer.revision
+        self._no_rows = answer.arrow()
+        self.end = self._now
+        """The last revision that was asked for."""
+        self.erased_values = 0
+
+    def run(self, first: int | None, last: int | None) -> Iterator[tuple[Path, int]]:
+        """Export these revisions; without `first`, all that the directory lacks. Yields each new file with
+        its number of rows. Raises OptionsError."""
+        if last is not None and last > self._now:
+            raise OptionsError(f"--to {last} is in the future: the store is at revision {self._now}")
+        self.end = last or self._now
+        gaps = self.gaps()
+        self._compare(gaps)
+        self._erase(gaps)
+        if first is None:
+            yield from self._upgrade(gaps)
+        for hole in self._directory.holes(self.end) if first is None else [Gap(first, self.end)]:
+            yield from self._fetch(*hole)
+        self._erase(self.gaps())
+
+    def gaps(self) -> list[Gap]:
+        """Of the history, now."""
+        return [Gap(*row) for row in self._rows("FROM gaps ORDER BY first_revision")]
+
+    def contents(self) -> exported.Contents:
+        chain, gaps = self._directory.chain(), self.gaps()
+        position = max([self.end, *(file.last for file in chain)])
+        holes = self._directory.holes(position)
+        left_out = [hole for hole in holes if self._lacks_rows(hole, gaps)]
+        own = [gap for hole in holes if hole not in left_out for gap in within(gaps, *hole)]
+        for file in chain:
+            own += within(gaps, file.first, file.last) if file.gaps is None else file.gaps
+        sides = {name: self._ask(f"FROM {name}", []).arrow() for name in exported.SIDE_TABLES}
+        names = [file.path.name for file in chain]
+        return exported.Contents(
+            self._directory.path, names, position, _merged(own), left_out, self._no_rows, sides
+        )
+
+    def _rows(self, sql: str, *parameters: Any) -> list[tuple[Any, ...]]:
+        return _tuples(self._ask(sql, list(parameters)).arrow())
+
+    def _lacks_rows(self, hole: Gap, gaps: Sequence[Gap]) -> bool:
+        """Whether an export of these revisions would add something."""
+        return self._base_in(*hole, gaps) is not None or self._rows(_BOUNDARY, *hole, 1) != [(None,)]
+
+    def _compare(self, gaps: Sequence[Gap]) -> None:
+        """Over the newest run of revisions that both have whole."""
+        chain = self._directory.chain()
+        if not chain:
+            return
+        last = chain[-1].last
+        unknown = [*gaps, *self._directory.holes(last), *(gap for file in chain for gap in file.gaps or ())]
+        first = max([1, *(gap.last + 2 for gap in unknown if gap.first <= last)])
+        own = exported.query([file.path for file in chain], _FINGERPRINT.format("rows"), [first, last])
+        if last > self._now or _tuples(own) != self._rows(_FINGERPRINT.format("history"), first, last):
+            why = " (it is of another cluster, from before a restore, or was made with other permissions)"
+            raise other_content(self._directory.path, why)
+
+    # --- new revisions ----------------------------------------------------------------------------
+
+    def _upgrade(self, gaps: Sequence[Gap]) -> Iterator[tuple[Path, int]]:
+        """Files of an earlier etcray lack columns. Those that the history still has whole are replaced."""
+        for file in self._directory.chain():
+            if file.gaps is None and not within(gaps, file.first - 1, file.last):
+                pages = [self._ask(_ROWS, list(page)).arrow() for page in self._pages(file.first, file.last)]
+                rows = pa.concat_tables([self._no_rows, *pages])
+                yield self._directory.add(file.first, file.last, rows, []), rows.num_rows
+
+    def _fetch(self, first: int, last: int) -> Iterator[tuple[Path, int]]:
+        base = self._base_in(first, last, self.gaps())
+        pages = [*self._pages(first, base or last)]
+        if base is not None:
+            pages[-1:] = [(pages[-1][0] if pages else first, base)]
+            pages += self._pages(base + 1, last)
+        for begin, through in pages:
+            rows = self._ask(_ROWS, [begin, through]).arrow()
+            gaps = self.gaps()  # after the rows, because retention may drop revisions at any time
+            if self._base_in(begin, last, gaps) not in (None, base):
+                yield from self._fetch(begin, last)
+                return
+            if through == base:
+                rows = pa.concat_tables([rows, self._lost_deletions(base, rows)])
+            yield self._directory.add(begin, through, rows, within(gaps, begin, through)), rows.num_rows
+
+    def _pages(self, first: int, last: int) -> Iterator[tuple[int, int]]:
+        """Consecutive ranges of revisions, up to the last one with a row, each small enough for a file."""
+        while first <= last and (end := self._rows(_BOUNDARY, first, last, self._rows_per_file)[0][0]):
+            total = 0
+            for revision, size in self._rows(_SIZES, first, end):
+                if total and total + size > BYTES_PER_FILE:
+                    yield first, revision - 1
+                    first, total = revision, 0
+                total += size
+            yield first, end
+            first = end + 1
+
+    def _base_in(self, first: int, last: int, gaps: Sequence[Gap]) -> int | None:
+        """Where the history's states begin again, if that is in this range and it has dropped revisions that
+        the export has. It then no longer says which of the export's keys were deleted in between."""
+        if not any(file.first < first for file in self._directory.files):
+            return None
+        return next((gap.last + 1 for gap in gaps if gap.first < first <= gap.last + 1 <= last), None)
+
+    def _lost_deletions(self, base: int, rows: pa.Table) -> pa.Table:
+        """A deletion at the base for each key that the export has and the base has not, as after a gap."""
+        known = [rows.select(["key"])]
+        sql = f"SELECT key FROM kv_at(?) WHERE key >= ? ORDER BY key LIMIT {KEYS_PER_QUERY}"
+        start = b""
+        while (keys := self._ask(sql, [base, start]).arrow()).num_rows:
+            known.append(keys)
+            start = keys["key"][-1].as_py() + b"\0"
+        ((time,),) = self._rows(
+            "SELECT coalesce(min(committed_at), now()) FROM history WHERE mod_revision >= ?", base
+        )
+        paths = [file.path for file in self._directory.chain()]
+        lost = exported.query(paths, _LOST, [base, time], known=pa.concat_tables(known))
+        columns = [
+            lost[field.name].cast(field.type)
+            if field.name in lost.column_names
+            else pa.nulls(len(lost), field.type)
+            for field in rows.schema
+        ]
+        return pa.table(columns, schema=rows.schema)
+
+    # --- erased values ----------------------------------------------------------------------------
+
+    def _erase(self, gaps: Sequence[Gap]) -> None:
+        directory = self._directory
+        erasures = self._ask("FROM erasures", []).arrow()
+        applied = set(directory.state.erasures)
+        new = erasures.filter(
+            pa.array([one not in applied for one in erasures["id"].to_pylist()], pa.bool_())
+        )
+        if not new.num_rows:
+            return
+        unsure = set()
+        if directory.files:
+            newest = max(new["revision"].to_pylist())
+            holes = [hole for hole in directory.holes(newest) if self._lacks_rows(hole, gaps)]
+            # An erasure spares current values, and the files may lack the change that replaced one.
+            later = [self._ask(_NEWEST, [0, b"", b"", 0]).arrow()]
+            for one in new.to_pylist():
+                if one["kind"] == "erase" and holes and holes[0].first <= one["revision"]:
+                    unsure.add(one["id"])
+                    given = [one[name] for name in ("id", "key", "range_end", "revision")]
+                    later.append(self._ask(_NEWEST, given).arrow())
+            paths = [file.path for file in directory.files]
+            self._remove_values(exported.erased_rows(paths, new, pa.concat_tables(later)))
+        directory.state.erasures = [one for one in erasures["id"].to_pylist() if one not in unsure]
+        directory.save_state()
+
+    def _remove_values(self, erased: pa.Table) -> None:
+        for name in erased["filename"].unique().to_pylist():
+            gone = set(_tuples(erased.filter(compute.field("filename") == name).drop_columns("filename")))
+            rows = parquet.read_table(name)
+            mask = pa.array([row in gone for row in _tuples(rows.select(["key", "mod_revision"]))])
+            for place, field in enumerate(rows.schema):
+                if field.name in ("value", "decoded"):
+                    rows = rows.set_column(place, field, compute.if_else(mask, None, rows[place]))
+            self._directory.write(Path(name), rows)
+            self.erased_values += len(gone)
+
+
+def within(gaps: Sequence[Gap], first: int, last: int) -> list[Gap]:
+    """Their parts in this range."""
+    return [
+        Gap(max(gap.first, first), min(gap.last, last))
+        for gap in gaps
+        if gap.first <= last and first <= gap.last
+    ]
+
+
+def _merged(gaps: Sequence[Gap]) -> list[Gap]:
+    merged: list[Gap] = []
+    for gap in sorted(gaps):
+        if merged and gap.first == merged[-1].last + 1:
+            gap = Gap(merged.pop().first, gap.last)
+        merged.append(gap)
+    return merged
+
+
+def _tuples(table: pa.Table) -> list[tuple[Any, ...]]:
+    return list(zip(*(column.to_pylist() for column in table.columns), strict=True))

@@ -1,0 +1,183 @@
+"""The files of an export directory.
+
+    history-000000000001-000000000420.parquet   the changes of these revisions; its metadata has their gaps
+    _history.duckdb                             views and macros over those files; rebuilt by every export
+    _export.json                                the erasures that were applied, and the database's checksum
+
+Readers of Parquet datasets skip names that begin with an underscore or a dot. Every file is complete and on
+disk before it gets its name. Files with other names are never touched.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import re
+import shutil
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+import pyarrow as pa
+from pyarrow import parquet
+
+from etcray.errors import CommandFailedError
+from etcray_storage.history import exported
+from etcray_storage.history.rows import Gap
+from etcray_storage.syncing import sync_directory, sync_file
+
+FORMAT: Final = 1
+DATABASE: Final = "_history.duckdb"
+STATE: Final = "_export.json"
+TEMPORARY: Final = ".etcray-export.incomplete"
+ROW_GROUP_ROWS: Final = 65_536
+
+_NAME: Final = re.compile(r"history-(\d{12,})-(\d{12,})\.parquet")
+_GAPS: Final = b"etcray.gaps"
+
+
+class RowsFile(NamedTuple):
+    first: int
+    last: int
+    path: Path
+    gaps: list[Gap] | None
+    """Within its revisions. None: an earlier etcray wrote it, without these and some columns."""
+
+
+class State(msgspec.Struct):
+    format: int = FORMAT
+    erasures: list[int] = []
+    databases: list[str] = []
+    """The SHA-256 of the database; while it is being replaced, also of the one before."""
+
+
+def other_content(path: Path, why: str = "") -> CommandFailedError:
+    return CommandFailedError(
+        f"{path} exists with other content{why}: move it away, or export to another directory"
+    )
+
+
+class ExportDirectory:
+    """Methods raise CommandFailedError, OSError or DuckDbError."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.files = sorted(self._found(), key=_order)
+        try:
+            self.state = msgspec.json.decode((path / STATE).read_bytes(), type=State)
+        except FileNotFoundError:
+            self.state = State()
+        except msgspec.DecodeError as error:
+            raise other_content(path / STATE) from error
+        if self.state.format != FORMAT:
+            raise CommandFailedError(f"{path} is an export of format {self.state.format}: upgrade etcray")
+
+    def _found(self) -> Iterator[RowsFile]:
+        for path in self.path.iterdir():
+            if name := _NAME.fullmatch(path.name):
+                try:
+                    gaps = (parquet.read_schema(path).metadata or {}).get(_GAPS)
+                    known = None if gaps is None else msgspec.json.decode(gaps, type=list[Gap])
+                except (pa.ArrowException, msgspec.DecodeError) as error:
+                    raise other_content(path) from error
+                yield RowsFile(int(name[1]), int(name[2]), path, known)
+
+    def chain(self) -> list[RowsFile]:
+        """The files in order, without those that overlap an earlier one."""
+        chosen: list[RowsFile] = []
+        for file in self.files:
+            if not chosen or file.first > chosen[-1].last:
+                chosen.append(file)
+        return chosen
+
+    def holes(self, end: int) -> list[Gap]:
+        """The revisions up to `end` that the chain does not cover."""
+        chain = self.chain()
+        starts, ends = [1, *(file.last + 1 for file in chain)], [*(file.first - 1 for file in chain), end]
+        found = (Gap(first, min(last, end)) for first, last in zip(starts, ends, strict=True))
+        return [hole for hole in found if hole.first <= hole.last]
+
+    def add(self, first: int, last: int, rows: pa.Table, gaps: Sequence[Gap]) -> Path:
+        """A file with other rows may be the only copy of them, so it is not replaced."""
+        path = self.path / f"history-{first:012}-{last:012}.parquet"
+        if any(file.path == path for file in self.files):
+            present = parquet.read_table(path)
+            shared = [name for name in rows.column_names if name in present.column_names]
+            if shared != present.column_names or not _sorted(present).equals(_sorted(rows).select(shared)):
+                raise other_content(path)
+        self.write(path, rows.replace_schema_metadata({_GAPS: msgspec.json.encode(gaps)}))
+        others = (file for file in self.files if file.path != path)
+        self.files = sorted([*others, RowsFile(first, last, path, list(gaps))], key=_order)
+        return path
+
+    def write(self, path: Path, rows: pa.Table) -> None:
+        self._replace(path, lambda new: parquet.write_table(rows, new, ROW_GROUP_ROWS, compression="zstd"))
+
+    def save_state(self) -> None:
+        self._replace(self.path / STATE, lambda new: new.write_bytes(msgspec.json.encode(self.state)))
+
+    def save_database(self, contents: exported.Contents) -> None:
+        """Refuses to replace one in which the user has stored something."""
+        path, new = self.path / DATABASE, self.path / f"{TEMPORARY}.duckdb"
+        before = [_checksum(path)] if path.exists() else []
+        if set(before) - set(self.state.databases) or path.with_name(f"{DATABASE}.wal").exists():
+            raise other_content(path, " (it has changes that etcray did not make)")
+        exported.connect(contents, str(new)).close()
+        self.state.databases = [_checksum(new), *before]
+        self.save_state()
+        self._replace(path, new.rename)
+
+    def _replace(self, path: Path, write: Callable[[Path], object]) -> None:
+        new = self.path / TEMPORARY
+        write(new)
+        if path.exists():
+            shutil.copymode(path, new)
+        sync_file(new)
+        new.replace(path)
+        sync_directory(self.path)
+
+
+@contextmanager
+def opened(path: Path) -> Iterator[ExportDirectory]:
+    """Created if need be, and locked. Raises CommandFailedError, also for the errors of its methods."""
+    try:
+        path.mkdir(parents=True, exist_ok=True)
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError as error:
+        raise CommandFailedError(f"cannot create {path}: {error.strerror}") from error
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            raise CommandFailedError(f"another export is writing to {path}: wait for it") from error
+        try:
+            _remove_temporary(path)  # of a crash: it may hold a value that has been erased since
+            yield ExportDirectory(path.resolve())
+        finally:
+            _remove_temporary(path)
+    except (OSError, pa.ArrowException, exported.DuckDbError) as error:
+        raise CommandFailedError(f"cannot export to {path}: {error}") from error
+    finally:
+        os.close(descriptor)
+
+
+def _remove_temporary(directory: Path) -> None:
+    for suffix in ("", ".duckdb", ".duckdb.wal"):
+        (directory / f"{TEMPORARY}{suffix}").unlink(missing_ok=True)
+
+
+def _sorted(rows: pa.Table) -> pa.Table:
+    """A user without sub revisions got the rows of one revision from an earlier etcray in any order."""
+    return rows.sort_by([("mod_revision", "ascending"), ("key", "ascending")])
+
+
+def _order(file: RowsFile) -> tuple[int, int]:
+    return file.first, -file.last
+
+
+def _checksum(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
