@@ -30,6 +30,7 @@ and the disk, so figures show relative cost, not what three machines would achie
     etcd           a real etcd on this machine
     log_cost       CPU time of the log per entry
     kubernetes_decoding   Kubernetes objects decoded per second in SQL
+    postgres_latency      what the PostgreSQL port adds to a query
     processes      CPU time and memory
     systems        etcray and etcd clusters for experiments, behind one interface
     experiments    the experiments, and how a parameter sweep runs

@@ -12,10 +12,11 @@ from psycopg import errors
 from psycopg.pq import TransactionStatus
 
 from etcray.gateway.postgres import queries
-from tests.gateway.serving import until
+from etcray.gateway.postgres.messages import message
+from tests.gateway.serving import ServingGateway, until
 from tests.history.endless import ENDLESS
-from tests.history.model import Model, open_store
-from tests.postgres.serving import program, serving
+from tests.postgres.serving import Port, program
+from tests.postgres.test_messages import Raw
 
 
 def test_psql_runs_several_statements_of_one_string(port):
@@ -148,18 +149,30 @@ def test_a_query_ends_when_psql_is_interrupted_or_killed(port, number):
     until(lambda: not port.channel.running)
 
 
-def test_a_warning_is_a_notice_and_a_stopping_gateway_says_so(tmp_path):
-    store = open_store(tmp_path)
-    store.append(Model().batch(1, 1))
+def test_a_warning_is_a_notice(connection):
     notices = []
-    with serving(store) as port:
-        connection = port.connect()
-        connection.add_notice_handler(lambda notice: notices.append(notice.message_primary))
-        connection.execute("FROM requests")
-        assert "--audit" in notices[0]
-        port.gateway.server.sql.channel, port.gateway.server.sql.is_kept = None, False
-        with pytest.raises(psycopg.OperationalError, match="without history"):
-            connection.execute("FROM kv")
-    with connection, pytest.raises(errors.AdminShutdown):
-        connection.execute("SELECT 1")
-    store.close()
+    connection.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    connection.execute("FROM requests")
+    assert "--audit" in notices[0]
+
+
+def test_a_query_waits_for_a_history_that_is_starting(port, connection, monkeypatch):
+    sql, channel = port.gateway.server.sql, port.channel
+    monkeypatch.setattr(sql, "channel", None)
+    with pytest.raises(psycopg.OperationalError, match="starting or restarting"):
+        connection.execute("SET statement_timeout = 300; FROM kv")
+    timer = threading.Timer(0.3, setattr, (sql, "channel", channel))
+    timer.start()
+    connection.execute("RESET statement_timeout")
+    assert connection.execute("SELECT count(*) FROM kv").fetchall() == [(1,)]
+    timer.join()
+
+
+def test_a_gateway_says_that_it_has_no_history_and_that_it_stops():
+    with ServingGateway() as gateway:
+        raw = Raw(Port(gateway))
+        assert raw.ask(message(b"Q", b"FROM kv\0")) == "EZ"
+        assert b"without history" in raw.bodies["E"]
+    with raw:
+        assert raw.ask() == "E"
+        assert b"57P01" in raw.bodies["E"]

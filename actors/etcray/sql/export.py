@@ -11,6 +11,7 @@ since, so it cannot simply be fetched again.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -140,10 +141,10 @@ class Export:
 
     def _fetch(self, first: int, last: int) -> Iterator[tuple[Path, int]]:
         base = self._base_in(first, last, self.gaps())
-        pages = [*self._pages(first, base or last)]
-        if base is not None:
-            pages[-1:] = [(pages[-1][0] if pages else first, base)]
-            pages += self._pages(base + 1, last)
+        pages = self._pages(first, last)
+        if base is not None:  # one file has to end there, even if the history has no rows for it
+            *before, (begin, _) = [*self._pages(first, base)] or [(first, base)]
+            pages = itertools.chain(before, [(begin, base)], self._pages(base + 1, last))
         for begin, through in pages:
             rows = self._ask(_ROWS, [begin, through]).arrow()
             gaps = self.gaps()  # after the rows, because retention may drop revisions at any time

@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
+import msgspec
+
 from etcray.gateway.audit import Answered, Listener
 from etcray.gateway.postgres import messages
 from etcray.gateway.postgres.messages import Column, PostgresError, data_row, sized
@@ -24,6 +26,7 @@ HELD_BYTES_MAX: Final = 1_024 * MIB
 """Results, parameters and prepared statements of all sessions of a gateway."""
 OWN_BYTES: Final = 1 * MIB
 """A session may hold so much even when that limit is reached, so others' open cursors do not stop it."""
+RETRY_SECONDS: Final = 0.2
 
 _FAILURES: Final = {
     "invalid": ("42000", Code.INVALID_ARGUMENT),
@@ -151,7 +154,7 @@ class Queries:
     async def _ask(self, request: QueryRequest) -> QueryReply:
         self.check_cancelled()
         began_at, code, size = time.monotonic(), Code.CANCELED, 0
-        self._running = running = asyncio.create_task(self._shared.sql.query(self._by, request))
+        self._running = running = asyncio.create_task(self._ask_until_available(request))
         try:
             await asyncio.wait([running])
             if running.cancelled():
@@ -169,6 +172,17 @@ class Queries:
             audit(
                 self._shared, user, self._address, "/postgres/query", began_at, code, len(request.sql), size
             )
+
+    async def _ask_until_available(self, request: QueryRequest) -> QueryReply:
+        """etcray's own clients retry while the history starts or restarts. PostgreSQL's do not."""
+        sql, deadline = self._shared.sql, time.monotonic() + request.timeout_ms / 1000
+        while True:
+            reply = await sql.query(self._by, request)
+            remaining_ms = int((deadline - time.monotonic() - RETRY_SECONDS) * 1000)
+            if reply.error_code != "unavailable" or not sql.is_kept or remaining_ms <= 0:
+                return reply
+            await asyncio.sleep(RETRY_SECONDS)
+            request = msgspec.structs.replace(request, timeout_ms=remaining_ms)
 
 
 def audit(
