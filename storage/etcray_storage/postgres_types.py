@@ -86,7 +86,8 @@ def parse_array(text: str) -> list[Any]:
     while item := _ARRAY_ITEM.match(text, position):
         position = item.end()
         if item[1] == "{" and len(open_lists) <= DIMENSIONS_MAX:
-            open_lists[-1].append(inner := [])
+            inner: list[Any] = []
+            open_lists[-1].append(inner)
             open_lists.append(inner)
         elif len(open_lists) == 1 or item[1] == "{":
             break

@@ -31,8 +31,8 @@ class Command(NamedTuple):
     """Of the setting, savepoint, cursor or prepared statement. None: all of them."""
     text: str | None = None
     """The query, or the value of the setting. None: its default."""
-    count: int = 0
-    """Rows to fetch."""
+    rows: int = 0
+    """How many to fetch."""
     is_held: bool = False
     """The cursor outlasts its transaction."""
 
@@ -127,7 +127,7 @@ def _of_form(kind: str, found: dict[str, str | None], tokens: Sequence[Token]) -
         )
     count = found.get("count") or "1"
     name = checked_name(tokens[-1].value) if found.get("name") else None
-    return Command(kind, name, count=ALL_ROWS if count == "all" else int(count))
+    return Command(kind, name, rows=ALL_ROWS if count == "all" else int(count))
 
 
 def _setting(tokens: Sequence[Token]) -> str:

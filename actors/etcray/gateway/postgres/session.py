@@ -179,7 +179,9 @@ class Session:
             portal = Portal(statement := self._statement(name))
             if statement.command.kind == "query":
                 self._check_status(statement.command)
-                examples = await _sized_call(8 * len(statement.oids), list, map(example, statement.oids))
+                examples: list[Any] = await _sized_call(
+                    8 * len(statement.oids), list, map(example, statement.oids)
+                )
                 portal.rows, _ = await self._queries.run(
                     statement.command.text or "", examples, self._settings.values, only_columns=True
                 )
@@ -235,8 +237,8 @@ class Session:
             tag = await self._obey(portal)
         else:
             is_fetch = command.kind == "fetch"
-            count = await self._send(portal, rows, min(limit, command.count) if is_fetch else limit)
-            if rows.remaining and (not is_fetch or limit < command.count):
+            count = await self._send(portal, rows, min(limit, command.rows) if is_fetch else limit)
+            if rows.remaining and (not is_fetch or limit < command.rows):
                 self._stream.write(message(b"s"))
                 return
             tag = {"query": f"SELECT {count}", "fetch": f"FETCH {count}"}.get(command.kind, "SHOW")
@@ -295,7 +297,7 @@ class Session:
                 await self._declare(command, portal.parameters)
             case "move":
                 rows = self._cursor(name)
-                rows.skip(count := min(command.count, rows.remaining))
+                rows.skip(count := min(command.rows, rows.remaining))
                 return f"MOVE {count}"
         return _TAGS.get(kind, kind.upper())
 
