@@ -60,7 +60,7 @@ def test_http_api(machine):
 def test_sql_commands(machine):
     printed = machine.run(example("sql.md", "etcray history restore"))
     assert re.search(r"(?s)count_star\(\).*done.*queued", printed)
-    assert list((machine.home / "parquet").rglob("*.parquet"))
+    assert list((machine.home / "export").rglob("*.parquet"))
     assert machine.run("etcdctl get /jobs/17/state --print-value-only") == "running\n"
     assert re.search(r"(?s)avg\(commands\).*\d", machine.run(example("sql.md", "raft_log('member2')")))
 
