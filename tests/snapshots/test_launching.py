@@ -145,7 +145,7 @@ def test_a_file_that_is_none_is_refused_before_anything_runs(file: Path, tmp_pat
     assert refusal(tmp_path, missing) == f"cannot read {missing}: No such file or directory"
     assert refusal(tmp_path, tmp_path) == f"cannot read {tmp_path}: Is a directory"
     text.write_text("a: 1\n" * 2_000)
-    assert refusal(tmp_path, text) == f"cannot start from {text}: it does not begin as a bbolt database does"
+    assert refusal(tmp_path, text) == f"cannot start from {text}: it is not a bbolt database"
     cut.write_bytes(file.read_bytes()[:-5_000])
     assert refusal(tmp_path, cut).startswith(f"cannot start from {cut}: it is cut short")
     assert [path.name for path in (tmp_path / "new").iterdir()] == ["launch.lock"]

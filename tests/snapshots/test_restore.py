@@ -191,7 +191,7 @@ def test_what_is_wrong_is_said_in_a_sentence(tmp_path: Path) -> None:
     wrong = [(buckets.revision_key(9, 0), good[1])]
     assert "revision 9 has a key with mod_revision 2" in refusal(tmp_path, {b"meta": [], b"key": wrong})
     lease = [(bytes(8), b"\x08\x00")]
-    assert "is refused: etcdserver: requested lease not found" in refusal(
+    assert "invalid lease, alarm or member: etcdserver: requested lease not found" in refusal(
         tmp_path, {b"meta": [], b"key": [good], b"lease": lease}
     )
 

@@ -25,6 +25,7 @@ from etcray_storage.commands import (
     encode_member_command,
 )
 from etcray_storage.errors import EtcdError
+from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
 from etcray_storage.proto.rpc_pb2 import (
     NOSPACE,
     AlarmRequest,
@@ -294,8 +295,8 @@ def test_rows_name_their_author() -> None:
         (b"b", False, "root"),
         (b"c", False, ""),
         (b"a", True, "ann"),
-        (b"b", True, ""),
-        (b"z", True, ""),
+        (b"b", True, EXPIRY_AUTHOR),
+        (b"z", True, EXPIRY_AUTHOR),
     ]
 
 
