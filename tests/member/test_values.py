@@ -65,7 +65,11 @@ def test_only_the_member_that_responds_reads_a_previous_value(tmp_path):
         assert PutResponse.FromString(first.bodies[0]).prev_kv.value == OLD
         for opened in all_opened(cluster):
             wait_for(lambda opened=opened: opened.applier.machine.revision == 5 or None, "the put")
-        assert sorted(opened.applier.values.misses for opened in all_opened(cluster)) == [0, 0, 1]
+        assert sorted(member.status().counts.cache_misses for member in cluster.board.members.values()) == [
+            0,
+            0,
+            1,
+        ]
         cluster.change_leader()
         assert cluster.propose(batch).answer == first
         events = cluster.leader().watch(encode(WatchPoll(4, True, 1 << 20, 0)))

@@ -198,7 +198,6 @@ class Applier:
         self,
         kinds: bytes,
         requests: Sequence[bytes],
-        tables: None = None,
         references: bool = False,
     ) -> list[Answer]:
         """Answer reads in order, each from one state. One that needs rows is interrupted, its rows are loaded

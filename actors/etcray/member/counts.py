@@ -61,4 +61,7 @@ def count(member: Counted) -> MemberCounts:
             for peer in replica.peers.all
         ],
         process=own_usage(),
+        cached_bytes=machine.cached_bytes,
+        uncached_values=machine.uncached_values,
+        cache_misses=replica.applier.values.misses,
     )

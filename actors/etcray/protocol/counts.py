@@ -62,6 +62,9 @@ class MemberCounts(msgspec.Struct, frozen=True, kw_only=True):
     """How far the history is behind; 0 also if there is none, or it has not been heard of for long."""
     peers: list[PeerCounts]
     process: ProcessUsage
+    cached_bytes: int = 0
+    uncached_values: int = 0
+    cache_misses: int = 0
 
 
 def durations(histogram: Histogram) -> Durations:

@@ -18,7 +18,7 @@ from etcray_storage.errors import StorageFullError
 from etcray_storage.machine.members import ListedMember
 
 DATABASE: Final = "db"
-SAVE_SECONDS_MAX: Final = 900.0
+SAVE_SECONDS_MAX: Final = 3_600.0
 """A million revisions take 5 s of CPU."""
 FULL_STATUS: Final = 28
 """The process ends with this if there was no room."""

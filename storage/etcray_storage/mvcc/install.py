@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import tarfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
@@ -25,6 +25,7 @@ from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.limits import MIB
 from etcray_storage.mvcc.generations import Builder, publish
+from etcray_storage.mvcc.pieces import read_ahead
 from etcray_storage.mvcc.schema import ITEMS_ARROW, REVISIONS_ARROW, Meta, insert_meta
 from etcray_storage.mvcc.snapshot import ITEMS, REVISIONS, Manifest, batches_of, opened
 from etcray_storage.mvcc.space import quota_needs_compression
@@ -53,7 +54,8 @@ def commit_install(directory: Path, prepared: Path) -> int:
 def _build(builder: Builder, manifest: Manifest, revisions: BinaryIO, items: BinaryIO) -> Path:
     try:
         engine = builder.engine
-        builder.insert("revisions", _rows_of(revisions, REVISIONS, REVISIONS_ARROW))
+        with closing(read_ahead(_rows_of(revisions, REVISIONS, REVISIONS_ARROW))) as batches:
+            builder.insert("revisions", batches)
         builder.insert("items", _rows_of(items, ITEMS, ITEMS_ARROW))
         index, term = Index(manifest.index), Term(manifest.term)
         insert_meta(

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import Final
+from collections.abc import Generator, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, TypeVar
 
 import pyarrow as pa
 
 from etcray_storage.limits import MIB
+
+T = TypeVar("T")
 
 PIECE_BYTES: Final = 16 * MIB
 """A piece has at most so many, and one row in any case."""
@@ -26,6 +29,15 @@ def pieces(batches: Iterable[pa.RecordBatch], bytes_max: int = PIECE_BYTES) -> I
             size += part.nbytes
     if joined:
         yield pa.Table.from_batches(joined)
+
+
+def read_ahead(items: Iterator[T]) -> Generator[T, None, None]:
+    """The same items; the next one is produced on another thread while the caller works on this one."""
+    with ThreadPoolExecutor(1, "read-ahead") as pool:
+        coming = pool.submit(next, items, None)
+        while (item := coming.result()) is not None:
+            coming = pool.submit(next, items, None)
+            yield item
 
 
 def _divided(batch: pa.RecordBatch, bytes_max: int) -> Iterator[pa.RecordBatch]:

@@ -179,6 +179,9 @@ def _add_own(page: Page, status: MemberStatus, counts: MemberCounts) -> None:
         "Rows that are in the log and not yet flushed to DuckDB.",
         counts.waiting_rows,
     )
+    page.gauge("etcray_value_cache_bytes", "Size of the value cache; see --cache-bytes.", counts.cached_bytes)
+    page.gauge("etcray_uncached_values", "Keys whose value is on disk only.", counts.uncached_values)
+    page.counter("etcray_value_cache_misses_total", "Values read from the tables.", counts.cache_misses)
     page.gauge(
         "etcray_history_unread_revisions",
         "Revisions that the history has not read from this member yet.",

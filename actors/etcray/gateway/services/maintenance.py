@@ -45,7 +45,7 @@ from etcray_storage.types import NOBODY, MemberId
 RETRY_SECONDS: Final = 0.05
 """Before the leader is looked for again."""
 
-LONG_CALL_SECONDS_MAX: Final = 300.0
+LONG_CALL_SECONDS_MAX: Final = 3_600.0
 """One member's hash over all rows, or its defragmentation."""
 
 _UINT32: Final = (1 << 32) - 1

@@ -29,7 +29,7 @@ BLOB_BYTES: Final = 32 * KIB
 PIECE_BYTES: Final = 32 * BLOB_BYTES
 """So much of it is asked of a member at once."""
 
-MAKE_SECONDS_MAX: Final = 960.0
+MAKE_SECONDS_MAX: Final = 7_200.0
 """For a member that makes a file: longer than it gives itself."""
 
 PIECE_SECONDS_MAX: Final = 10.0
