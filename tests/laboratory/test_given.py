@@ -35,4 +35,4 @@ def test_given_clusters_are_loaded_and_keep_their_other_keys(tmp_path):
 def test_a_given_cluster_is_neither_killed_nor_filled(load, tmp_path):
     done = versus(tmp_path / "results.duckdb", f"--load={load}", "--etcd-endpoints=127.0.0.1:1")
     assert isinstance(done.exception, LaboratoryError)
-    assert "give no endpoints" in str(done.exception)
+    assert "omit the endpoints" in str(done.exception)

@@ -24,7 +24,7 @@ MODULES: Final = (
 """In the order in which they are listed: the first questions first."""
 
 ANSWERED: Final = {
-    "pipeline": "four appends to a peer on their way at once are as good as sixteen, and better than one",
+    "pipeline": "four appends in flight to a peer are as good as sixteen, and better than one",
     "steps": "a put waits for one message to the leader, one to a follower, and the follower's synced write; "
     "`parts` measures that write",
 }

@@ -181,7 +181,7 @@ def versus_etcd(
     chosen = {} if load is None else {"load": experiment.parse_loads(load)}
     if endpoints.get(ETCRAY):
         if transport:
-            raise LaboratoryError("--transport is for a cluster that is started here: give no endpoints")
+            raise LaboratoryError("--transport cannot be combined with endpoints")
         chosen["system"] = (ETCD, ETCRAY)
     elif transport:
         chosen["system"] = experiment.parse_transports(transport)
@@ -190,7 +190,7 @@ def versus_etcd(
     except ValueError as error:
         raise LaboratoryError(str(error)) from error
     if given and (own := [name for name in chosen.get("load", ()) if name in LONG_LOADS]):
-        raise LaboratoryError(f"{own[0]} is for clusters that are started for it: give no endpoints")
+        raise LaboratoryError(f"{own[0]} starts its own clusters: omit the endpoints")
     run_id, failed = carry_out(experiment, chosen, wishes, given=given)
     (found,) = read_runs(wishes.results, run_id)
     for table in versus.tables_of(found):
