@@ -31,7 +31,7 @@ from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.events import EventRows
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.key_index import record_of
-from etcray_storage.mvcc.rows import Point, RevisionRow
+from etcray_storage.mvcc.rows import Point, RevisionRow, TablesClosedError
 from etcray_storage.mvcc.store import point_of
 
 HELD_EVENTS_BYTES: Final = 4 * MIB
@@ -132,7 +132,7 @@ def _with_previous(
     may_hold: bool,
 ) -> tuple[EventRows, list[bytes]] | None:
     """As many whole revisions as fit together with their previous pairs, and the pair before each row: empty
-    where there was none. None if a compaction came in between."""
+    where there was none. None if a compaction or a snapshot came in between."""
     rows = found.rows
     here = {(row.key, row.main): row for row in rows}
     previous: list[bytes] = []
@@ -154,6 +154,8 @@ def _with_previous(
             read = tables.rows([point_of(previous[place]) for place in places]) if places else []
             for place, row in zip(places, read, strict=True):
                 previous[place] = record_of(row).key_value
+    except TablesClosedError:  # a snapshot replaces them
+        return None
     except EtcdError as error:
         if error.number == COMPACTED.number:
             return None

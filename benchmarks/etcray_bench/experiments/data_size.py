@@ -6,6 +6,7 @@ import json
 import random
 import shutil
 import statistics
+import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Sequence
@@ -125,7 +126,7 @@ def _shown(values: Sequence[float]) -> str:
 def _store_of(system: str, directory: Path, settings: Settings) -> Store:
     quota = {"--quota-backend-bytes": str(QUOTA_BYTES)}
     if system == ETCD:
-        return EtcdCluster(directory, binary=settings.etcd, options=quota)
+        return EtcdCluster(directory, binary=settings.etcd, options=quota | _short_log(settings.etcd))
     endpoint = f"127.0.0.1:{free_ports(1)[0]}"
     options = {
         "--data-dir": str(directory / "data"),
@@ -134,6 +135,15 @@ def _store_of(system: str, directory: Path, settings: Settings) -> Store:
         **quota,
     }
     return Foreground(directory, ["-m", "etcray.cli", "up", *map("=".join, options.items())], [endpoint])
+
+
+def _short_log(etcd: Path | None) -> dict[str, str]:
+    """etcd keeps a number of log entries in memory, whatever their size. These are its defaults, divided by
+    the keys of an entry here. Older releases lack the second flag."""
+    usage = subprocess.run([etcd or "etcd", "--help"], capture_output=True, text=True, check=False)
+    counts = {"--snapshot-count": 10_000, "--snapshot-catchup-entries": 5_000}
+    known = usage.stdout + usage.stderr
+    return {flag: str(count // probes.TXN_KEYS) for flag, count in counts.items() if flag in known}
 
 
 def _load_and_restart(store: Store, keys: int, tell: Teller) -> dict[str, float]:
