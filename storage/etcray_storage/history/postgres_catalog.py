@@ -28,7 +28,8 @@ _EMPTY: Final = {
     "pg_collation": "#oid collname #collnamespace",
     "pg_constraint": (
         "#oid conname #connamespace contype ?condeferrable ?condeferred ?convalidated #conrelid #contypid "
-        "#conindid #conparentid #confrelid confupdtype confdeltype confmatchtype #conkey[] #confkey[]"
+        "#conindid #conparentid #confrelid confupdtype confdeltype confmatchtype #conkey[] #confkey[] "
+        "?connoinherit ?conislocal #coninhcount"
     ),
     "pg_depend": "#classid #objid #objsubid #refclassid #refobjid #refobjsubid deptype",
     "pg_enum": "#oid #enumtypid #enumsortorder enumlabel",
@@ -133,6 +134,7 @@ _MACROS: Final = {
     "array_lower": "(a, b) AS CASE WHEN len(a) > 0 THEN 1 END",
     "array_upper": "(a, b) AS nullif(len(a), 0)",
     f"{INFORMATION_SCHEMA}_pg_expandarray": "(a) AS {{'x': a[1], 'n': 1}}",
+    "pg_partition_ancestors": "(a) AS a::BIGINT",
     "pg_get_keywords": "() AS TABLE SELECT keyword_name AS word FROM duckdb_keywords()",
 }  # fmt: skip
 """`_pg_expandarray` is only ever applied to the columns of pg_index, which is empty."""

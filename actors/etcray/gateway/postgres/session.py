@@ -29,7 +29,7 @@ from etcray.gateway.postgres.settings import SETTINGS, Settings
 from etcray.gateway.postgres.stream import Stream
 from etcray.gateway.sql import SQL_BODY_BYTES_MAX
 from etcray_storage.limits import KIB
-from etcray_storage.postgres_types import TEXT
+from etcray_storage.postgres_types import TEXT, UNKNOWN
 
 STATEMENTS_MAX: Final = 1_024
 PORTALS_MAX: Final = 64
@@ -185,7 +185,9 @@ class Session:
                 portal.rows, _ = await self._queries.run(
                     statement.command.text or "", examples, self._settings.values, only_columns=True
                 )
-            self._stream.write(messages.parameter_description(statement.oids))
+            # pgx sends any value as text for the oid 0, but only strings for `unknown`.
+            oids = [0 if oid == UNKNOWN.oid else oid for oid in statement.oids]
+            self._stream.write(messages.parameter_description(oids))
         if (rows := await self._rows_of(portal)) is None:
             self._stream.write(message(b"n"))
         else:
