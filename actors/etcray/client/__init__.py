@@ -9,7 +9,7 @@
         taken = kv.txn().compare(free).then(Put("/jobs/18/owner", "worker-3")).commit()
 
 `AsyncClient` has the same methods as coroutines. Both speak plain etcd v3, so they also work with a real
-etcd; only `sql`, `changes` and `watchers` need etcray. The manual is actors/docs/python-client.md.
+etcd; only `sql`, `duckdb`, `changes` and `watchers` need etcray. The manual is actors/docs/python-client.md.
 
 Retries
 -------
@@ -32,6 +32,7 @@ Modules
     retry        endpoint rotation and backoff (pure: time is an argument)
     errors       the exceptions, and which one a status code and text become
     http2        gRPC on one connection (pure); sockets: an endpoint's addresses; tls: certificates
+    local_sql    duckdb(): the history in a DuckDB connection of this process
     forks        what a forked child must not share with its parent; time_zone: the local time zone
 
 The asyncio client is built on these, and `.build/blocking_client.py` generates the blocking one from it:
