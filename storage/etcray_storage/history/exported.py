@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import duckdb
 import pyarrow as pa
@@ -15,7 +15,7 @@ from etcray_storage.history import schema
 from etcray_storage.history.rows import Gap
 from etcray_storage.sql_tokens import literal
 
-Connection = duckdb.DuckDBPyConnection
+Connection: TypeAlias = duckdb.DuckDBPyConnection
 DuckDbError = duckdb.Error
 
 SIDE_TABLES: Final = ("leases", "members", "compactions", "erasures")
