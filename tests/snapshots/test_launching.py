@@ -147,7 +147,7 @@ def test_a_file_that_is_none_is_refused_before_anything_runs(file: Path, tmp_pat
     text.write_text("a: 1\n" * 2_000)
     assert refusal(tmp_path, text) == f"cannot start from {text}: it is not a bbolt database"
     cut.write_bytes(file.read_bytes()[:-5_000])
-    assert refusal(tmp_path, cut).startswith(f"cannot start from {cut}: it is cut short")
+    assert refusal(tmp_path, cut).startswith(f"cannot start from {cut}: it is truncated")
     assert [path.name for path in (tmp_path / "new").iterdir()] == ["launch.lock"]
 
 
