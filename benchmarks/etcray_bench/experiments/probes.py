@@ -10,6 +10,7 @@ import os
 import select
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -41,9 +42,13 @@ def percentile(seconds: Sequence[float], share: float) -> float:
 
 
 def fill(endpoints: Sequence[str], keys: int) -> None:
+    is_over = threading.Event()
+
     def write(part: int) -> None:
         with connect(endpoints) as client:
             for first in range(part * TXN_KEYS, keys, LOADERS * TXN_KEYS):
+                if is_over.is_set():
+                    return
                 numbers = range(first, min(keys, first + TXN_KEYS))
                 puts = [Put(key_of(number), os.urandom(VALUE_BYTES)) for number in numbers]
                 try:
@@ -52,7 +57,10 @@ def fill(endpoints: Sequence[str], keys: int) -> None:
                     client.txn().then(*puts).commit()
 
     with ThreadPoolExecutor(LOADERS) as pool:
-        list(pool.map(write, range(LOADERS)))
+        try:
+            list(pool.map(write, range(LOADERS)))
+        finally:
+            is_over.set()  # after Ctrl-C or a failure, the pool must not wait for the rest
 
 
 def time_gets(endpoints: Sequence[str], numbers: Sequence[int]) -> list[float]:
