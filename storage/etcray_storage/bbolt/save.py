@@ -93,8 +93,11 @@ def _revisions(tar: tarfile.TarFile, directory: Path) -> Iterator[tuple[bytes, b
 def _items(tar: tarfile.TarFile) -> dict[str, list[StateItem]]:
     """The small state, by part."""
     found: dict[str, list[StateItem]] = {}
-    for row in parquet.read_table(_part(tar, ITEMS), columns=["part", "key", "value"]).to_pylist():
-        found.setdefault(row["part"], []).append(StateItem(**row))
+    # Not `read_table`: its threads may still hold the file when Python exits, which aborts the process.
+    with parquet.ParquetFile(_part(tar, ITEMS), pre_buffer=False) as file:
+        for batch in batches_of(file, ["part", "key", "value"]):
+            for row in batch.to_pylist():
+                found.setdefault(row["part"], []).append(StateItem(**row))
     return found
 
 
