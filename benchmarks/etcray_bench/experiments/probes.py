@@ -136,8 +136,12 @@ class Writer:
         self._process.stdout.readline()
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not None:
+            self._process.kill()
         output, _errors = self._process.communicate()
+        if kind is not None:
+            return
         if self._process.returncode:
             raise SystemFailedError("the writer beside a measurement failed")
         self.starts, self.waits = json.loads(output)
