@@ -155,8 +155,8 @@ class ReadKind(IntEnum):
     CREDENTIALS = 14
     """A user's name as UTF-8; answered with `Credentials`, and to `OWN` alone while users and roles count."""
     MAY = 15
-    """A `Question`, inside AS_USER; answered with an empty body, or the error that says no. For what is
-    neither a command nor a read itself: watches, snapshots, the state of a member."""
+    """A `PermissionCheck`, inside AS_USER; answered with an empty body, or the error that says no. For what
+    is neither a command nor a read itself: watches, snapshots, the state of a member."""
     READABLE = 16
     """No bytes, inside AS_USER; answered with `Readable`."""
     KEY_AS_USER = 17
@@ -325,7 +325,7 @@ class PrefixQuotas(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Right(IntEnum):
-    """What a `Question` asks for."""
+    """What a `PermissionCheck` asks for."""
 
     RANGE = 1
     """To read a key or a range, or to watch it."""
@@ -339,7 +339,7 @@ class Right(IntEnum):
     """To renew a lease: to write all keys that it has."""
 
 
-class Question(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class PermissionCheck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """May he?"""
 
     right: int
@@ -429,7 +429,7 @@ encode_cluster_version = msgspec.msgpack.Encoder().encode
 decode_cluster_version = msgspec.msgpack.Decoder(int).decode
 decode_prefix_quotas = msgspec.msgpack.Decoder(PrefixQuotas).decode
 decode_credentials = msgspec.msgpack.Decoder(Credentials).decode
-decode_question = msgspec.msgpack.Decoder(Question).decode
+decode_permission_check = msgspec.msgpack.Decoder(PermissionCheck).decode
 decode_readable = msgspec.msgpack.Decoder(Readable).decode
 
 

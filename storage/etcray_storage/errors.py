@@ -197,7 +197,7 @@ class StorageBusyError(OperatingError):
 
 
 class StorageCorruptError(OperatingError):
-    """A file of this member is damaged or shorter than its durable tip. The member must not vote:
+    """A file of this member is damaged or shorter than its high-water mark. The member must not vote:
     it has to be rebuilt from its peers."""
 
 

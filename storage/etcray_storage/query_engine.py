@@ -1,4 +1,4 @@
-"""DuckDB for strangers' SQL: an instance of its own for each query, in memory, locked.
+"""DuckDB for untrusted SQL: an instance of its own for each query, in memory, locked.
 
 The members' wrapper around DuckDB (`engine`) owns files. This one never opens a database file: it sees
 Parquet files that it is told by name, and Arrow tables that it is handed. Everything in here takes for

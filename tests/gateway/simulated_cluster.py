@@ -113,7 +113,7 @@ class SimulatedCluster:
             [a.error for a in answers],
             [a.body for a in answers],
         )
-        self.on_the_way.append(lambda: self._record(self.reads.answered(self.now, send.parcel, reply)))
+        self.on_the_way.append(lambda: self._record(self.reads.answered(self.now, send.batch_id, reply)))
 
     def apply_late(self, send: Send) -> None:
         """A copy that hung somewhere is committed after all; nobody waits for its reply."""
@@ -121,7 +121,7 @@ class SimulatedCluster:
         self.applied_copies += 1
 
     def _answer(self, send: Send, answer: BatchAnswer, term: Term) -> None:
-        self._record(self.proposals.answered(self.now, send.parcel, answer, send.member, send.member, term))
+        self._record(self.proposals.answered(self.now, send.batch_id, answer, send.member, send.member, term))
 
     def _poll(self, member: MemberId) -> None:
         if member not in self.dead:

@@ -37,7 +37,7 @@ def test_renewals_of_one_moment_travel_together_to_the_leader() -> None:
     (send,) = delivery.sends(0.0)
     assert (send.lane, send.member) == (Lane.KEEP_ALIVE, A)
     assert api.decode_keep_alive_request(send.data).leases == [7, 8, 7]
-    settled = keep_alives.answered(0.1, send.parcel, answer(A, [60, 0, 60]))
+    settled = keep_alives.answered(0.1, send.batch_id, answer(A, [60, 0, 60]))
     bodies = [rpc.LeaseKeepAliveResponse.FromString(one.body) for one in settled]
     assert [(body.ID, body.TTL) for body in bodies] == [(7, 60), (8, 0), (7, 60)]
     assert [(one.ticket, one.revision, one.error) for one in settled] == [
@@ -53,8 +53,8 @@ def test_second_answer_to_one_batch_changes_nothing() -> None:
     keep_alives.submit(0.0, 7, "ticket")
     keep_alives.advance(0.0)
     (send,) = delivery.sends(0.0)
-    assert len(keep_alives.answered(0.1, send.parcel, answer(A, [60]))) == 1
-    assert keep_alives.answered(0.2, send.parcel, answer(A, [60])) == []
+    assert len(keep_alives.answered(0.1, send.batch_id, answer(A, [60]))) == 1
+    assert keep_alives.answered(0.2, send.batch_id, answer(A, [60])) == []
 
 
 def test_renewals_go_to_the_next_leader() -> None:

@@ -42,7 +42,7 @@ def test_programs_and_pages_of_private_networks_may_ask(origin: str | None) -> N
 @pytest.mark.parametrize(
     "origin", [STRANGER, "null", "http://8.8.8.8", "file://", "", "http://[", "http://localhost.example.com"]
 )
-def test_pages_of_strangers_may_not(origin: str) -> None:
+def test_pages_of_anonymous_may_not(origin: str) -> None:
     assert not may(origin)
     assert may(origin, ANY)
 

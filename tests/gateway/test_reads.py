@@ -56,8 +56,8 @@ def test_second_answer_to_one_batch_changes_nothing() -> None:
     reads.advance(0.0)
     (send,) = delivery.sends(0.0)
     reply = api.ReadReply(api.Outcome.ANSWERED, MEMBERS[0], Term(1), send.member, [5], [0], [b"body"])
-    assert [one.body for one in reads.answered(0.0, send.parcel, reply)] == [b"body"]
-    assert reads.answered(0.0, send.parcel, reply) == []
+    assert [one.body for one in reads.answered(0.0, send.batch_id, reply)] == [b"body"]
+    assert reads.answered(0.0, send.batch_id, reply) == []
     assert reads.pending_count == 0
 
 
@@ -94,7 +94,7 @@ def test_a_member_on_this_host_answers_serializable_reads_unless_it_is_behind_or
     assert first.member == here
     assert delivery.behind(0.0, first, 4)
     (again,) = delivery.sends(0.0)
-    assert (again.parcel, again.member) == (first.parcel, leader)
+    assert (again.batch_id, again.member) == (first.batch_id, leader)
     delivery.returned(6)
     assert not delivery.behind(0.0, again, 5), "what was returned while the read was under way is no floor"
     assert serializable_read_at(delivery, BEHIND_SECONDS / 2).member == leader
@@ -102,7 +102,7 @@ def test_a_member_on_this_host_answers_serializable_reads_unless_it_is_behind_or
     assert later.member == here
     delivery.unreachable(BEHIND_SECONDS, later)
     (again,) = delivery.sends(BEHIND_SECONDS)
-    assert (again.parcel, again.member) == (later.parcel, leader)
+    assert (again.batch_id, again.member) == (later.batch_id, leader)
     assert serializable_read_at(delivery, 2 * BEHIND_SECONDS).member == leader
     assert serializable_read_at(delivery, BEHIND_SECONDS + AWAY_SECONDS).member == here
 
@@ -173,7 +173,7 @@ def test_a_batch_has_only_as_many_reads_as_have_room_in_one_answer() -> None:
             reply = api.ReadReply(
                 api.Outcome.ANSWERED, MEMBERS[0], Term(1), send.member, zeros, zeros, [body] * count
             )
-            reads.answered(0.0, send.parcel, reply)
+            reads.answered(0.0, send.batch_id, reply)
         under_way.clear()
 
     under_way: list[tuple[Send, int]] = []
@@ -188,7 +188,7 @@ def test_a_batch_has_only_as_many_reads_as_have_room_in_one_answer() -> None:
     assert ask(100) == [100]
 
 
-def test_parcels_of_a_removed_member_go_elsewhere() -> None:
+def test_batches_of_a_removed_member_go_elsewhere() -> None:
     delivery = Delivery(MEMBERS)
     delivery.heard(MEMBERS[0], MEMBERS[0], Term(1))
     delivery.add(Lane.READ_LINEARIZABLE, b"")

@@ -74,7 +74,7 @@ MUTANTS = (
             Edit(
                 "delivery.Delivery",
                 "        self._again(now, send, PAUSE_SECONDS)\n\n",
-                "        self.remove(send.parcel)\n\n",
+                "        self.remove(send.batch_id)\n\n",
             ),
         ),
         (_PROPOSALS + "busy_leader_is_asked_again_after_a_pause",),
@@ -110,7 +110,7 @@ MUTANTS = (
         (
             Edit(
                 "Delivery.tick",
-                "            elif silence >= RESEND_SECONDS:\n                self._put_back(parcel, 0.0)\n",
+                "            elif silence >= RESEND_SECONDS:\n                self._put_back(batch, 0.0)\n",
                 "",
             ),
         ),
@@ -164,8 +164,8 @@ MUTANTS = (
         (
             Edit(
                 "Questions.take",
-                "flight = self._in_flight.pop(parcel, None)",
-                "flight = self._in_flight.get(parcel)",
+                "flight = self._in_flight.pop(batch_id, None)",
+                "flight = self._in_flight.get(batch_id)",
             ),
         ),
         (_READS + "second_answer_to_one_batch_changes_nothing",),

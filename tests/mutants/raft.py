@@ -333,7 +333,7 @@ MUTANTS = (
                 "        if message.sender == state.member",
             ),
         ),
-        (_REPLICATION + "messages_of_strangers_and_strays_are_ignored",),
+        (_REPLICATION + "messages_of_anonymous_and_strays_are_ignored",),
     ),
     Mutant(
         "every member waits equally long before it campaigns",

@@ -409,7 +409,7 @@ def test_learner_gets_entries_but_does_not_count() -> None:
     assert cluster[3].raft.status().applied == index
 
 
-def test_messages_of_strangers_and_strays_are_ignored() -> None:
+def test_messages_of_anonymous_and_strays_are_ignored() -> None:
     """R17, R24: answers of a removed member, requests of oneself or to another recipient."""
     cluster = Cluster()
     leader = cluster.elect(1)

@@ -153,15 +153,15 @@ class Gateway:
             self._on_answer(reply.answer)
             self._settle(
                 self.proposals.answered(
-                    now, send.parcel, reply.answer, reply.member, reply.leader, reply.term
+                    now, send.batch_id, reply.answer, reply.member, reply.leader, reply.term
                 )
             )
         elif send.lane is Lane.KEEP_ALIVE:
-            self._settle(self.keep_alives.answered(now, send.parcel, reply))
+            self._settle(self.keep_alives.answered(now, send.batch_id, reply))
         elif send.lane is Lane.READ_LINEARIZABLE:
-            self._settle(self.linearizable_reads.answered(now, send.parcel, reply))
+            self._settle(self.linearizable_reads.answered(now, send.batch_id, reply))
         else:
-            self._settle(self.serializable_reads.answered(now, send.parcel, reply))
+            self._settle(self.serializable_reads.answered(now, send.batch_id, reply))
         self._schedule()
 
     def _look_around(self) -> None:

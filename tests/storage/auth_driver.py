@@ -12,7 +12,7 @@ from etcray_storage.commands import (
     AuthEnable,
     CommandKind,
     Credentials,
-    Question,
+    PermissionCheck,
     Readable,
     ReadKind,
     Right,
@@ -90,7 +90,7 @@ class Sender:
         return self.command(COMMANDS[type(request)], request.SerializeToString())
 
     def may(self, right: Right, key: bytes = b"", range_end: bytes = b"", lease: int = 0) -> int:
-        return self.read(ReadKind.MAY, encode_auth(Question(right, key, range_end, lease)))[0]
+        return self.read(ReadKind.MAY, encode_auth(PermissionCheck(right, key, range_end, lease)))[0]
 
     def readable(self) -> Readable:
         error, body = self.read(ReadKind.READABLE, b"")

@@ -35,7 +35,7 @@ from etcray_storage.commands import (
     Batch,
     ByUser,
     CommandKind,
-    Question,
+    PermissionCheck,
     ReadKind,
     Right,
     decode_by_user,
@@ -84,8 +84,8 @@ def unwrap(batch: Batch) -> Wish | None:
             by = decode_by_user(by.request)
         except msgspec.DecodeError:
             return None
-    question = encode_auth(Question(Right.ADMIN))
-    asked = msgspec.structs.replace(by, kind=int(ReadKind.MAY), request=question)
+    check = encode_auth(PermissionCheck(Right.ADMIN))
+    asked = msgspec.structs.replace(by, kind=int(ReadKind.MAY), request=check)
     return Wish(by.kind, by.request, encode_auth(asked))
 
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from etcray.protocol.member import KeepAliveRequest
-from etcray_storage.commands import Answer, Question, ReadKind, Right, encode_auth, read_by
+from etcray_storage.commands import Answer, PermissionCheck, ReadKind, Right, encode_auth, read_by
 
 Read = Callable[[bytes, Sequence[bytes]], list[Answer]]
 """The kinds and the requests of some reads, which are answered in order."""
@@ -18,10 +18,10 @@ def renewal_errors(request: KeepAliveRequest, read: Read) -> list[int]:
     if not leases:
         return []
     if not request.by:
-        anybody = read_by(("", 0, 0, 0), ReadKind.MAY, encode_auth(Question(Right.SIGNED_IN)))
+        anybody = read_by(("", 0, 0, 0), ReadKind.MAY, encode_auth(PermissionCheck(Right.SIGNED_IN)))
         return [read(bytes([anybody[0]]), [anybody[1]])[0].error] * len(leases)
     questions = [
-        read_by(by or ("", 0, 0, 0), ReadKind.MAY, encode_auth(Question(Right.RENEW, lease=lease)))
+        read_by(by or ("", 0, 0, 0), ReadKind.MAY, encode_auth(PermissionCheck(Right.RENEW, lease=lease)))
         for by, lease in zip(request.by, leases, strict=True)
     ]
     answers = read(bytes([kind for kind, _ in questions]), [question for _, question in questions])

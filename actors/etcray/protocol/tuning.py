@@ -7,9 +7,9 @@ may choose anew, each knob by itself.
 `durability` is the only one that changes a promise. With `synced` an acknowledged write is on the disks of
 a majority. With `written` the log hands it to the operating system and does not wait for the disk: it
 survives the end of any process, and of all of them, but not a power loss. What a machine loses then is
-found, because the log's tip is synced ten times a second all the same: a member whose log is shorter than
-its tip does not vote, and is rebuilt from its peers. What was acknowledged in the last tenth of a second
-may be lost unnoticed.
+found, because the log's high-water mark is synced ten times a second all the same: a member whose log is
+shorter than the mark does not vote, and is rebuilt from its peers. What was acknowledged in the last tenth of
+a second may be lost unnoticed.
 """
 
 from __future__ import annotations

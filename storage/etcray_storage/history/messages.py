@@ -3,7 +3,7 @@
 A frame is its kind (one byte), the length of its head and of its body (four bytes each), the head in
 msgpack, and the body: Arrow IPC streams, which are neither copied nor looked into on the way.
 
-What comes from a worker is not trusted: it ran a stranger's SQL. Lengths are checked before anything is
+What comes from a worker is not trusted: it ran untrusted SQL. Lengths are checked before anything is
 read, heads are decoded into types, and bodies are handed on unread.
 """
 

@@ -182,7 +182,7 @@ def may_be_damage(query_error: str) -> bool:
     return _DAMAGE.search(query_error) is not None
 
 
-def remove_strangers(directory: Path, manifest: Manifest) -> None:
+def remove_unlisted(directory: Path, manifest: Manifest) -> None:
     """Remove what a crash left: files of the store that the manifest does not name. Other files stay."""
     known = {part.name for part in manifest.parts}
     with translated(f"clean {directory}"):

@@ -25,7 +25,7 @@ from etcray_storage.history.base import BaseBuilder
 from etcray_storage.history.erasures import Erasure, at_position, redacted
 from etcray_storage.history.manifest import FORMAT, NAME, PARTS, Manifest, Part, read_manifest, write_manifest
 from etcray_storage.history.merge import in_groups_by_key, newest_rows, side_by_side, without_deletions
-from etcray_storage.history.parts import remove_strangers, why_damaged, write_part
+from etcray_storage.history.parts import remove_unlisted, why_damaged, write_part
 from etcray_storage.history.retention import Retention, gaps_after_cut, parts_to_drop
 from etcray_storage.history.rows import ROWS_SCHEMA, Gap, HistoryBatch
 from etcray_storage.history.tail import Tail, above
@@ -163,7 +163,7 @@ class HistoryStore:
             tail = Tail.open(directory / manifest.tail_name, manifest.sealed_through)
         except StorageCorruptError as e:
             return cls._begin_anew(directory, lock, manifest, [*damage, str(e)])
-        remove_strangers(directory, manifest)
+        remove_unlisted(directory, manifest)
         return cls(directory, lock, manifest, tail, damage)
 
     @classmethod
@@ -176,7 +176,7 @@ class HistoryStore:
         )
         tail = Tail.create(directory / manifest.tail_name, manifest.sealed_through)
         write_manifest(directory, manifest)
-        remove_strangers(directory, manifest)
+        remove_unlisted(directory, manifest)
         return cls(directory, lock, manifest, tail, damage)
 
     # --- following ----------------------------------------------------------------------------

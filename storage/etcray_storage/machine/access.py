@@ -19,7 +19,7 @@ from __future__ import annotations
 from typing import Any, Final, final
 
 from etcray_storage import errors, wire
-from etcray_storage.commands import OWN, ByUser, Question, Readable, Right, encode_auth
+from etcray_storage.commands import OWN, ByUser, PermissionCheck, Readable, Right, encode_auth
 from etcray_storage.errors import error_by_number
 from etcray_storage.machine import plain
 from etcray_storage.machine.auth import Auth, Rights
@@ -240,16 +240,16 @@ class Access:
         if self.by is None or not self._auth.has_role(self.by.user, request.role):
             self.admin(None)
 
-    def question(self, question: Question) -> None:
+    def check(self, check: PermissionCheck) -> None:
         """What a gateway asks before it does something that is no command or read."""
-        if question.right == Right.RANGE:
-            self.to_read(question.key or b"\0", question.range_end)
-        elif question.right == Right.WRITE:
-            self.to_write(question.key or b"\0", question.range_end)
-        elif question.right == Right.SIGNED_IN:
+        if check.right == Right.RANGE:
+            self.to_read(check.key or b"\0", check.range_end)
+        elif check.right == Right.WRITE:
+            self.to_write(check.key or b"\0", check.range_end)
+        elif check.right == Right.SIGNED_IN:
             self.signed_in(None)
-        elif question.right == Right.RENEW:
-            self._to_write_keys(question.lease)
+        elif check.right == Right.RENEW:
+            self._to_write_keys(check.lease)
         else:
             self.admin(None)
 

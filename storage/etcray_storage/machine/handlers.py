@@ -38,8 +38,8 @@ from etcray_storage.commands import (
     decode_member_publish,
     decode_member_remove,
     decode_member_update,
+    decode_permission_check,
     decode_prefix_quotas,
-    decode_question,
     decode_space_report,
     encode_level,
 )
@@ -213,7 +213,7 @@ class Handlers:
             ReadKind.ROLE_GET: (AuthRoleGetRequest.FromString, may.get_role, auth.get_role),
             ReadKind.ROLE_LIST: (AuthRoleListRequest.FromString, may.admin, auth.list_roles),
             ReadKind.CREDENTIALS: (bytes.decode, may.own, auth.get_credentials),
-            ReadKind.MAY: (decode_question, may.question, lambda _question: b""),
+            ReadKind.MAY: (decode_permission_check, may.check, lambda _check: b""),
             ReadKind.READABLE: (bytes, may.signed_in, may.readable),
             ReadKind.CHILDREN: (decode_level, may.signed_in, self._find_children),
         }

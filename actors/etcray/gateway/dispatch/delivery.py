@@ -1,19 +1,19 @@
 # etcray: pure, compiled
-"""Bring every parcel to a member until it is answered: who leads, where to send, when to send again.
+"""Bring every batch to a member until it is answered: who leads, where to send, when to send again.
 
 Pure: `now` is given, nothing is sent from here. The caller asks for `sends(now)`, performs them, and
 reports what came of each.
 
-Two kinds of parcels: for the leader (batches of proposals, linearizable reads, renewals of
+Two kinds of batches: for the leader (batches of proposals, linearizable reads, renewals of
 leases), and for any member (serializable reads; one member is kept as long as it answers: one on this host,
 if there is one that has what the gateway has told already, or else the leader). Sending a
-parcel twice is harmless: reads change nothing, a lease may be renewed twice, and the state machine
+batch twice is harmless: reads change nothing, a lease may be renewed twice, and the state machine
 applies a batch once. So the rules are simple:
 
 - whoever answers decides; an answer to an older attempt is as good as one to the newest;
-- NOT_LEADER, or a call that failed: the parcel goes to the leader that is known next;
+- NOT_LEADER, or a call that failed: the batch goes to the leader that is known next;
 - no reply for `SILENCE_SECONDS`: the caller looks around with status polls (`should_probe`), and when
-  another member leads in a higher term, the parcel goes there without waiting for the old call;
+  another member leads in a higher term, the batch goes there without waiting for the old call;
 - a status names the calls that its member is working on. That counts as a sign of life for them, so a slow
   call is never sent again;
 - no sign of life for `RESEND_SECONDS` although the addressee leads: the call is lost, and is sent again.
@@ -51,12 +51,12 @@ AWAY_SECONDS: Final = 5.0
 CATCH_UP_SECONDS: Final = 2.0
 """How long reads wait for a member that has the gateway's highest revision: enough for an election."""
 PAUSE_SECONDS: Final = 0.02
-"""Before a parcel goes again to a member that refused it: busy, or not the leader it was said to be."""
+"""Before a batch goes again to a member that refused it: busy, or not the leader it was said to be."""
 NEVER: Final = -1e18
 
 
 class Lane(Enum):
-    """Which call of a member a parcel is for, and who may answer it."""
+    """Which call of a member a batch is for, and who may answer it."""
 
     PROPOSE = "propose"
     READ_LINEARIZABLE = "read from the leader"
@@ -67,14 +67,14 @@ class Lane(Enum):
 class Send(NamedTuple):
     """One call that the caller has to make now."""
 
-    parcel: int
+    batch_id: int
     attempt: int
     lane: Lane
     member: MemberId
     data: bytes
 
 
-class _Parcel:
+class _Batch:
     __slots__ = (
         "attempt", "call", "data", "floor", "lane", "member", "not_before", "number", "sent_at", "worked_at",
     )  # fmt: skip
@@ -100,7 +100,7 @@ class _Parcel:
 
 
 class Delivery:
-    """The parcels under way, and what is known about the leader."""
+    """The batches under way, and what is known about the leader."""
 
     def __init__(self, members: Iterable[MemberId], first_call: int = 0) -> None:
         """`first_call`: random, so that the calls of two gateways have different ids."""
@@ -108,8 +108,8 @@ class Delivery:
         self.request_seconds = REQUEST_SECONDS
         """After so long a request is answered with a timeout. More where elections take longer."""
         self._members: tuple[MemberId, ...] = tuple(sorted(members))
-        self._parcels: dict[int, _Parcel] = {}
-        self._waiting: dict[int, _Parcel] = {}
+        self._batches: dict[int, _Batch] = {}
+        self._waiting: dict[int, _Batch] = {}
         """Those that are not on their way, in the order in which they are to leave."""
         self.next_number = 1
         """As long as it stays the same, nothing more has left."""
@@ -138,43 +138,43 @@ class Delivery:
             self._preferred = self._members[0] if self._members else NOBODY
         if self.leader not in self._members:
             self.leader = NOBODY
-        for parcel in self._parcels.values():
-            if parcel.member != NOBODY and parcel.member not in self._members:
-                self._put_back(parcel, 0.0)
+        for batch in self._batches.values():
+            if batch.member != NOBODY and batch.member not in self._members:
+                self._put_back(batch, 0.0)
 
-    # --- parcels ----------------------------------------------------------------------------------
+    # --- batches ----------------------------------------------------------------------------------
 
     def next_call(self) -> int:
-        """An id for the parcel that is added next."""
+        """An id for the batch that is added next."""
         return self._first_call + self.next_number
 
     def add(self, lane: Lane, data: bytes, call: int = 0) -> int:
         """Returns its number. `call`: its id in `MemberStatus.working_on`."""
         number = self.next_number
         self.next_number += 1
-        parcel = _Parcel(number, lane, data, self.highest_revision, call)
-        self._parcels[number] = parcel
-        self._waiting[number] = parcel
+        batch = _Batch(number, lane, data, self.highest_revision, call)
+        self._batches[number] = batch
+        self._waiting[number] = batch
         return number
 
     def attempts(self, number: int) -> int:
-        return self._parcels[number].attempt
+        return self._batches[number].attempt
 
     def sent_at(self, number: int) -> float:
         """When its newest attempt left."""
-        return self._parcels[number].sent_at
+        return self._batches[number].sent_at
 
     def worked_at(self, number: int) -> float:
         """When a member last said that it is working on it."""
-        return self._parcels[number].worked_at
+        return self._batches[number].worked_at
 
     def remove(self, number: int) -> None:
-        """The parcel is answered, or nobody waits for it any more. Late reports about it are ignored."""
-        self._parcels.pop(number, None)
+        """The batch is answered, or nobody waits for it any more. Late reports about it are ignored."""
+        self._batches.pop(number, None)
         self._waiting.pop(number, None)
 
     def is_open(self, number: int) -> bool:
-        return number in self._parcels
+        return number in self._batches
 
     def sends(self, now: float) -> list[Send]:
         """Everything that can leave now. Each is reported once, as under way to that member."""
@@ -182,17 +182,17 @@ class Delivery:
             return []
         self._near = self._choose_near(now)
         sends: list[Send] = []
-        for parcel in list(self._waiting.values()):
-            member = self._addressee(parcel.lane)
-            if member == NOBODY or now < parcel.not_before:
+        for batch in list(self._waiting.values()):
+            member = self._addressee(batch.lane)
+            if member == NOBODY or now < batch.not_before:
                 continue
-            del self._waiting[parcel.number]
-            if parcel.attempt:
+            del self._waiting[batch.number]
+            if batch.attempt:
                 self.resend_count += 1
-            parcel.attempt += 1
-            parcel.member = member
-            parcel.sent_at = now
-            sends.append(Send(parcel.number, parcel.attempt, parcel.lane, member, parcel.data))
+            batch.attempt += 1
+            batch.member = member
+            batch.sent_at = now
+            sends.append(Send(batch.number, batch.attempt, batch.lane, member, batch.data))
         return sends
 
     def _addressee(self, lane: Lane) -> MemberId:
@@ -214,15 +214,15 @@ class Delivery:
         self._near = NOBODY
         self._near_not_before = now + seconds
 
-    def _put_back(self, parcel: _Parcel, not_before: float) -> None:
-        parcel.member = NOBODY
-        parcel.not_before = not_before
-        self._waiting[parcel.number] = parcel
+    def _put_back(self, batch: _Batch, not_before: float) -> None:
+        batch.member = NOBODY
+        batch.not_before = not_before
+        self._waiting[batch.number] = batch
 
     # --- what came of a send ----------------------------------------------------------------------
 
     def answered(self, number: int, member: MemberId, leader: MemberId, term: Term) -> None:
-        """A member answered this parcel for good."""
+        """A member answered this batch for good."""
         self.heard(member, leader, term)
         self.remove(number)
 
@@ -239,10 +239,10 @@ class Delivery:
     def behind(self, now: float, send: Send, revision: int) -> bool:
         """A member answered a serializable read at this revision; 0 if the answer names none. True if that is
         below the read's floor and it is sent again."""
-        parcel = self._parcels.get(send.parcel)
-        if parcel is None or not revision:
+        batch = self._batches.get(send.batch_id)
+        if batch is None or not revision:
             return False
-        if revision >= parcel.floor:
+        if revision >= batch.floor:
             if revision >= self._awaited_floor:
                 self._awaited_floor = 0
             return False
@@ -250,8 +250,8 @@ class Delivery:
             self._leave_near(now, BEHIND_SECONDS)
             self._again(now, send, 0.0)
             return True
-        if parcel.floor > self._awaited_floor:
-            self._awaited_floor, self._awaited_until = parcel.floor, now + CATCH_UP_SECONDS
+        if batch.floor > self._awaited_floor:
+            self._awaited_floor, self._awaited_until = batch.floor, now + CATCH_UP_SECONDS
         if now >= self._awaited_until:
             return False
         self._rotate()
@@ -266,9 +266,9 @@ class Delivery:
 
     def working(self, now: float, member: MemberId, calls: Sequence[int]) -> None:
         """A member's status says that it is working on these calls."""
-        for parcel in self._parcels.values():
-            if parcel.member == member and parcel.call in calls:
-                parcel.worked_at = now
+        for batch in self._batches.values():
+            if batch.member == member and batch.call in calls:
+                batch.worked_at = now
 
     def unreachable(self, now: float, send: Send) -> None:
         """The call failed. Whether the member received it is unknown."""
@@ -281,14 +281,14 @@ class Delivery:
     def member_died(self, member: MemberId) -> None:
         """Whoever watches its process says so: its calls need not be waited for."""
         self._suspect(member)
-        for parcel in list(self._parcels.values()):
-            if parcel.member == member:
-                self._put_back(parcel, 0.0)
+        for batch in list(self._batches.values()):
+            if batch.member == member:
+                self._put_back(batch, 0.0)
 
     def _again(self, now: float, send: Send, pause: float) -> None:
-        parcel = self._parcels.get(send.parcel)
-        if parcel is not None and parcel.attempt == send.attempt and parcel.member == send.member:
-            self._put_back(parcel, now + pause)
+        batch = self._batches.get(send.batch_id)
+        if batch is not None and batch.attempt == send.attempt and batch.member == send.member:
+            self._put_back(batch, now + pause)
 
     def _suspect(self, member: MemberId) -> None:
         if self.leader == member:
@@ -323,44 +323,44 @@ class Delivery:
 
     def _redirect(self) -> None:
         """A leader is new: whatever is on its way to another member goes there too."""
-        for parcel in self._parcels.values():
-            if parcel.lane is Lane.READ_SERIALIZABLE or parcel.member == NOBODY:
+        for batch in self._batches.values():
+            if batch.lane is Lane.READ_SERIALIZABLE or batch.member == NOBODY:
                 continue
-            if parcel.member != self._addressee(parcel.lane):
-                self._put_back(parcel, 0.0)
+            if batch.member != self._addressee(batch.lane):
+                self._put_back(batch, 0.0)
 
     def should_probe(self, now: float) -> bool:
         """Whether the caller should ask all members for their status now. Counts as done."""
-        if now < self._probe_not_before or not self._parcels:
+        if now < self._probe_not_before or not self._batches:
             return False
-        if not any(self._is_stuck(parcel, now) for parcel in self._parcels.values()):
+        if not any(self._is_stuck(batch, now) for batch in self._batches.values()):
             return False
         self._probe_not_before = now + PROBE_INTERVAL_SECONDS
         return True
 
-    def _is_stuck(self, parcel: _Parcel, now: float) -> bool:
-        if parcel.member == NOBODY:
-            is_retried_read = parcel.lane is Lane.READ_SERIALIZABLE and parcel.attempt > 0
-            return is_retried_read or self._addressee(parcel.lane) == NOBODY
-        if parcel.lane is Lane.READ_SERIALIZABLE and parcel.worked_at < parcel.sent_at:
-            return parcel.silence(now) >= SILENCE_SECONDS / 3  # the status has to be back before `tick` acts
-        return parcel.silence(now) >= SILENCE_SECONDS
+    def _is_stuck(self, batch: _Batch, now: float) -> bool:
+        if batch.member == NOBODY:
+            is_retried_read = batch.lane is Lane.READ_SERIALIZABLE and batch.attempt > 0
+            return is_retried_read or self._addressee(batch.lane) == NOBODY
+        if batch.lane is Lane.READ_SERIALIZABLE and batch.worked_at < batch.sent_at:
+            return batch.silence(now) >= SILENCE_SECONDS / 3  # the status has to be back before `tick` acts
+        return batch.silence(now) >= SILENCE_SECONDS
 
     def tick(self, now: float) -> None:
         """Time passed: give up on silent calls."""
-        for parcel in self._parcels.values():
-            if parcel.member == NOBODY:
+        for batch in self._batches.values():
+            if batch.member == NOBODY:
                 continue
-            silence = parcel.silence(now) - len(parcel.data) // SENT_BYTES_PER_SECOND_MIN
-            patience = SILENCE_SECONDS if parcel.worked_at < parcel.sent_at else RESEND_SECONDS
-            if parcel.lane is Lane.READ_SERIALIZABLE and silence >= patience:
-                self._suspect(parcel.member)
-                if parcel.member == self._near:
+            silence = batch.silence(now) - len(batch.data) // SENT_BYTES_PER_SECOND_MIN
+            patience = SILENCE_SECONDS if batch.worked_at < batch.sent_at else RESEND_SECONDS
+            if batch.lane is Lane.READ_SERIALIZABLE and silence >= patience:
+                self._suspect(batch.member)
+                if batch.member == self._near:
                     self._leave_near(now, AWAY_SECONDS)
-                self._put_back(parcel, 0.0)
+                self._put_back(batch, 0.0)
             elif silence >= RESEND_SECONDS:
-                self._put_back(parcel, 0.0)
+                self._put_back(batch, 0.0)
 
     def next_wakeup(self, now: float) -> float | None:
         """When to call `tick` and `should_probe` again; nothing to do while nothing is under way."""
-        return now + PROBE_INTERVAL_SECONDS if self._parcels else None
+        return now + PROBE_INTERVAL_SECONDS if self._batches else None

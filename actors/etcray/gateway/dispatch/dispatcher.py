@@ -335,9 +335,9 @@ class Dispatcher:
         if reply.outcome is api.Outcome.ANSWERED:
             assert reply.answer is not None, "ANSWERED without an answer"
             self._confirm_leader()
-            self._watch_slow(send, self.proposals.oldest(send.parcel), reply.stages)
+            self._watch_slow(send, self.proposals.oldest(send.batch_id), reply.stages)
             about = (reply.member, reply.leader, reply.term, reply.held)
-            self._settle(self.proposals.answered(self.clock(), send.parcel, reply.answer, *about))
+            self._settle(self.proposals.answered(self.clock(), send.batch_id, reply.answer, *about))
         else:
             self._not_answered(send, reply)
 
@@ -347,18 +347,18 @@ class Dispatcher:
                 self._confirm_leader()
             elif self.delivery.behind(self.clock(), send, min(filter(None, reply.revisions), default=0)):
                 return
-            reads = next((one for one in self.reads.values() if one.is_asking(send.parcel)), None)
+            reads = next((one for one in self.reads.values() if one.is_asking(send.batch_id)), None)
             if reads is None:
                 return
-            self._watch_slow(send, reads.oldest(send.parcel), reply.stages)
-            self._settle(reads.answered(self.clock(), send.parcel, reply))
+            self._watch_slow(send, reads.oldest(send.batch_id), reply.stages)
+            self._settle(reads.answered(self.clock(), send.batch_id, reply))
         else:
             self._not_answered(send, reply)
 
     def _kept_alive(self, send: Send, reply: api.KeepAliveReply) -> None:
         if reply.outcome is api.Outcome.ANSWERED:
             self._confirm_leader()
-            self._settle(self.keep_alives.answered(self.clock(), send.parcel, reply))
+            self._settle(self.keep_alives.answered(self.clock(), send.batch_id, reply))
         else:
             self._not_answered(send, reply)
 
@@ -372,8 +372,8 @@ class Dispatcher:
     def _watch_slow(self, send: Send, oldest: Oldest | None, stages: api.Stages | None) -> None:
         """Before a batch is settled."""
         if oldest is not None:
-            parcel = send.parcel
-            sent_at, attempts = self.delivery.sent_at(parcel), self.delivery.attempts(parcel)
+            batch_id = send.batch_id
+            sent_at, attempts = self.delivery.sent_at(batch_id), self.delivery.attempts(batch_id)
             look(self.note, self.clock(), oldest, sent_at, attempts, stages)
 
     def _confirm_leader(self) -> None:

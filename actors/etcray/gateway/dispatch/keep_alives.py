@@ -59,12 +59,12 @@ class KeepAlives(Questions[_KeepAlive]):
         by = [keep_alive.by for keep_alive in batch]
         return api.encode(api.KeepAliveRequest(leases, by if any(by) else [], {}, call))
 
-    def answered(self, now: float, parcel: int, reply: api.KeepAliveReply) -> list[Settled]:
-        """The leader answered; a second answer to the same parcel changes nothing."""
-        batch = self.take(now, parcel, len(reply.ttls))
+    def answered(self, now: float, batch_id: int, reply: api.KeepAliveReply) -> list[Settled]:
+        """The leader answered; a second answer to the same batch changes nothing."""
+        batch = self.take(now, batch_id, len(reply.ttls))
         if not batch:
             return []
-        self._delivery.answered(parcel, reply.member, reply.leader, reply.term)
+        self._delivery.answered(batch_id, reply.member, reply.leader, reply.term)
         errors = reply.errors or [0] * len(batch)
         revision = self._delivery.returned(reply.revision)
         return [

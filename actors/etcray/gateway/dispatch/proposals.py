@@ -132,7 +132,7 @@ class Proposals:
         self._rng = rng
         self._pending: list[_Command] = []
         self._in_flight: dict[int, _InFlight] = {}
-        """By parcel number."""
+        """By batch id."""
         self._unanswered = 0
         """Commands in `_in_flight` that wait for their answer."""
         self._waiting_bytes = 0
@@ -140,7 +140,7 @@ class Proposals:
         self._session = 0
         self._session_open = False
         self._opening: int | None = None
-        """The parcel that opens the session."""
+        """The id of the batch that opens the session."""
         self._next_sequence = 1
         self._acknowledged = 0
         """Every batch of this session up to this sequence is answered."""
@@ -249,9 +249,9 @@ class Proposals:
         self.batch_count += 1
         self.command_count += len(batch)
 
-    def oldest(self, parcel: int) -> Oldest | None:
+    def oldest(self, batch_id: int) -> Oldest | None:
         """Of a batch that is not answered; None if nobody waits for it."""
-        flight = self._in_flight.get(parcel)
+        flight = self._in_flight.get(batch_id)
         if flight is None or flight.expired == len(flight.commands):
             return None
         command = flight.commands[flight.expired]
@@ -259,28 +259,28 @@ class Proposals:
         return Oldest(command.kind, command.request, submitted_at, flight.sent_at, len(flight.commands))
 
     def answered(
-        self, now: float, parcel: int, answer: BatchAnswer, member: MemberId, leader: MemberId, term: Term,
+        self, now: float, batch_id: int, answer: BatchAnswer, member: MemberId, leader: MemberId, term: Term,
         held: dict[int, int] | None = None,
     ) -> list[Settled]:  # fmt: skip
         """A batch was applied, or refused because its session is unknown. A second answer to the same
-        parcel, from an older attempt, changes nothing."""
-        if not self._delivery.is_open(parcel):
+        batch, from an older attempt, changes nothing."""
+        if not self._delivery.is_open(batch_id):
             return []
-        if parcel == self._opening:
-            self._delivery.answered(parcel, member, leader, term)
+        if batch_id == self._opening:
+            self._delivery.answered(batch_id, member, leader, term)
             self._opening = None
             self._session_open = True
             return []
-        flight = self._in_flight[parcel]
-        attempts = self._delivery.attempts(parcel)
+        flight = self._in_flight[batch_id]
+        attempts = self._delivery.attempts(batch_id)
         assert (answer.session, answer.sequence) == (flight.session, flight.sequence), (
             f"batch {flight.sequence} got the answer of {answer.sequence}"
         )
         assert len(answer.errors) == len(flight.commands), (
             f"{len(answer.errors)} answers for {len(flight.commands)} commands"
         )
-        self._delivery.answered(parcel, member, leader, term)
-        del self._in_flight[parcel]
+        self._delivery.answered(batch_id, member, leader, term)
+        del self._in_flight[batch_id]
         self._unanswered -= len(flight.commands) - flight.expired
         self._round_seconds = now - flight.sent_at
         count = len(flight.commands)

@@ -55,7 +55,7 @@ class Questions(Generic[Asked]):
         )
         self._pending: deque[Asked] = deque()
         self._in_flight: dict[int, Flight] = {}
-        """By parcel number."""
+        """By batch id."""
         self._unanswered = 0
         self._waiting_bytes = 0
         self._served_at = NEVER
@@ -85,9 +85,9 @@ class Questions(Generic[Asked]):
         self._waiting_bytes = waiting_bytes
         self._pending.append(question)
 
-    def is_asking(self, parcel: int) -> bool:
+    def is_asking(self, batch_id: int) -> bool:
         """Whether this batch is one of these, and not answered."""
-        return parcel in self._in_flight
+        return batch_id in self._in_flight
 
     def advance(self, now: float) -> None:
         """Hand what is due to the delivery."""
@@ -102,8 +102,8 @@ class Questions(Generic[Asked]):
                 if not batch:
                     continue
             call = self._delivery.next_call()
-            parcel = self._delivery.add(self._lane, self.call_of(batch, call), call)
-            self._in_flight[parcel] = Flight(batch, now)
+            batch_id = self._delivery.add(self._lane, self.call_of(batch, call), call)
+            self._in_flight[batch_id] = Flight(batch, now)
             self._unanswered += len(batch)
             self.batch_count += 1
             self.count += len(batch)
@@ -118,10 +118,10 @@ class Questions(Generic[Asked]):
                 wanted.append(question)
         return wanted
 
-    def take(self, now: float, parcel: int, answers: int) -> list[Asked]:
+    def take(self, now: float, batch_id: int, answers: int) -> list[Asked]:
         """The first requests of a batch, which have these answers; the others leave again. Nothing if the
         batch was answered before."""
-        flight = self._in_flight.pop(parcel, None)
+        flight = self._in_flight.pop(batch_id, None)
         if flight is None:
             return []
         batch: list[Asked] = flight.batch
@@ -144,18 +144,18 @@ class Questions(Generic[Asked]):
 
     def tick(self, now: float) -> list[Settled]:
         """Those whose time is over. A batch all of which are over is given up."""
-        for parcel in self._in_flight:
-            self._served_at = max(self._served_at, self._delivery.worked_at(parcel))
+        for batch_id in self._in_flight:
+            self._served_at = max(self._served_at, self._delivery.worked_at(batch_id))
         if now - self._served_at < self._delivery.request_seconds:
             return []
         expired: list[Asked] = []
         while self._pending and self._pending[0].deadline <= now:
             expired.append(self._pending.popleft())
         self._waiting_bytes -= sum(question.size for question in expired)
-        for parcel, (batch, _sent_at) in list(self._in_flight.items()):
+        for batch_id, (batch, _sent_at) in list(self._in_flight.items()):
             if batch[-1].deadline <= now:
-                del self._in_flight[parcel]
-                self._delivery.remove(parcel)
+                del self._in_flight[batch_id]
+                self._delivery.remove(batch_id)
                 self._let_go(batch)
                 expired += batch
         return [timed_out(question.ticket) for question in expired]

@@ -59,21 +59,21 @@ class Reads(Questions[_Read]):
             api.ReadRequest(self._linearizable, bytes([read.kind for read in batch]), requests, call, True)
         )
 
-    def oldest(self, parcel: int) -> Oldest | None:
+    def oldest(self, batch_id: int) -> Oldest | None:
         """Of a batch that is not answered; None if nobody waits for it."""
-        flight = self._in_flight.get(parcel)
+        flight = self._in_flight.get(batch_id)
         if flight is None:
             return None
         read: _Read = flight.batch[0]
         submitted_at = read.deadline - self._delivery.request_seconds
         return Oldest(read.kind, read.request, submitted_at, flight.sent_at, len(flight.batch))
 
-    def answered(self, now: float, parcel: int, reply: api.ReadReply) -> list[Settled]:
-        """A member answered; a second answer to the same parcel changes nothing."""
-        batch = self.take(now, parcel, len(reply.errors))
+    def answered(self, now: float, batch_id: int, reply: api.ReadReply) -> list[Settled]:
+        """A member answered; a second answer to the same batch changes nothing."""
+        batch = self.take(now, batch_id, len(reply.errors))
         if not batch:
             return []
-        self._delivery.answered(parcel, reply.member, reply.leader, reply.term)
+        self._delivery.answered(batch_id, reply.member, reply.leader, reply.term)
         member, term, revisions, bodies = reply.member, reply.term, reply.revisions, reply.bodies
         answer_bytes = sum(map(len, bodies))
         fitting = ANSWER_BYTES * len(bodies) // max(answer_bytes, 1)

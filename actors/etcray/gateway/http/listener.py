@@ -35,7 +35,14 @@ LOOKED_AT_ONCE: Final = 256
 class Traffic:
     """What passes between a gateway and its clients, over all its ports."""
 
-    __slots__ = ("received_bytes", "refused", "refused_peers", "sent_bytes", "strangers", "when_crowded")
+    __slots__ = (
+        "received_bytes",
+        "refused",
+        "refused_peers",
+        "sent_bytes",
+        "unauthenticated",
+        "when_crowded",
+    )
 
     def __init__(self) -> None:
         self.received_bytes = 0
@@ -44,10 +51,10 @@ class Traffic:
         """Connections, by the reason."""
         self.refused_peers: dict[str, list[str]] = {}
         """By the reason, the first addresses since it was last logged."""
-        self.strangers: dict[Connection, None] = {}
+        self.unauthenticated: dict[Connection, None] = {}
         """Those of whom nobody knew who they are when they were last looked at, the oldest first."""
         self.when_crowded: Callable[[], bool] = lambda: False
-        """Says whether the oldest stranger has to go, because there are so many."""
+        """Says whether the oldest of them has to go, because there are so many."""
 
     def refuse(self, reason: str, address: str = "") -> None:
         if address:
@@ -57,11 +64,11 @@ class Traffic:
         self.refused[reason] += 1
 
     def enter(self, connection: Connection) -> None:
-        self.strangers[connection] = None
-        if len(self.strangers) <= limits.UNAUTHENTICATED_CONNECTIONS_MAX or not self.when_crowded():
+        self.unauthenticated[connection] = None
+        if len(self.unauthenticated) <= limits.UNAUTHENTICATED_CONNECTIONS_MAX or not self.when_crowded():
             return
-        while (one := next(iter(self.strangers), None)) is not None:
-            del self.strangers[one]
+        while (one := next(iter(self.unauthenticated), None)) is not None:
+            del self.unauthenticated[one]
             if not one.peer.is_known:
                 self.refuse("too many unauthenticated connections")
                 one.abort()
@@ -294,7 +301,7 @@ class HttpServer:
 
     def forget(self, connection: Connection) -> None:
         self.connections.discard(connection)
-        self.traffic.strangers.pop(connection, None)
+        self.traffic.unauthenticated.pop(connection, None)
         if not self.connections:
             self._all_closed.set()
 

@@ -16,7 +16,7 @@ from etcray.gateway.grpc.unary_call import Responder
 from etcray.gateway.http.messages import HttpRequest
 from etcray.gateway.request_limits import LIMITS
 from etcray_storage import wire
-from etcray_storage.commands import By, Question, ReadKind, Right, encode_auth
+from etcray_storage.commands import By, PermissionCheck, ReadKind, Right, encode_auth
 from etcray_storage.errors import NO_LEADER, REQUEST_TOO_LARGE, EtcdError, error_by_number
 from etcray_storage.types import NOBODY as NO_MEMBER
 from etcray_storage.types import ClusterId, MemberId, Term
@@ -114,7 +114,7 @@ class ServiceContext:
     ) -> asyncio.Future[Reply]:
         """For what is no command and no read. Fails with the EtcdError that says no. Where no leader is known
         any member answers: those who mend a broken cluster need to see its state."""
-        question = encode_auth(Question(right, key, range_end))
+        question = encode_auth(PermissionCheck(right, key, range_end))
         is_led = self.dispatcher.delivery.leader != NO_MEMBER
         return self.dispatcher.read(ReadKind.MAY, question, by or ANYBODY, serializable=not is_led)
 

@@ -63,9 +63,9 @@ class WatchService:
         self.changes = 0
         """So often were there others who may watch."""
         self._is_looking = False
-        self._of_strangers: asyncio.Future[Reply] | None = None
+        self._of_anonymous: asyncio.Future[Reply] | None = None
         """Whether those may watch who do not say who they are."""
-        self._next_parcel = 0
+        self._next_batch_id = 0
         """That question has not left while this is the next one's number."""
 
     def register(self, router: Router) -> None:
@@ -77,15 +77,15 @@ class WatchService:
         return _Watching(self._feed, self._context, responses, guard, call, self)
 
     def may_watch(self, by: By | None, key: bytes, range_end: bytes) -> asyncio.Future[Reply]:
-        """Fails with the EtcdError that says no. Of strangers, who may watch everything or nothing, all that
-        come before the question leaves share it."""
+        """Fails with the EtcdError that says no. Anonymous clients may watch everything or nothing, so those
+        that come before a check is sent share it."""
         if by is not None:
             return self._context.may(by, Right.RANGE, key, range_end)
         delivery = self._context.dispatcher.delivery
-        asked = self._of_strangers
-        if asked is None or asked.done() or self._next_parcel != delivery.next_number:
-            self._next_parcel = delivery.next_number
-            self._of_strangers = asked = self._context.may(None, Right.SIGNED_IN)
+        asked = self._of_anonymous
+        if asked is None or asked.done() or self._next_batch_id != delivery.next_number:
+            self._next_batch_id = delivery.next_number
+            self._of_anonymous = asked = self._context.may(None, Right.SIGNED_IN)
             asked.add_done_callback(_look)  # they may all be gone by then
         return asked
 
@@ -291,7 +291,7 @@ class _Watching(Conversation):
         for request in self._waiting:
             if request.allowed is not None:
                 request.allowed.remove_done_callback(self._answered)
-                if self._by is not None:  # strangers share theirs
+                if self._by is not None:  # anonymous clients share theirs
                     request.allowed.cancel()
         self._waiting.clear()
         self._hub.close_stream(self._stream)
