@@ -14,8 +14,8 @@ import pytest
 
 from tests.cluster.host_programs import Observer
 from tests.cluster.hosts import Hosts
-from tests.cluster.test_readme import EXAMPLES
 from tests.cluster.writers import wait_for
+from tests.examples.blocks import example
 
 pytestmark = pytest.mark.cluster
 
@@ -62,8 +62,8 @@ def test_every_host_has_an_endpoint_and_one_that_is_cut_off_costs_nobody_an_erro
     wait_for(lambda: len(observer.serving()) == 4, "a fourth gateway")
     answers = json.loads(hosts.run(4, *PROGRAMS, "everywhere").splitlines()[-1])
     assert answers == {f"10.99.0.{number}": [f"10.99.0.{number}:2379", "a task"] for number in (1, 2, 3, 4)}
-    (example,) = [one for one in EXAMPLES if 'connect("jobs")' in one]
-    assert len(json.loads(hosts.run(4, "python", "-c", example).splitlines()[-1])) == 3
+    program = example("ray-cluster.md", "@ray.remote")
+    assert len(json.loads(hosts.run(4, "python", "-c", program).splitlines()[-1])) == 3
     assert hosts.run(4, "etcray", "get", "--print-value-only", "/from/10.99.0.1").strip() == "a task"
 
     # 2. The leader's host is cut off: no error for a client by way of its own host, nor for one that was

@@ -55,7 +55,7 @@ def test_what_was_offered_is_taken_and_says_what_it_means_now() -> None:
         (LaunchOptions(gateways_in="ray"), "--gateways-in must be actors or members, not 'ray'"),
         (LaunchOptions(durability="none"), "--durability must be synced or written, not 'none'"),
         (LaunchOptions(tune={"batch": 1}), "--tune batch: .* gateway_batches_in_flight"),
-        (LaunchOptions(tune={"transport": 1}), "--tune transport: there is unknown tuning parameter"),
+        (LaunchOptions(tune={"transport": 1}), "--tune transport: unknown tuning parameter"),
         (
             LaunchOptions(tune={"appends_in_flight": 0}),
             "--tune appends_in_flight must be from 1 to 32, not 0",
