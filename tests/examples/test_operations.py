@@ -21,6 +21,7 @@ def names(machine):
     return sorted(member["name"] for member in status(machine)["members"])
 
 
+@pytest.mark.long("changes the membership several times, as tests/cluster does")
 def test_transport_membership_and_loss_of_quorum(machine):
     assert "transport direct" in machine.run(example("transports.md", "up --detach --transport"))
     machine.run("etcray put greeting hello")
@@ -53,6 +54,7 @@ def test_the_resumable_job_goes_on_after_a_power_loss(tmp_path):
         assert machine.python(job).endswith(f"{sum(n * n for n in range(2_000))}\n")
 
 
+@pytest.mark.long("starts a cluster twice, as tests/backup does")
 def test_backup_and_point_in_time_restore(machine):
     assert "cluster default: revisions 1 to 2" in machine.run(example("backup.md", "backup --check"))
     assert "greeting\nhello\n" in machine.run(example("backup.md", '--at "'))
@@ -92,6 +94,7 @@ def test_migration(machine):
     assert list(last) == list(json.loads(example("migration.md", '"clients_can_move"')))
 
 
+@pytest.mark.long("starts Ray twice, as tests/cluster does")
 def test_on_a_ray_cluster_that_is_lost_and_started_again(tmp_path):
     require_etcdctl()
     start_ray = example("ray-cluster.md", "ray start --head")
