@@ -1,17 +1,19 @@
 """Hosts of their own on this machine: each has a network address, a hostname, processes and files of its own,
 and they reach each other, and nobody else, through a switch.
 
-They are Linux namespaces that live as long as their first process. That is the host's power: whoever kills
-it has the host gone at once, without a word to anybody.
+They are Linux namespaces that live as long as their first process. Killing it is a power loss. A host can
+come back like a Kubernetes pod: with its disk, under a new address and hostname.
 """
 
 from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -20,6 +22,7 @@ import pytest
 
 from etcray.support.processes import descendants, wait_until_gone
 from tests.cluster.ray_nodes import FAST_HEALTH_CHECKS
+from tests.cluster.writers import wait_for
 
 NETWORK: Final = "10.99.0"
 RAY_PORT: Final = 6379
@@ -41,26 +44,46 @@ class Hosts:
         """What ends with the hosts."""
         self._power: dict[int, int] = {}
         """The process id of each host's first process, as this machine counts."""
+        self.addresses: dict[int, str] = {}
+        """The current address of each host."""
+        self._ports: dict[int, str] = {}
+        self._boots = 0
+        self._blocking: dict[int, subprocess.Popen[str]] = {}
+        """The `ray start --block` of a host."""
         try:
             self._switch = self._begin("--net")
             self._ip(self._switch, "link add switch type bridge")
             self._ip(self._switch, "link set switch up")
             for number in range(1, count + 1):
-                self._add(number)
+                self._boot(number, self.address(number), f"host{number}")
         except (OSError, subprocess.CalledProcessError) as error:
             self.end()
             pytest.skip(f"this machine allows no hosts of our own: {getattr(error, 'stderr', '') or error}")
 
-    def _add(self, number: int) -> None:
+    def _boot(self, number: int, address: str, hostname: str) -> None:
         power = self._power[number] = self._begin("--net", "--uts", "--mount", "--pid", "--mount-proc")
-        own = self.directory / f"host{number}"
-        own.mkdir()
-        self._ip(self._switch, f"link add port{number} type veth peer name eth0 netns {power}")
+        self._boots += 1
+        self.addresses[number], self._ports[number] = address, f"port{self._boots}"
+        own = self.disk(number)
+        own.mkdir(exist_ok=True)
+        self._ip(self._switch, f"link add {self._ports[number]} type veth peer name eth0 netns {power}")
         self.plug(number)
-        for order in ("link set lo up", f"addr add {self.address(number)}/24 dev eth0", "link set eth0 up"):
+        for order in ("link set lo up", f"addr add {address}/24 dev eth0", "link set eth0 up"):
             self._ip(power, order)
-        _run("nsenter", f"--target={power}", "--uts", "hostname", f"host{number}")
+        _run("nsenter", f"--target={power}", "--uts", "hostname", hostname)
         _run("nsenter", f"--target={power}", "--mount", "mount", "--bind", str(own), str(self.directory))
+
+    def disk(self, number: int) -> Path:
+        """Where the test finds what that host has in `directory`."""
+        return self.directory / f"host{number}"
+
+    def restart(self, number: int, *, same_name: bool = False) -> None:
+        """Boot a host with its disk, a new address and a new hostname. It is killed first if it runs."""
+        self.kill(number)
+        for temporary in ("ray", "run"):
+            shutil.rmtree(self.disk(number) / temporary, ignore_errors=True)
+        boot = self._boots + 1
+        self._boot(number, self.address(20 + boot), f"host{number}" + ("" if same_name else f"-{boot}"))
 
     def _begin(self, *namespaces: str) -> int:
         """The process that keeps new namespaces."""
@@ -82,15 +105,16 @@ class Hosts:
 
     @staticmethod
     def address(number: int) -> str:
+        """Until its first restart; see `addresses`."""
         return f"{NETWORK}.{number}"
 
     def plug(self, number: int) -> None:
         """Connect a host with the others."""
-        self._ip(self._switch, f"link set port{number} master switch up")
+        self._ip(self._switch, f"link set {self._ports[number]} master switch up")
 
     def unplug(self, number: int) -> None:
         """What it sends, and what is sent to it, vanishes."""
-        self._ip(self._switch, f"link set port{number} nomaster")
+        self._ip(self._switch, f"link set {self._ports[number]} nomaster")
 
     def allow_only(self, number: int, ports: str) -> None:
         """A firewall that drops what comes to other TCP ports than Ray's and these."""
@@ -106,8 +130,22 @@ class Hosts:
         self.run(number, "nft", "; ".join(rules))
 
     def kill(self, number: int) -> None:
-        """As if it had lost power."""
-        os.kill(self._power[number], 9)
+        """As if it had lost power. Idempotent."""
+        self._blocking.pop(number, None)
+        if (power := self._power.pop(number, None)) is not None:
+            os.kill(power, signal.SIGKILL)
+            assert wait_until_gone([power], 60.0) == []
+
+    def signal_ray(self, number: int) -> None:
+        """Send SIGTERM to the host's `ray start --block`, as Kubernetes does to a pod that is deleted."""
+        entered = self._blocking[number].pid
+        os.kill(int(Path(f"/proc/{entered}/task/{entered}/children").read_text()), signal.SIGTERM)
+
+    def terminate(self, number: int) -> None:
+        """As `signal_ray`; the host is gone once Ray has ended."""
+        self.signal_ray(number)
+        self._blocking[number].wait(120)
+        self.kill(number)
 
     def end_programs(self, number: int) -> None:
         """Kill what runs there in the background. The host stays."""
@@ -147,24 +185,41 @@ class Hosts:
         assert process.returncode == 0, f"{process.args!r}: {out[-2000:]}\n{err[-4000:]}"
         return out
 
-    def start_ray(self, *numbers: int, head: int = 1) -> str:
-        """Hosts take part in the Ray cluster of the head, which has to begin. Returns its address."""
-        address = f"{self.address(head)}:{RAY_PORT}"
-        if head in numbers:
-            self._end_well(self._begin_ray(head, "--head", f"--port={RAY_PORT}", "--include-dashboard=false"))
-        others = [self._begin_ray(number, f"--address={address}") for number in numbers if number != head]
-        for started in others:
-            self._end_well(started)
+    def start_ray(
+        self, *numbers: int, head: int = 1, options: Sequence[str] = (), block: bool = False
+    ) -> str:
+        """Hosts join the Ray cluster of the head, which starts first. Returns its address. `options` are for
+        `ray start`; with `block` it stays in the foreground, as under KubeRay."""
+        address = f"{self.addresses[head]}:{RAY_PORT}"
+        as_head = ("--head", f"--port={RAY_PORT}", "--include-dashboard=false")
+        for group, role in (
+            ({head} & set(numbers), as_head),
+            (set(numbers) - {head}, (f"--address={address}",)),
+        ):
+            started = {number: self._begin_ray(number, block, *role, *options) for number in group}
+            for number, process in started.items():
+                if block:
+                    self._wait_for_ray(number, process)
+                else:
+                    self._end_well(process)
         return address
 
-    def _begin_ray(self, number: int, *arguments: str) -> subprocess.Popen[str]:
+    def _wait_for_ray(self, number: int, process: subprocess.Popen[str]) -> None:
+        self._blocking[number] = process
+        self.running.append(process)
+        log = self.disk(number) / "ray.log"
+        wait_for(lambda: "Ray runtime started" in log.read_text() or process.poll() is not None, "Ray")
+        assert process.poll() is None, log.read_text()
+
+    def _begin_ray(self, number: int, block: bool, *arguments: str) -> subprocess.Popen[str]:
         """Without processes that nobody needs here."""
+        (self.disk(number) / "ray.log").write_text("")
+        blocking = ("sh", "-c", f'exec {PROGRAMS}/ray "$@" --block >{self.directory}/ray.log 2>&1', "ray")
         return self.start(
             number,
-            "ray",
+            *(blocking if block else ("ray",)),
             "start",
-            *arguments,
-            f"--node-ip-address={self.address(number)}",
+            f"--node-ip-address={self.addresses[number]}",
             "--num-cpus=2",
             "--object-store-memory=80000000",
             "--disable-usage-stats",
@@ -172,6 +227,7 @@ class Hosts:
             "--object-manager-port=9999",
             "--no-monitor",
             "--include-log-monitor=false",
+            *arguments,
         )
 
     def end(self) -> None:
