@@ -23,8 +23,8 @@ Method
 
 Out of scope
 ------------
-Experiments with TLS, added network latency, and slow watchers. On one machine three members share the cores
-and the disk, so figures show relative cost, not what three machines would achieve.
+Experiments with TLS, and slow watchers. On one machine three members share the cores and the disk, so figures
+show relative cost, not what three machines would achieve.
 
     load           the load generator
     etcd           a real etcd on this machine
@@ -33,6 +33,7 @@ and the disk, so figures show relative cost, not what three machines would achie
     postgres_latency      what the PostgreSQL port adds to a query
     processes      CPU time and memory
     systems        etcray and etcd clusters for experiments, behind one interface
+    network        an emulated network between the actors: delay, jitter, loss, bandwidth, partitions
     experiments    the experiments, and how a parameter sweep runs
     results        the DuckDB results file
     report         pages, comparisons and tables, made from that file alone

@@ -1,0 +1,103 @@
+"""Small machines out of one: a CPU quota for each process of a role, or a core that only one role uses.
+
+Quotas are cgroups, as with `docker run --cpus`, and need root. Pinning needs no privileges.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from etcray_bench.errors import LaboratoryError
+from etcray_bench.results.records import Variables
+
+CGROUPS: Final = Path("/sys/fs/cgroup")
+PERIOD_SECONDS: Final = 0.1
+"""A process that has used its quota waits for the next period. This is the kernel's default."""
+QUOTA_MIN: Final = 0.01
+
+QUOTAS: Final = {"leader_cpu": "leader", "follower_cpu": "followers", "gateway_cpu": "gateway"}
+"""The role that each variable limits, in cores for each process. 0: no limit."""
+PINNED: Final = ("none", *QUOTAS.values())
+VARIABLES: Final[Mapping[str, type]] = {**dict.fromkeys(QUOTAS, float), "pinned": str}
+
+
+def check(variables: Variables) -> None:
+    """Raises LaboratoryError for a value that makes no sense."""
+    for name in QUOTAS:
+        cores = float(variables.get(name, 0.0))
+        if cores and not QUOTA_MIN <= cores <= 1_024:
+            raise LaboratoryError(f"{name} must be 0 (no limit) or from {QUOTA_MIN} to 1,024 cores")
+    if variables.get("pinned", "none") not in PINNED:
+        raise LaboratoryError(f"pinned must be one of {', '.join(PINNED)}")
+
+
+@contextmanager
+def limited(processes: Mapping[str, Sequence[int]], variables: Variables) -> Iterator[None]:
+    """`processes`: by role, all on this machine. This process counts as the load generator. Raises
+    LaboratoryError."""
+    check(variables)
+    with ExitStack() as undo:
+        for name, role in QUOTAS.items():
+            if cores := float(variables.get(name, 0.0)):
+                for process in processes.get(role, ()):
+                    _throttle(process, cores, undo)
+        if (pinned := variables.get("pinned", "none")) != "none":
+            allowed = os.sched_getaffinity(0)
+            if len(allowed) < 2:
+                raise LaboratoryError("pinned needs at least two cores")
+            own = {max(allowed)}
+            for role, members in {**processes, "generator": [os.getpid()]}.items():
+                for process in members:
+                    undo.callback(_pin, process, allowed)
+                    _pin(process, own if role == pinned else allowed - own)
+        yield
+
+
+def _pin(process: int, cores: set[int]) -> None:
+    with suppress(FileNotFoundError):
+        for thread in os.listdir(f"/proc/{process}/task"):
+            with suppress(ProcessLookupError):
+                os.sched_setaffinity(int(thread), cores)
+
+
+def _throttle(process: int, cores: float, undo: ExitStack) -> None:
+    period = round(PERIOD_SECONDS * 1e6)
+    quota = round(cores * period)
+    try:
+        is_v1, home = _cgroup_of(process)
+        # In v2, a cgroup that has processes cannot give controllers to its children.
+        parent = home if is_v1 or home == CGROUPS else home.parent
+        group = parent / f"etcray-{process}"
+        group.mkdir()
+        undo.callback(_release, group, home)
+        if is_v1:
+            (group / "cpu.cfs_period_us").write_text(str(period))
+            (group / "cpu.cfs_quota_us").write_text(str(quota))
+        else:
+            (group / "cpu.max").write_text(f"{quota} {period}")
+        (group / "cgroup.procs").write_text(str(process))
+    except OSError as error:
+        raise LaboratoryError(f"a CPU quota needs root and the cgroup controller cpu: {error}") from error
+
+
+def _cgroup_of(process: int) -> tuple[bool, Path]:
+    """Whether the CPU controller is of cgroup v1, and the process's directory in it."""
+    unified = ""
+    for line in Path(f"/proc/{process}/cgroup").read_text().splitlines():
+        _, controllers, path = line.split(":", 2)
+        if "cpu" in controllers.split(","):
+            return True, CGROUPS / "cpu" / path.lstrip("/")
+        if not controllers:
+            unified = path
+    return False, CGROUPS / unified.lstrip("/")
+
+
+def _release(group: Path, home: Path) -> None:
+    for process in (group / "cgroup.procs").read_text().split():
+        with suppress(ProcessLookupError):
+            (home / "cgroup.procs").write_text(process)
+    group.rmdir()
