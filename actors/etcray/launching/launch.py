@@ -59,6 +59,7 @@ from etcray.launching.settings import changes
 from etcray.launching.upkeep import OF_NEW_CLUSTER
 from etcray.protocol.spec import (
     ClusterSpec,
+    GatewaySpec,
     NodePin,
     compose_members,
     derive_cluster_id,
@@ -234,7 +235,7 @@ def _start(
     spec = stored or place_members(new, nodes, placement, first_is_here=options.has_past)
     spec = transports.kept_private(in_force(spec, options, directory), options.transport, session, tell)
     spec = msgspec.structs.replace(
-        _with_gateways(spec, nodes),
+        _with_gateways(spec, nodes, options.placed_gateways),
         authority=client_tls.authority_for(spec),
         founders=spec.first_members,
         version=spec.version + 1,
@@ -269,14 +270,18 @@ def _start(
     return Launched(spec, directory, lock, session, supervisor, record)
 
 
-def _with_gateways(spec: ClusterSpec, nodes: list[dict[str, Any]]) -> ClusterSpec:
+def _with_gateways(
+    spec: ClusterSpec, nodes: list[dict[str, Any]], placed: tuple[GatewaySpec, ...] = ()
+) -> ClusterSpec:
     """`nodes` are those of a joined Ray, this one first. Raises OptionsError or PortInUseError."""
     api = spec.client_api
     host, port = parse_listen(api.listen or None, api.gateways or 1)
     machines = [pin_of(node) for node in suited(nodes, spec.placement.gateways_on)]
     here = pin_of(nodes[0]) if nodes else None
     urls = parse_client_urls(api.advertise_client_urls)
-    gateways, plan = plan_gateways(api.gateways, host, port, urls, here, machines)
+    gateways, plan = (
+        (placed, None) if placed else plan_gateways(api.gateways, host, port, urls, here, machines)
+    )
     gateways, plan = client_tls.secured(gateways, plan, spec.client_tls)
     spec = msgspec.structs.replace(spec, gateways=gateways, gateway_plan=plan)
     local = [one for one in gateways if here is None or (one.pin and one.pin.address == here.address)]

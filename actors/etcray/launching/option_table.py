@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from etcray.launching import option_types as types
 from etcray.launching.option_types import AUTO, SWITCH, Option, integer, option, text
-from etcray.protocol.spec import DEFAULT_AUTH, DEFAULT_TIMING, ClusterSpec, Placement
+from etcray.protocol.spec import DEFAULT_AUTH, DEFAULT_TIMING, ClusterSpec, GatewaySpec, Placement
 from etcray.protocol.tuning import KNOBS
 from etcray.support.quantities import OFF, Limit, show_bytes, show_seconds
 from etcray_storage import versions
@@ -367,6 +367,9 @@ class LaunchOptions:
 
     is_command: bool = False
     """See RunRecord."""
+    placed_gateways: tuple[GatewaySpec, ...] = ()
+    """Gateways that the caller has placed itself, instead of by `listen`. Experiments do, to have several on
+    each of several machines."""
 
     @property
     def has_past(self) -> bool:
