@@ -4,6 +4,7 @@ What is compiled is the same Python source that runs without: `mypyc` makes a C 
 A module says in its first line that it is one of them (`# etcray: compiled`), because only code that was
 written for it gains: native classes, fixed-size integers, few objects. Where there is no C compiler, or
 Python came without its headers, the build goes on and the sources are used as they are; `etcray up` says so.
+Any other failure to compile fails the build. ETCRAY_COMPILE=0 builds without compiled modules.
 
 An editable install is left alone, so that what is edited is what runs. To have the libraries there, too:
 
@@ -17,6 +18,7 @@ ETCRAY_COMPILE_BENCH=1 is set.
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -68,7 +70,23 @@ follow_imports = normal
 
 
 class CompileError(Exception):
-    """No compiler, no headers, or a module that cannot be compiled: what the tools said."""
+    """The output of mypyc or of the C compiler."""
+
+
+def why_not_compile() -> str:
+    """Why this build uses the sources as they are; empty if it has to compile."""
+    if os.environ.get("ETCRAY_COMPILE") == "0":
+        return "ETCRAY_COMPILE=0 is set"
+    if not sys.platform.startswith("linux"):
+        return "only the client runs on this system"
+    compiler = os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc"
+    headers = [f"-I{sysconfig.get_path(name)}" for name in ("include", "platinclude")]
+    command = [*shlex.split(compiler), *headers, "-fsyntax-only", "-x", "c", "-"]
+    try:
+        subprocess.run(command, input=b"#include <Python.h>\n", capture_output=True, check=True)
+    except (OSError, subprocess.CalledProcessError):
+        return "there is no C compiler, or Python's headers are missing"
+    return ""
 
 
 def modules_to_compile(root: Path) -> list[str]:
@@ -124,12 +142,18 @@ class CompiledModules(BuildHookInterface[Any]):
         if version == "editable":
             return
         self._directory = tempfile.TemporaryDirectory(prefix="etcray-build-")
+        if reason := why_not_compile():
+            self.app.display_warning(f"not compiling: {reason}. etcray works without that, but slower")
+            return
         into = Path(self._directory.name)
         try:
             libraries = compile_modules(Path(self.root), modules_to_compile(Path(self.root)), into)
         except CompileError as error:
-            self.app.display_warning(f"{error}\netcray works without compiled modules, but slower")
-            return
+            self._directory.cleanup()
+            raise CompileError(
+                f"{error}\n\nCompiling etcray failed. To install it uncompiled, at about half the speed, set "
+                "ETCRAY_COMPILE=0"
+            ) from None
         build_data["pure_python"] = False
         build_data["infer_tag"] = True
         build_data["force_include"].update({str(into / library): str(library) for library in libraries})
