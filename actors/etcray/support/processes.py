@@ -53,6 +53,19 @@ def process_lives(process_id: int, started: float = 0.0) -> bool:
     return not has_ended and (started == 0.0 or float(fields[19]) == started)
 
 
+def avoid_oom_killer() -> None:
+    """Let the kernel kill Ray's other workers before this one when memory runs out. Ray gives each worker the
+    highest `oom_score_adj`; this goes back to the raylet's, or as near to it as a container allows."""
+    with contextlib.suppress(OSError, ValueError):
+        own = Path("/proc/self/oom_score_adj")
+        ancestor, scores = os.getpid(), [int(own.read_text())]
+        for _ in range(2):  # with a runtime environment, a shell may be between the raylet and its worker
+            ancestor = int((stat_fields(ancestor) or ["", "0"])[1])
+            with contextlib.suppress(OSError):
+                scores.append(int(Path(f"/proc/{ancestor}/oom_score_adj").read_text()))
+        own.write_text(str(next((score for score in scores[1:] if score < scores[0]), scores[0])))
+
+
 def wait_until_gone(process_ids: list[int], seconds: float) -> list[int]:
     """Wait until all have ended, at most so long; the ones that have not."""
     deadline = time.monotonic() + seconds
