@@ -1,4 +1,4 @@
-"""`Cluster`: a running cluster in the hands of a Python program."""
+"""`Cluster`: a Python program's handle on a running cluster."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from etcray.launching import ray_connection
 from etcray.launching.backing_up import back_up, wait_for_history
 from etcray.launching.client_tls import files_for_own_clients
 from etcray.launching.cluster_membership import CHANGE_SECONDS, Membership, Teller, silent
-from etcray.launching.finding import advice, client_urls, places
+from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_of, places
 from etcray.launching.option_table import LaunchOptions, options_from, taking_all_options
 from etcray.launching.ray_connection import RaySession
 from etcray.launching.readiness import Waiting
@@ -51,7 +51,7 @@ HISTORY_START_SECONDS: Final = 30.0
 """A query waits so long for the history, which may still be starting when a launch returns."""
 
 LOOK_SECONDS: Final = 0.5
-"""How long whoever waits for a cluster to be ready sees and hears nothing else."""
+"""How long one poll of the status may block."""
 
 
 def _warn(step: str) -> None:
@@ -63,21 +63,51 @@ class Cluster(Membership):
     """A handle on a cluster, from `launch` or `connect`. Thread-safe.
 
     As a context manager, it stops a cluster that this program launched, and only disconnects from one that it
-    connected to.
+    connected to. It can be passed to and from Ray tasks: a copy connects by name when it is first used.
     """
 
     def __init__(
         self, name: str, supervisor: Any, session: RaySession, launched: launching.Launched | None
     ) -> None:
         """For `launch` and `connect`."""
+        self._set_up(name, session.address, launched)
+        self._connection = supervisor, session
+
+    def _set_up(self, name: str, address: str, launched: launching.Launched | None) -> None:
         self.name = name
-        self._supervisor = supervisor
-        self._session = session
+        self._address = address
+        self._connection: tuple[Any, RaySession] | None = None
+        """The supervisor and the session; None in a copy that has not been used yet."""
         self._launched = launched
         self._asked: Any = None
         """The call of a `look` that had no answer in time."""
         self._is_held = True
         self._ending = threading.RLock()
+
+    def __getstate__(self) -> tuple[str, str]:
+        return self.name, self._address
+
+    def __setstate__(self, state: tuple[str, str]) -> None:
+        self._set_up(*state, None)
+
+    @property
+    def _supervisor(self) -> Any:
+        return self._connected()[0]
+
+    @property
+    def _session(self) -> RaySession:
+        return self._connected()[1]
+
+    def _connected(self) -> tuple[Any, RaySession]:
+        if self._connection is None:
+            with self._ending:
+                if self._connection is None:
+                    if not self._is_held:
+                        raise ClusterNotFoundError("this program has closed the cluster: use Cluster.connect")
+                    # A task may know its Ray by another address than the sender does.
+                    address = "auto" if ray_connection.is_connected() else self._address
+                    self._connection = Cluster.connect(self.name, address)._connected()
+        return self._connection
 
     @classmethod
     @taking_all_options
@@ -172,12 +202,13 @@ class Cluster(Membership):
         return self.status().endpoints
 
     def client(self, timeout: float = 5.0, user: str | None = None, password: str | None = None) -> Client:
-        """A new client that uses the nearest gateway and fails over to the others. It can be passed to Ray
-        tasks, including its credentials."""
+        """A new client that uses the nearest gateway and fails over to the others. While this process is
+        connected to Ray, it also finds gateways that start later. It can be passed to Ray tasks, including
+        its credentials, and prefers the gateway of the task's node there."""
         from etcray.client import Client
 
-        endpoints, files = self._access()
-        return Client(endpoints, timeout=timeout, user=user, password=password, **files)
+        access, finder = self._access()
+        return Client(timeout=timeout, user=user, password=password, **access)._follow(finder)
 
     def async_client(
         self, timeout: float = 5.0, user: str | None = None, password: str | None = None
@@ -185,14 +216,15 @@ class Cluster(Membership):
         """As `client`, for asyncio."""
         from etcray.client import AsyncClient
 
-        endpoints, files = self._access()
-        return AsyncClient(endpoints, timeout=timeout, user=user, password=password, **files)
+        access, finder = self._access()
+        return AsyncClient(timeout=timeout, user=user, password=password, **access)._follow(finder)
 
-    def _access(self) -> tuple[list[str], dict[str, Any]]:
-        """Endpoints, the nearest first, and certificates."""
+    def _access(self) -> tuple[dict[str, Any], GatewayFinder | None]:
+        """A client's endpoints and certificates, and what finds later endpoints."""
         status = self.status()
         with ray_connection.calls(self._session):
-            return nearest_first(status, ray_runtime.own_address()), files_for_own_clients(status)
+            endpoints = nearest_first(status, ray_runtime.own_address())
+        return {"endpoints": endpoints, **files_for_own_clients(status)}, finder_of(status)
 
     def sql(
         self,
@@ -344,6 +376,7 @@ class Cluster(Membership):
         with self._ending:
             if not self._is_held:
                 return
+            self._connected()
             self._is_held = False
             atexit.unregister(self.stop)
             try:
@@ -358,7 +391,9 @@ class Cluster(Membership):
         """Disconnect and leave the cluster running. Idempotent. A cluster in a Ray instance that this program
         started is stopped."""
         with self._ending:
-            if self._session.is_own:
+            if self._connection is None:
+                self._is_held = False
+            elif self._session.is_own:
                 self.stop()
             elif self._is_held:
                 self._is_held = False

@@ -61,6 +61,9 @@ class QueryFailedError(Exception):
         super().__init__(message)
         self.failure = failure
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.failure, str(self)), vars(self)
+
 
 class Parser:
     """DuckDB's parser on an instance that holds nothing. Parsing executes nothing."""

@@ -30,6 +30,7 @@ Modules
     sql          queries over HTTP, and their results; watchers: watcher counts
     changes      the change feed's position and queries
     retry        endpoint rotation and backoff (pure: time is an argument)
+    gateways     the gateway of this machine; following gateways that come and go
     errors       the exceptions, and which one a status code and text become
     http2        gRPC on one connection (pure); sockets: an endpoint's addresses; tls: certificates
     local_sql    duckdb(): the history in a DuckDB connection of this process

@@ -6,9 +6,9 @@ import asyncio
 import random
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Self, TypeVar
+from typing import Self, TypeVar
 
-from etcray.client import calls, forks
+from etcray.client import calls, forks, gateways
 from etcray.client.asynchronous_channels import AsyncChannels
 from etcray.client.asynchronous_keeper import AsyncKeeper
 from etcray.client.asynchronous_login import AsyncLogin
@@ -41,15 +41,28 @@ class AsyncCaller:
     ) -> None:
         self._identity = identity_of(user, password, token)
         self._tls_options = TlsOptions(ca, cert, key, insecure_skip_tls_verify, server_cert)
-        self.endpoints = parse_endpoints(endpoints, is_secure=self._tls_options.is_wanted)
+        self._round = EndpointRound(parse_endpoints(endpoints, is_secure=self._tls_options.is_wanted))
+        self._finder: gateways.Finder | None = None
         self.timeout = timeout
         self._begin_anew()
         self._tls.check()
         forks.keep_client(self)
 
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """Those of a client from `Cluster.client` change when gateways come and go."""
+        return self._round.endpoints
+
+    def _follow(self, finder: gateways.Finder | None) -> Self:
+        """Before the first call."""
+        self._finder = finder
+        self._begin_anew()
+        return self
+
     def _begin_anew(self) -> None:
         """With no connection, no watch and no lease that is kept alive: what a forked child does first."""
-        self._round = EndpointRound(self.endpoints)
+        source = None if self._finder is None else gateways.gateways_of(self._finder)
+        self._round = EndpointRound(self.endpoints, source)
         self._tls = Tls(self._tls_options)
         identity = self._identity
         self._channels = AsyncChannels(self._tls) if identity is None else AsyncLogin(self._tls, identity)
@@ -96,12 +109,15 @@ class AsyncCaller:
                     raise decision from error
             await asyncio.sleep(decision)
 
-    def __reduce__(self) -> tuple[type[Self], tuple[Any, ...], Identity | None]:
-        return (type(self), (self.endpoints, self.timeout, *self._tls_options), self._identity)
+    def __reduce__(self) -> tuple[object, ...]:
+        state = self._identity, self._finder
+        return type(self), (self.endpoints, self.timeout, *self._tls_options), state
 
-    def __setstate__(self, identity: Identity) -> None:
-        self._identity = identity
-        self._begin_anew()
+    def __setstate__(self, state: tuple[Identity | None, gateways.Finder | None] | Identity) -> None:
+        # An earlier release pickled the identity alone.
+        self._identity, finder = (state, None) if isinstance(state, Identity) else state
+        self._round = EndpointRound(gateways.on_arrival(self.endpoints, finder))
+        self._follow(finder)
 
     def __repr__(self) -> str:
         identity = self._identity

@@ -217,6 +217,14 @@ class AsyncLock(_Contender):
         lost = self._lost_error() if self.lost.is_set() else None
         await leave_block(self.release, owner, lost, error)
 
+    def __reduce__(self) -> tuple[object, ...]:
+        if self._place is not None:
+            raise TypeError(
+                f"the held lock {self.name!r} stays with its process: pass `lock.fencing_token`, or "
+                "`lock.is_held` for a transaction, instead"
+            )
+        return type(self), (self._client, self.name, self._ttl, self._timeout, self._given)
+
 
 class AsyncElection(_Contender):
     """Leader election among all clients that campaign under a name. A leader leads while its lease lives.
@@ -293,3 +301,11 @@ class AsyncElection(_Contender):
             lost = LeaseLostError(loss.code, f"election {self.name!r}: {loss.message}")
         owner, self._owner, self._is_in_block = self._owner, None, False
         await leave_block(self.close, owner, lost, error)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        if self._place is not None:
+            raise TypeError(
+                f"the leadership of {self.name!r} stays with its process: pass `election.fencing_token`, or "
+                "`election.is_held` for a transaction, instead"
+            )
+        return type(self), (self._client, self.name, self._ttl, self._given)

@@ -182,3 +182,6 @@ class AsyncWatch(Belonging):
 
     async def __aexit__(self, *_: object) -> None:
         self.cancel()
+
+    def __reduce__(self) -> str:
+        raise TypeError("a watch stays with its process: pass the client and a `start_revision` instead")

@@ -14,10 +14,15 @@ from etcray.client.blocking_keeper import Loss, Owner
 from etcray.client.errors import EtcrayError, LeaseLostError, NotFoundError
 from etcray.client.keeping import OnLost, OwnedLease, logger, loss_is_news
 from etcray_storage import errors as store
+from etcray_storage.errors import Code
 
 
 class GrantedLease(OwnedLease):
-    """A lease: keys put with its `id` are deleted when it is revoked or expires."""
+    """A lease: keys put with its `id` are deleted when it is revoked or expires.
+
+    It can be passed to and from Ray tasks. A copy names the same lease, and is not kept alive until you call
+    its `keep_alive`.
+    """
 
     lost: Loss
 
@@ -25,6 +30,8 @@ class GrantedLease(OwnedLease):
         super().__init__(lease_id, ttl, deadline)
         self.lost = Loss()
         self._client = client
+        self._is_copy = False
+        """Its deadline is from another process, which may have renewed it since."""
 
     def keep_alive_once(self) -> int:
         """Renew the lease now and return the new TTL. Raises LeaseLostError if it no longer exists."""
@@ -34,7 +41,7 @@ class GrantedLease(OwnedLease):
         if ttl <= 0:
             self.set_lost()
             raise self.loss()
-        self.deadline = sent_at + ttl
+        self.deadline, self._is_copy = sent_at + ttl, False
         return ttl
 
     def keep_alive(self, on_lost: OnLost | None = None) -> None:
@@ -44,18 +51,27 @@ class GrantedLease(OwnedLease):
         must not block.
         """
         self.check_process()
+        if self._is_copy:
+            self.keep_alive_once()
         if on_lost is not None:
             self.tell_when_lost(on_lost)
         self._client._keeper.add(self)
 
     def check(self) -> None:
         """Raises LeaseLostError if the lease is lost, or has expired by this process's clock."""
-        if self.lost.is_set() or time.monotonic() >= self.deadline:
+        if self.lost.is_set():
             raise self.loss()
+        if time.monotonic() >= self.deadline:
+            advice = f"lease {self.id:x} may have expired since it was copied: time_to_live() asks the server"
+            raise LeaseLostError(Code.NOT_FOUND, advice) if self._is_copy else self.loss()
 
     def time_to_live(self, keys: bool = False) -> results.TimeToLiveResult:
         """The remaining TTL according to the server; with `keys`, also the attached keys."""
-        return self._client._call(calls.time_to_live(self.id, keys))
+        asked_at = time.monotonic()
+        answer = self._client._call(calls.time_to_live(self.id, keys))
+        if self._is_copy:
+            self.deadline = asked_at + answer.ttl
+        return answer
 
     def revoke(self) -> None:
         """Revoke the lease and delete its keys; no error if it is already gone. Raises LeaseLostError in a
@@ -66,6 +82,18 @@ class GrantedLease(OwnedLease):
             self._client._call(calls.revoke_lease(self.id))
         except NotFoundError:
             return
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # Machines do not share a monotonic clock.
+        expiry = time.time() + self.deadline - time.monotonic()
+        is_lost = self.lost.is_set() and not self.is_inherited
+        return type(self), (self._client, self.id, self.ttl, 0.0), (expiry, is_lost)
+
+    def __setstate__(self, state: tuple[float, bool]) -> None:
+        expiry, is_lost = state
+        self.deadline, self._is_copy = time.monotonic() + min(expiry - time.time(), self.ttl), True
+        if is_lost:
+            self.lost.set()
 
 
 def grant(client: Caller, ttl: int, lease_id: int = 0) -> GrantedLease:
@@ -130,6 +158,11 @@ class Session:
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         lost = self.lease.loss() if self.lost.is_set() else None
         leave_block(self.close, self._owner, lost, error)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        if self._lease is not None:
+            raise TypeError("an open session stays with its process: pass `session.lease` instead")
+        return type(self), (self._client, self._ttl, self._on_lost)
 
 
 def leave_block(

@@ -200,3 +200,6 @@ class Watch(Belonging):
 
     def __exit__(self, *_: object) -> None:
         self.cancel()
+
+    def __reduce__(self) -> str:
+        raise TypeError("a watch stays with its process: pass the client and a `start_revision` instead")

@@ -94,6 +94,7 @@ class SqlError(EtcrayError):
 
     def __init__(self, code: Code, message: str, reason: str) -> None:
         super().__init__(code, message)
+        self.args = (code, message, reason)  # what pickle calls the class with
         self.reason = reason
         """invalid, refused, retention: correct the query. timeout, too_many_rows, out_of_memory: ask for
         less, or set the limits higher. busy, cancelled: ask again."""

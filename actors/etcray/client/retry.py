@@ -10,7 +10,7 @@ from __future__ import annotations
 import ipaddress
 import random
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple, Protocol
 
 from etcray.client.errors import CallError, EtcrayError, Reach, error_for
 from etcray_storage.errors import Code
@@ -63,21 +63,58 @@ def _is_ipv6(address: str) -> bool:
     return True
 
 
-class EndpointRound:
-    """Which endpoint is used now. All calls of a client stay on one until it fails."""
+class Listing(NamedTuple):
+    """The gateways of a cluster at one time."""
 
-    def __init__(self, endpoints: tuple[str, ...]) -> None:
-        self.endpoints = endpoints
-        self._current = 0
+    endpoints: tuple[str, ...]
+    """The nearest first."""
+    has_local: bool
+    """The first is on this machine."""
+
+
+class ListingSource(Protocol):
+    """Knows gateways that come and go; see `gateways`."""
+
+    newest: Listing | None
+
+    def refresh(self) -> None:
+        """Does not block."""
+
+
+class EndpointRound:
+    """Which endpoint is used now. All calls of a client stay on one until it fails, or until the `source`
+    lists a new one on this machine."""
+
+    def __init__(self, endpoints: tuple[str, ...], source: ListingSource | None = None) -> None:
+        self._state = endpoints, 0
+        """With the index of the current one. Replaced as a whole, because threads share it."""
+        self._source = source
+        self._seen = None if source is None else source.newest
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        return self._newest_state()[0]
 
     @property
     def current(self) -> str:
-        return self.endpoints[self._current]
+        endpoints, index = self._newest_state()
+        return endpoints[index]
 
     def after_failure(self, code: Code, endpoint: str) -> None:
         """Go on to the next if this endpoint did not answer, unless another call did so already."""
-        if code in _NOT_ANSWERING and self.current == endpoint:
-            self._current = (self._current + 1) % len(self.endpoints)
+        endpoints, index = self._newest_state()
+        if code in _NOT_ANSWERING and endpoints[index] == endpoint:
+            self._state = endpoints, (index + 1) % len(endpoints)
+            if self._source is not None:
+                self._source.refresh()
+
+    def _newest_state(self) -> tuple[tuple[str, ...], int]:
+        listing = None if self._source is None else self._source.newest
+        if listing is not None and listing is not self._seen:
+            (before, index), now = self._state, listing.endpoints
+            stays = before[index] in now and not (listing.has_local and now[0] not in before)
+            self._state, self._seen = (now, now.index(before[index]) if stays else 0), listing
+        return self._state
 
 
 class Attempts:

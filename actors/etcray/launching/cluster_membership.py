@@ -41,8 +41,14 @@ class Membership(ABC):
     """Each change is a goal that the supervisor works towards."""
 
     name: str
-    _supervisor: Any
-    _session: RaySession
+
+    @property
+    @abstractmethod
+    def _supervisor(self) -> Any: ...
+
+    @property
+    @abstractmethod
+    def _session(self) -> RaySession: ...
 
     @abstractmethod
     def status(self) -> ClusterStatus: ...

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
-from etcray.errors import ClusterNotFoundError
+from etcray.errors import ClusterError, ClusterNotFoundError
 from etcray.launching import ray_connection
-from etcray.protocol.spec import gateway_actor_name
-from etcray.protocol.status import ClusterStatus
+from etcray.protocol.spec import gateway_actor_name, supervisor_actor_name
+from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
 from etcray.runtime import ray_runtime, run_file
+from etcray.support.own_address import is_loopback
 from etcray_storage.types import MemberId
 
 GATEWAY_SECONDS: Final = 2.0
@@ -62,3 +65,29 @@ def client_urls(status: ClusterStatus) -> dict[MemberId, tuple[str, ...]]:
             for told in ray_runtime.wait_for([actor.member_urls.remote(started)], GATEWAY_SECONDS):
                 return urls | {member: tuple(own) for member, own in told.items()}
     return urls
+
+
+@dataclass(frozen=True)
+class GatewayFinder:
+    """Finds the gateways of a cluster in the Ray that this process is connected to; see `client.gateways`."""
+
+    name: str
+    cluster_id: int
+    """Another cluster of the same name is not followed."""
+
+    def __call__(self) -> list[str]:
+        if (session := ray_connection.current()) is None:
+            return []
+        with suppress(ClusterError), ray_connection.calls(session) as ray, suppress(ray.exceptions.RayError):
+            supervisor = ray_runtime.find_actor(supervisor_actor_name(self.name))
+            asked = [] if supervisor is None else [supervisor.status.remote()]
+            for status in map(decode_status, ray_runtime.wait_for(asked, GATEWAY_SECONDS)):
+                if status.cluster_id == self.cluster_id:
+                    return nearest_first(status, ray_runtime.own_address())
+        return []
+
+
+def finder_of(status: ClusterStatus) -> GatewayFinder | None:
+    """None if its gateways are on loopback, where they stay."""
+    hosts = [gateway.address.rpartition(":")[0].strip("[]") for gateway in status.gateways]
+    return None if all(map(is_loopback, hosts)) else GatewayFinder(status.name, status.cluster_id)

@@ -87,7 +87,7 @@ class RaySession:
 class RayDiedError(RayError):
     """A vital process of an own Ray has died."""
 
-    process = ""
+    process: str
 
 
 class _Connection:
@@ -178,6 +178,24 @@ def is_connected() -> bool:
     import ray  # waits if another thread is importing it
 
     return bool(ray.is_initialized())
+
+
+def current() -> RaySession | None:
+    """This process's connection, if any. The session does not keep it open, and needs no `leave`."""
+    if _was_forked:
+        return None
+    with _lock:
+        return _new_session() if is_connected() else None
+
+
+def _after_fork() -> None:
+    """Ray's threads are gone in a forked child, but it still counts as connected."""
+    global _was_forked
+    _was_forked = "ray" in sys.modules
+
+
+_was_forked = False
+os.register_at_fork(after_in_child=_after_fork)
 
 
 def connected_address() -> str:

@@ -29,8 +29,11 @@ FAILURE_CHARACTERS_MAX: Final = 8_000
 class MapError(Exception):
     """The job stopped. Its committed results are kept, and the same call resumes it."""
 
-    index: int | None = None
-    """Of the item that failed, if one did."""
+    def __init__(self, *args: object) -> None:
+        super().__init__(*args)
+        # Not a class attribute: that would hide the value in the exception that `ray.get` raises.
+        self.index: int | None = None
+        """Of the item that failed, if one did."""
 
 
 class MapChangedError(MapError):

@@ -59,6 +59,9 @@ class Fault(Exception):
         self.code = code
         self.text = text
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return Fault, (self.code, self.text)
+
 
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     return struct.pack(">HBBBI", len(payload) >> 8, len(payload) & 0xFF, kind, flags, stream) + payload

@@ -16,6 +16,9 @@ class NotLeaderError(Exception):
         super().__init__(f"not the leader; the leader is {leader or 'unknown'}")
         self.leader = leader
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.leader,), vars(self)
+
 
 class DropReason(StrEnum):
     BYTES = "bytes"
@@ -34,6 +37,9 @@ class ProposalDroppedError(Exception):
     def __init__(self, reason: DropReason, message: str) -> None:
         super().__init__(message)
         self.reason = reason
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.reason, str(self)), vars(self)
 
 
 class TransferRefusedError(Exception):

@@ -54,12 +54,10 @@ LOG_PREALLOCATE_ROWS: Final = 64
 
 
 class CompactedError(Exception):
-    """The entry was compacted: who asked for it needs a snapshot instead."""
+    """The entry was compacted, so the caller needs a snapshot. Arguments: its index, and the base index."""
 
-    def __init__(self, index: Index, base_index: Index) -> None:
-        super().__init__(f"entry {index} is compacted, the log begins after {base_index}")
-        self.index = index
-        self.base_index = base_index
+    def __str__(self) -> str:
+        return f"entry {self.args[0]} is compacted, the log begins after {self.args[1]}"
 
 
 class Log:

@@ -71,6 +71,9 @@ class RowsNeededError(Exception):
         self.with_values = with_values
         """False: their references are enough."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return RowsNeededError, (self.points, self.with_values)
+
 
 class TablesClosedError(Exception):
     """The tables were closed: an installed snapshot has replaced them, or the member stops."""

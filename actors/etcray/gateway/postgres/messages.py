@@ -54,6 +54,9 @@ class PostgresError(Exception):
         self.is_fatal = is_fatal
         self.routine = routine
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.state, str(self)), vars(self)
+
     def message(self) -> bytes:
         return _report(b"E", "FATAL" if self.is_fatal else "ERROR", self.state, str(self), self.routine)
 
