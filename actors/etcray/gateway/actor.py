@@ -125,6 +125,10 @@ class GatewayActor:
         has_audit = self._cluster.history is not None and self._cluster.history.audit_bytes is not None
         self._requests = RequestNotes(self._spec.name, self._log.note) if has_audit else None
 
+    def __repr__(self) -> str:
+        """Shown in Ray's dashboard."""
+        return f"etcray {self._cluster.name}: gateway at {self._spec.endpoint}"
+
     async def open(self) -> str:
         """Bind and serve; the endpoint as clients are told. Once open, returns the same again.
 

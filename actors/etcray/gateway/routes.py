@@ -13,7 +13,8 @@ from etcray_storage.errors import EtcdError
 
 _JSON_API: Final = ("/v3/", "/v3beta/")
 _OWN: Final = ("/cluster", "/sql", "/tree", "/watchers")
-"""So begin the paths that etcd does not have."""
+"""Prefixes of the paths that etcd does not have."""
+_MONITORING: Final = ("/metrics", "/health", "/livez", "/readyz")
 
 
 class HttpRoutes:
@@ -26,6 +27,8 @@ class HttpRoutes:
         """`only_added`: without the JSON API and the console."""
         self._only_added = only_added
         self._handlers: dict[str, tuple[str, PlainHandler]] = {}
+        self.request_count = 0
+        """Without scrapes and health checks, which must not keep an idle machine from being scaled away."""
 
     def add(self, methods: str, path: str, handler: PlainHandler) -> None:
         """Methods have commas between them. A path that ends with a slash stands for all below it."""
@@ -33,6 +36,8 @@ class HttpRoutes:
 
     async def handle(self, request: HttpRequest) -> HttpResponse:
         """OPTIONS gets its answer from the headers that every response has."""
+        request.peer.is_monitor = request.target.startswith(_MONITORING)
+        self.request_count += not request.peer.is_monitor
         if request.method == "OPTIONS":
             return HttpResponse(200, "", b"")
         if request.target.startswith(_JSON_API) and not self._only_added:

@@ -73,7 +73,7 @@ class GatewayServer:
         tokens = web_tokens(client_auth.token)
         callers = Callers(self.dispatcher, client_auth.token_ttl_seconds, tokens)
         self.context = ServiceContext(cluster_id, self.dispatcher, endpoints, callers)
-        routes = HttpRoutes()
+        self._routes = routes = HttpRoutes()
         plain: PlainHandler = routes.handle
         if listener is not None:
             plain = heard(plain, listener, self.context.caller_of)
@@ -178,6 +178,8 @@ class GatewayServer:
     def counters(self) -> GatewayCounters:
         proposals, reads = self.dispatcher.proposals, self.dispatcher.reads.values()
         servers = (self._http, *self._others, *self.member_ports.servers)
+        peers = (connection.peer for server in servers for connection in server.connections)
+        has_clients = any(peer.address and not peer.is_monitor for peer in peers)  # a TCP probe has none
         return GatewayCounters(
             connections=sum(len(server.connections) for server in servers) + len(self.postgres.connections),
             calls=self._router.call_count,
@@ -189,4 +191,6 @@ class GatewayServer:
             pending=self.dispatcher.pending_count,
             watchers=self.watches.hub.watcher_count,
             watch_streams=len(self.watches.hub.streams),
+            requests=self._router.call_count + self._routes.request_count,
+            has_clients=has_clients or bool(self.postgres.connections or self.watches.hub.streams),
         )

@@ -8,6 +8,7 @@
   `client_auth` passwords and tokens, `transports` the transport, `placement_options` the nodes; `settings`
   describes stored settings. `platforms` refuses systems other than Linux, `existing_data` an empty cluster in
   place of a stored one.
+- `awaiting_nodes` waits for the Ray nodes that members need, and requests them from an autoscaler.
 - Life cycle: `readiness` decides how long to wait for a start, and `systemd` reports it. `finding` locates a
   running cluster, and `cluster_membership` changes its members. `restarting` is the rolling restart,
   `restoring` creates a cluster from a snapshot or a backup, `backing_up` asks the history for a backup, and

@@ -34,6 +34,7 @@ from etcray.launching import (
     restoring,
     transports,
 )
+from etcray.launching.awaiting_nodes import wait_for_nodes
 from etcray.launching.gateways import (
     check_extra_addresses,
     check_ports,
@@ -220,6 +221,11 @@ def _start(
     tell: Callable[[str], None],
     factories: Factories,
 ) -> Launched:
+    if not session.is_own:
+        words = chosen((stored or new).placement, options).members_on
+        wait_for_nodes(options.name, options.wait_for_nodes, (stored or new).nodes, words, tell)
+    elif options.wait_for_nodes is not None:
+        tell("warning: --wait-for-nodes has no effect without --address")
     nodes = [] if session.is_own else ray_runtime.nodes_from_here()
     stored = _newest_anywhere(options.name, directory, stored, nodes, tell)
     if stored is not None:

@@ -153,6 +153,12 @@ class LaunchOptions:
     members_on: str | Sequence[str] | None = option(
         _NODES, "Ray nodes for members, by name, address, label (KEY=VALUE) or resource.", "any", stored=True
     )
+    wait_for_nodes: int | None = option(
+        integer(),
+        "In a joined Ray cluster, wait up to ten minutes for this many nodes that match --members-on before "
+        "starting.",
+        within=(1, 1000),
+    )
     gateways_on: str | Sequence[str] | None = option(
         _NODES, "Ray nodes for gateways, as for --members-on.", "any", stored=True
     )

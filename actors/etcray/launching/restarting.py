@@ -18,7 +18,7 @@ from etcray.protocol.spec import (
     member_actor_name,
     supervisor_actor_name,
 )
-from etcray.protocol.status import ActorReport, ClusterStatus, MemberReport
+from etcray.protocol.status import ActorReport, ClusterStatus, GatewayReport, MemberReport
 from etcray.runtime import ray_runtime
 
 LOOK_SECONDS: Final = 0.2
@@ -60,7 +60,8 @@ def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None]) -> No
         _replace(cluster, member, member_actor_name(cluster.name, member.name), seconds, tell)
     for gateway in status.gateways:
         key = gateway.name.removeprefix("gateway").removeprefix("-")
-        _replace(cluster, gateway, gateway_actor_name(cluster.name, key), seconds, tell)
+        if _is_listed(cluster.status(), gateway):
+            _replace(cluster, gateway, gateway_actor_name(cluster.name, key), seconds, tell)
     if status.history is not None:
         _replace(cluster, status.history, history_actor_name(cluster.name), seconds, tell)
 
@@ -82,11 +83,16 @@ def _replace(
     _end(cluster, old.name, actor, tell)
 
     def is_back(status: ClusterStatus) -> bool:
-        return any(
+        return not _is_listed(status, old) or any(
             now.name == old.name and now.process_id not in earlier and _is_there(now) for now in status.actors
         )
 
     _wait(cluster, old.name, seconds, is_back)
+
+
+def _is_listed(status: ClusterStatus, actor: ActorReport) -> bool:
+    """A gateway may be stopped during the restart, because its machine is idle or gone."""
+    return not isinstance(actor, GatewayReport) or any(now.name == actor.name for now in status.gateways)
 
 
 def _is_there(actor: ActorReport) -> bool:

@@ -1,4 +1,4 @@
-"""What a gateway says of itself."""
+"""The status that a gateway reports."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class GatewayCounters(msgspec.Struct, frozen=True, kw_only=True):
-    """What a gateway did since it started, and what it has to do now."""
+    """Totals since the gateway started, and its current load."""
 
     connections: int = 0
     calls: int = 0
@@ -18,10 +18,14 @@ class GatewayCounters(msgspec.Struct, frozen=True, kw_only=True):
     pending: int = 0
     watchers: int = 0
     watch_streams: int = 0
+    requests: int = 0
+    """Calls and plain HTTP requests, without scrapes and health checks."""
+    has_clients: bool = True
+    """A connection is open that serves more than scrapes and health checks. Older gateways do not say."""
 
 
 class GatewayStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """What the gateway says of itself, as msgpack."""
+    """Encoded as msgpack."""
 
     index: int
     endpoint: str

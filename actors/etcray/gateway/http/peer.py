@@ -10,7 +10,7 @@ from typing import final
 class Peer:
     """As far as the connection itself tells."""
 
-    __slots__ = ("address", "common_name", "is_known")
+    __slots__ = ("address", "common_name", "is_known", "is_monitor")
 
     def __init__(self, address: str = "", common_name: str = "") -> None:
         self.address = address
@@ -18,4 +18,6 @@ class Peer:
         self.common_name = common_name
         """Of the certificate that was shown. Empty: there was none, or it has no such name."""
         self.is_known = bool(common_name)
-        """Somebody said who he is, and it was true."""
+        """The client has authenticated."""
+        self.is_monitor = False
+        """Its last plain request was a scrape or a health check."""

@@ -1,0 +1,75 @@
+"""Waits for Ray nodes before a launch, and requests them if there is an autoscaler.
+
+A launch finds a stored cluster on the nodes that are there. With a majority of the members' nodes it cannot
+miss one, even if the launching machine has no data and one disk was replaced.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from math import inf
+from typing import Final
+
+from etcray.errors import NotReadyError
+from etcray.runtime import autoscaler, ray_runtime
+from etcray.supervisor.placement import suited
+
+WAIT_SECONDS: Final = 600.0
+OTHER_NODES_SECONDS: Final = 10.0
+"""Once enough nodes are there, those for the other members are awaited this long: moving a member later costs
+more."""
+POLL_SECONDS: Final = 0.5
+TELL_SECONDS: Final = 5.0
+"""Between progress lines, which are also when `etcray up` reacts to Ctrl-C."""
+
+
+def wait_for_nodes(
+    cluster: str, least: int | None, members: int, words: Sequence[str], tell: Callable[[str], None]
+) -> None:
+    """Return when `least` nodes match the selectors of `--members-on`. Without `least`, wait only if none
+    matches and an autoscaler can start some, and then for a majority of `members`. Raises NotReadyError."""
+    nodes = ray_runtime.living_nodes()
+    present = len(suited(nodes, words))
+    if present >= (1 if least is None else max(least, members)):
+        return
+    selector = autoscaler.requestable(words, nodes)
+    with ExitStack() as undo:
+        if selector is not None and _has_autoscaler(autoscaler.head_of(nodes), tell):
+            least = least or members // 2 + 1
+            others = present - len(suited(suited(nodes, words), [selector] if selector else []))
+            count = max(least, members) - others
+            tell(f"requesting nodes for members from Ray's autoscaler: {count} {_matching(words)}".rstrip())
+            undo.callback(autoscaler.NodeRequest(cluster, count, selector).cancel)
+        if least is not None:
+            _wait(least, members, words, tell)
+
+
+def _has_autoscaler(head: str, tell: Callable[[str], None]) -> bool:
+    try:
+        return bool(head) and autoscaler.has_autoscaler(head)
+    except Exception as error:
+        tell(f"warning: cannot tell whether Ray has an autoscaler: {ray_runtime.problem_of(error)}")
+        return False
+
+
+def _wait(least: int, members: int, words: Sequence[str], tell: Callable[[str], None]) -> None:
+    began, told_at, enough_at = time.monotonic(), -inf, inf
+    while True:
+        present, now = len(suited(ray_runtime.living_nodes(), words)), time.monotonic()
+        enough_at = min(enough_at, now) if present >= least else inf
+        if present >= max(least, members) or now >= enough_at + OTHER_NODES_SECONDS:
+            return
+        if present < least:
+            state = f"{present} of {least} Ray nodes {_matching(words)}".rstrip()
+            if now >= began + WAIT_SECONDS:
+                raise NotReadyError(f"only {state} are alive after {WAIT_SECONDS:.0f} s: see `ray status`")
+            if now >= told_at + TELL_SECONDS:
+                told_at = now
+                tell(f"waiting for nodes: {state} are alive")
+        time.sleep(POLL_SECONDS)
+
+
+def _matching(words: Sequence[str]) -> str:
+    return f"that match {' or '.join(words)}" if words else ""
