@@ -44,6 +44,9 @@ class Slice:
 
 PLACES: Final = "places"
 """The name of an event whose detail says what runs on which of several nodes."""
+ELECTION: Final = "election"
+HEALED: Final = "healed"
+"""The end of a fault. Events of any other name are faults."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,7 +99,7 @@ class Point:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What a run was asked to do. Only a run of the same plan can be gone on with."""
+    """What a run was asked to do. Only a run with the same plan can be resumed."""
 
     experiment: str
     values: Mapping[str, tuple[Value, ...]]
@@ -110,6 +113,18 @@ class Plan:
     """Which etcd it is compared with, if it is."""
     given: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """By system: the endpoints of a cluster that somebody else runs."""
+    variables: tuple[str, ...] = ()
+    """Their names, in the order in which they were declared."""
+    options: Mapping[str, Variables] = field(default_factory=dict)
+    """By canonical point: the options of the cluster and the load that do not have their defaults."""
+    question: str = ""
+    """Empty for a built-in experiment."""
+    caption: str = ""
+    higher_is_better: tuple[str, ...] = ()
+    lower_is_better: tuple[str, ...] = ()
+    """Names of figures."""
+    digest: str = ""
+    """Of a user's code, so that a run is not resumed after that has changed."""
 
     def encode(self) -> str:
         return msgspec.json.encode(self, order="sorted").decode()
@@ -134,6 +149,19 @@ class Environment:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Prediction:
+    """What the model expects of one point."""
+
+    variables: Variables
+    requests_per_second: float
+    latency_ms: Mapping[str, float]
+    """By p50 and p99."""
+    bottleneck: str
+    extrapolated: str = ""
+    """What is outside of the fitted range."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Run:
     """One sweep, as it is in the file."""
 
@@ -143,6 +171,7 @@ class Run:
     started_at: datetime
     finished_at: datetime | None
     points: tuple[Point, ...] = ()
+    predictions: tuple[Prediction, ...] = ()
 
     @property
     def experiment(self) -> str:
