@@ -7,7 +7,9 @@ from dataclasses import dataclass, field, replace
 
 from etcray.protocol.goals import Goal, HandOver, Propose, StartActor, StopActor
 from etcray.protocol.spec import derive_member_id
-from etcray.supervisor.reconciler import Facts, Plan, Seen, plan
+from etcray.supervisor.facts import Facts, Node, Seen
+from etcray.supervisor.reconciler import Plan, plan
+from etcray.supervisor.spread import node_for
 from etcray_storage.commands import MemberAdd, MemberPromote, MemberPublish, MemberRemove, MemberUpdate
 from etcray_storage.types import NOBODY, MemberId
 
@@ -30,6 +32,7 @@ def voter(name: str) -> Seen:
         serves=True,
         applied=100,
         place=name,
+        place_name=name,
     )
 
 
@@ -44,6 +47,8 @@ class Model:
     now: float = 0.0
     replace_after: float = DEADLINE
     replicas_wanted: int = 0
+    nodes: list[Node] | None = None
+    """Those that take new members. None: there is always an empty one."""
     log: list[str] = field(default_factory=list)
 
     @classmethod
@@ -89,6 +94,10 @@ class Model:
             now=self.now,
             replace_after=self.replace_after,
             replicas_wanted=self.replicas_wanted,
+            nodes=tuple(self.nodes) if self.nodes is not None else (Node(f"spare{len(self.log)}"),),
+            node_count=len(
+                {one.place for one in self.members.values()} | {one.id for one in self.nodes or ()}
+            ),
         )
 
     def step(self, goal: Goal | None = None) -> Plan:
@@ -97,8 +106,10 @@ class Model:
         for step in decided.actors:
             if isinstance(step, StartActor):
                 assert step.name not in self.actors, f"{step.name} has an actor already"
-                self.actors[step.name] = step.member
-                self.change(self.members[step.member], actor=step.name)
+                new = self.members[step.member]
+                if (node := node_for(self.facts(), new)) is not None:
+                    self.actors[step.name] = step.member
+                    self.change(new, actor=step.name, place=node.id, place_name=node.id, zone=node.zone)
             else:
                 assert isinstance(step, StopActor)
                 del self.actors[step.name]
@@ -128,7 +139,6 @@ class Model:
                     is_replica=is_replica,
                     peer_urls=urls,
                     client_urls=(),
-                    place=name,
                 )
                 self.members[member_id] = added
             case MemberRemove(id=member_id):

@@ -20,7 +20,8 @@ from etcray.protocol.goals import (
     StopActor,
     Update,
 )
-from etcray.supervisor.reconciler import Plan, Seen, plan
+from etcray.supervisor.facts import Seen
+from etcray.supervisor.reconciler import Plan, plan
 from etcray_storage.commands import CommandKind, MemberPublish
 from etcray_storage.types import NOBODY, MemberId
 from tests.supervisor.model import DEADLINE, URLS, Model, id_of
@@ -380,7 +381,10 @@ def test_where_lost_members_stay_those_of_a_node_that_ends_stay_too() -> None:
     model = Model.of(3)
     model.replace_after = 0
     model.change(model.named("member1"), is_leaving=True)
-    assert plan(model.facts(), None) == Plan()
+    assert model.settle() == Plan()
+    (only,) = model.log
+    assert only.startswith("transferring leadership")
+    assert model.leader != id_of("member1")
 
 
 def test_the_leader_lives_where_it_is_wanted_while_a_voter_there_serves() -> None:

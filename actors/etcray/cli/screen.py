@@ -149,6 +149,8 @@ class LiveScreen:
 
         parts: list[RenderableType] = [Text(headline(status), style="bold"), cluster_table(status)]
         parts += [Text(alarm_line(alarm), style="bold red") for alarm in status.alarms]
+        if status.serving and status.quorum_warning:
+            parts.append(Text(f"warning: {status.quorum_warning}", style="yellow"))
         parts += [Text(line, style="bold red") for line in deviations(status.tuning)]
         if status.serving:
             parts += [Text(line) for line in how_to_connect(status)]
@@ -313,7 +315,7 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
             row.insert(-1, node)
     lines = [headline(status) + (f"; data in {data_directory}" if data_directory else "")]
     lines += map(alarm_line, status.alarms)
-    lines += [f"warning: {status.warning}"] if status.warning else []
+    lines += [f"warning: {warning}" for warning in (status.quorum_warning, status.warning) if warning]
     lines += columns(rows)
     lines += [
         f"{gateway.name} on {gateway.endpoint}, {process_of(status, gateway)}, {state_of(gateway)}"

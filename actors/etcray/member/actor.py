@@ -56,6 +56,12 @@ class MemberActor:
         cluster = msgspec.msgpack.decode(spec, type=ClusterSpec)
         gc.freeze()
         self._member: Member = Member(cluster, member_name, ray_node=ray.get_runtime_context().get_node_id())
+        kind = "read replica" if self._member.spec.is_replica else "member"
+        self._description = f"etcray {cluster.name}: {kind} {member_name}"
+
+    def __repr__(self) -> str:
+        """Shown in Ray's dashboard."""
+        return self._description
 
     def open(self) -> bytes:
         """Recover from disk. Raises OperatingError if the directory cannot be used."""
@@ -67,6 +73,10 @@ class MemberActor:
         """Where all members are; called again whenever one of them was created, or created anew. Members
         that are not known yet, and ones that were removed, may be among them."""
         self._member.connect(addresses)
+
+    def fence(self, incarnations: dict[int, int]) -> None:
+        """Ignore messages from earlier incarnations of these members."""
+        self._member.fence(incarnations)
 
     # Each of these three has threads of its own: requests that wait for consensus never keep it from running,
     # nor a gateway from finding the leader.

@@ -62,6 +62,12 @@ class Fence:
         self._heard[letter.sender] = letter.sender_incarnation
         return True
 
+    def expect(self, member: MemberId, incarnation: Incarnation) -> None:
+        """Ignore that member's earlier incarnations, even before this one has sent anything. They may be
+        running on another copy of its disk."""
+        if incarnation > self._heard.get(member, Incarnation(0)):
+            self._heard[member] = incarnation
+
     def envelope(self, recipient: MemberId, messages: list[Message], *, removed: bool = False) -> bytes:
         """An encoded envelope of this member."""
         return encode(

@@ -46,7 +46,7 @@ from etcray.transport.link import Address, Listener, MemberUnreachableError
 from etcray_storage.disk_space import free_bytes
 from etcray_storage.errors import EtcdError, OperatingError, StorageFullError
 from etcray_storage.progress import Job
-from etcray_storage.types import NOBODY, Index, MemberId, Membership, Term
+from etcray_storage.types import NOBODY, Incarnation, Index, MemberId, Membership, Term
 
 SWITCH_INTERVAL_SECONDS: Final = 0.0005
 """How long a thread may keep the interpreter while another waits for it. Python's default of 5 ms is
@@ -111,6 +111,11 @@ class Member:
         for member in addresses:
             opened.replica.peers.connect(MemberId(member))
         opened.driver.peers_found()
+
+    def fence(self, incarnations: Mapping[int, int]) -> None:
+        """Ignore messages from earlier incarnations of these members."""
+        for member, incarnation in incarnations.items():
+            self._require_open().replica.fence.expect(MemberId(member), Incarnation(incarnation))
 
     def member_died(self, member: MemberId) -> None:
         """Its process is gone, by whoever watches it: if it led, there is no point in waiting for

@@ -21,7 +21,7 @@ from etcray.member.event_notes import EventNotes
 from etcray.member.flusher import Flusher, Maintainer
 from etcray.member.leader_log import LeaderLog
 from etcray.member.peer_links import PeerLinks
-from etcray.member.recovery import RecoveredMember, founders_of, recover
+from etcray.member.recovery import RecoveredMember, check_incarnation, founders_of, hold_to_minimum, recover
 from etcray.member.replica import Replica, Surroundings
 from etcray.member.row_feed import RowFeed
 from etcray.member.snapshots import SnapshotInstaller, SnapshotSender
@@ -103,6 +103,7 @@ class OpenMember:
         self._spec = spec
         self._ray_node = ray_node
         self._measure_free = measure_free
+        check_incarnation(spec)
         self.directory = DataDirectory.open(
             Path(spec.data_directory),
             cluster.cluster_id,
@@ -114,6 +115,7 @@ class OpenMember:
         self._opening = opening
         try:
             recovered = recover(self.directory, cluster, opening)
+            hold_to_minimum(recovered, spec)
         except BaseException:
             self.directory.close()
             raise

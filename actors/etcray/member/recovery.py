@@ -16,24 +16,29 @@ What cannot be made whole is put into quarantine, durably: nobody votes from thi
 if somebody puts the lost files back. Files that were copied back may be older than what the member last
 promised, and nothing in them would say so. But a file that merely does not open has lost nothing: somebody
 reads it, or a newer DuckDB wrote it (`file_errors`). The member is refused then, and tried again.
+
+A whole directory may be an outdated copy: a clone, or a restored disk image. It is compared with the minimum
+state in the member's spec, and refused without a quarantine, so that `etcray recover` can still use it.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
-from etcray.protocol.spec import ClusterSpec, peer_url
+from etcray.protocol.spec import ClusterSpec, MemberSpec, peer_url
 from etcray.protocol.tuning import Durability
-from etcray_storage.data_directory import DataDirectory
-from etcray_storage.errors import StorageCorruptError
+from etcray_storage.data_directory import DataDirectory, read_identity
+from etcray_storage.errors import QuarantinedError, StorageCorruptError
 from etcray_storage.file_errors import refusal
 from etcray_storage.loading import load_machine
-from etcray_storage.log import SEGMENT_FORMAT_BLOB, Log
+from etcray_storage.log import SEGMENT_FORMAT_BLOB, Log, Record
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.tables import Tables
 from etcray_storage.progress import Job
-from etcray_storage.types import NOBODY, HardState, Index, Membership
+from etcray_storage.types import NOBODY, HardState, Index, Membership, Term
 
 
 class RecoveredMember(NamedTuple):
@@ -101,6 +106,39 @@ def _align(log: Log, tables: Tables, directory: DataDirectory) -> None:
         # promised in it has not left this member.
         hard_state = known if known.term >= term else HardState(term, NOBODY, known.commit)
         log.reset(applied, term, hard_state)
+
+
+def check_incarnation(spec: MemberSpec) -> None:
+    """Before the directory is opened, which would count as another incarnation. Raises OperatingError."""
+    if not spec.minimum.incarnation:
+        return
+    with suppress(OSError):  # opening it says what is wrong
+        found = read_identity(Path(spec.data_directory))
+        if found and found.member_id == f"{spec.id:x}" and found.incarnation < spec.minimum.incarnation:
+            raise _outdated(spec, f"it is from start {found.incarnation} of {spec.minimum.incarnation}")
+
+
+def hold_to_minimum(recovered: RecoveredMember, spec: MemberSpec) -> None:
+    """Refuse a log that lacks acknowledged entries, and give up the vote in every term in which another copy
+    may have cast it. Raises OperatingError; nothing stays open then."""
+    log, minimum = recovered.log, spec.minimum
+    try:
+        if log.last_index < minimum.index:
+            raise _outdated(spec, f"its log ends at entry {log.last_index}, before entry {minimum.index}")
+        known = log.hard_state
+        if known.term < minimum.term or (0 < known.term == minimum.term and known.vote == NOBODY):
+            log.append(Record(HardState(Term(minimum.term), spec.id, known.commit), ()))
+    except BaseException:
+        log.close()
+        recovered.tables.close()
+        raise
+
+
+def _outdated(spec: MemberSpec, why: str) -> QuarantinedError:
+    return QuarantinedError(
+        f"{spec.data_directory} is an outdated copy of the data of {spec.name} ({why}), and must not vote: "
+        "bring back the original disk, or replace the member"
+    )
 
 
 def founders_of(cluster: ClusterSpec) -> list[ListedMember]:

@@ -30,9 +30,10 @@ NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
 class NodePin(msgspec.Struct, frozen=True, kw_only=True):
-    """Where an actor has to live, because its directory or its port is there.
+    """A machine. For a gateway: where its port is. For a member or the history: where its directory was last
+    opened, which is only a hint, since the directory is looked for on every node.
 
-    Not Ray's node id: that one is new whenever the node's Ray is restarted, and the disk is not.
+    Not Ray's node id: that one is new whenever the node's Ray is restarted.
     """
 
     hostname: str
@@ -50,6 +51,16 @@ class NodePin(msgspec.Struct, frozen=True, kw_only=True):
         return self.node_name or self.address
 
 
+class MinimumState(msgspec.Struct, frozen=True, kw_only=True):
+    """What a member is known to have reached. A directory with less is an outdated copy."""
+
+    incarnation: int = 0
+    term: int = 0
+    """The member may have voted in any term up to this one."""
+    index: int = 0
+    """It has acknowledged the committed entries up to this one."""
+
+
 class MemberSpec(msgspec.Struct, frozen=True, kw_only=True):
     """One Raft member."""
 
@@ -64,6 +75,8 @@ class MemberSpec(msgspec.Struct, frozen=True, kw_only=True):
     empty one. Every other member of a formed cluster whose directory is empty has lost its promises."""
     is_replica: bool = False
     """For reads only; it never votes."""
+    minimum: MinimumState = MinimumState()
+    """Kept only for members with a pin."""
 
 
 class Founder(msgspec.Struct, frozen=True, kw_only=True):
@@ -287,6 +300,9 @@ class ClientApi(msgspec.Struct, frozen=True, kw_only=True):
     max_txn_ops: int = TXN_OPS_MAX
     max_request_bytes: int = REQUEST_BYTES_MAX
     watch_progress_seconds: float = 600.0
+    gateway_idle_seconds: float | None = None
+    """The gateway of an unused machine is stopped after this long. 0: never. None: only with an
+    autoscaler."""
 
 
 class ListenAddress(msgspec.Struct, frozen=True, kw_only=True):

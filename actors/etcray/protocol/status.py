@@ -173,6 +173,8 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     alarms: tuple[AlarmReport, ...] = ()
     warning: str = ""
     """What will need somebody soon, in one line; empty if nothing will."""
+    quorum_warning: str = ""
+    """Which single failure of a member, node or zone would cost the quorum; empty if none would."""
     membership: str = ""
     """What is being done about the membership, in words; empty when nothing is."""
     next_name: str = ""

@@ -2,13 +2,16 @@
 
 Guarantees
 ----------
-- An actor that exits is restarted at once, on the node with its data; after repeated failures, with backoff.
+- An actor that exits is restarted at once; after repeated failures, with backoff.
+- A member is its data directory: it runs on whichever node has that, whatever its address and hostname. An
+  outdated copy of the directory never votes.
 - The actors follow the *replicated* member list: an added member gets an actor, also after a plain `etcdctl
   member add`. A removed member's actor is stopped, and its directory is set aside.
-- A voter whose disk is damaged or lost, or whose Ray node is gone for longer than a timeout, is replaced by a
+- A voter whose disk is damaged, or whose directory is missing for longer than a timeout, is replaced by a
   member with a new id and directory, on the node with the fewest members. Replacements go through the log one
   at a time, and never make a quorum harder to reach.
-- A Ray node that is drained or preempted hands its leadership and its members to other nodes first.
+- A drained node's leader hands over at once. Its member is replaced only if that keeps the spread.
+- Members are spread again when nodes join or return.
 - The requested number of read replicas is kept, on the nodes with the fewest members.
 - The supervisor's own crash loses nothing. It is detached, Ray restarts it with its original arguments, and
   it rediscovers the actors, the membership and the progress of any replacement.
@@ -19,10 +22,13 @@ Modules
     supervision pure: the life-cycle state machine of an actor
     keeper      runs that life cycle: create, open, connect, poll, clean up
     watched     the kinds of actors, and how each is handled
+    locating    on which node an actor is created; `disks` searches the nodes for a directory
+    minimum_state  pure: what a member's directory must hold, so that a clone cannot vote twice
     machines    Ray's nodes: which are alive, and which are draining
     gateways    one on each machine of a joined Ray cluster, including new machines
-    placement   chooses nodes for members; `gateway_plan` hosts and ports for gateways
-    reconciler  pure: from the observed state to the next step
+    placement   matches nodes against pins and options; `gateway_plan` hosts and ports for gateways
+    reconciler  pure: from the observed state (`facts`) to the next step
+    spread      pure: where a new member goes, which one moves, which failure would cost the quorum
     forecast    pure: all steps to a goal, for dry runs
     membership  builds the observed state, and carries out the steps
     settings    changes of quotas, compaction, retention and backups at run time
@@ -38,7 +44,6 @@ repeated change is rejected.
 
 Out of scope
 ------------
-Rebalancing: members do not move when a node returns; only new ones are placed. A member named by a CORRUPT
-alarm runs until an operator removes it, so that the divergence can be examined. For the loss of a quorum,
-see `etcray recover`.
+A member named by a CORRUPT alarm runs until an operator removes it, so that the divergence can be examined.
+For the loss of a quorum, see `etcray recover`.
 """

@@ -7,6 +7,8 @@ import threading
 import traceback
 from typing import Final
 
+import msgspec
+
 from etcray.protocol.goals import Forecast, decode_goal, encode_forecast
 from etcray.protocol.spec import cluster_directory, decode_spec, encode_spec
 from etcray.protocol.status import ClusterStatus, encode_status
@@ -68,8 +70,9 @@ class Supervisor:
         self._report = self._make_report()
         self._log.note("opened", process=os.getpid())
         self._log.start(self._look)
-        if self._spec_store.spec.gateway_plan is not None:  # in a Ray of its own there is this machine only
-            machines.start()
+        first = self._spec_store.spec
+        if first.gateway_plan is not None or any(member.pin for member in first.members):
+            machines.start()  # otherwise there is this machine only
         self._thread = threading.Thread(target=self._run, name="supervision", daemon=True)
         self._thread.start()
 
@@ -156,7 +159,8 @@ class Supervisor:
 
     def _make_report(self) -> ClusterStatus:
         membership = self._membership
-        return make_report(self._keeper, self._spec_store.spec, membership.described, membership.next_name)
+        report = make_report(self._keeper, self._spec_store.spec, membership.described, membership.next_name)
+        return msgspec.structs.replace(report, quorum_warning=membership.quorum_warning)
 
     def _look(self) -> None:
         """For the log, on its thread."""

@@ -11,7 +11,9 @@ from dataclasses import replace
 from typing import Any, Final
 
 from etcray.protocol.goals import Change, Forecast, Goal, HandOver, StartActor
-from etcray.supervisor.reconciler import Facts, Seen, plan
+from etcray.supervisor.facts import Facts, Seen
+from etcray.supervisor.reconciler import plan
+from etcray.supervisor.spread import node_for
 from etcray_storage.commands import MemberAdd, MemberPromote, MemberPublish, MemberRemove, MemberUpdate
 
 PLANS_MAX: Final = 100
@@ -73,6 +75,9 @@ def _has_intent(facts: Facts, member_id: Any) -> bool:
 
 def _started(facts: Facts, start: Any) -> Facts:
     facts = replace(facts, actors=(*facts.actors, (start.name, start.member)))
+    member = facts.member(start.member)
+    if member is not None and (node := node_for(facts, member)) is not None:
+        facts = _with(facts, start.member, place=node.id, zone=node.zone)
     return _with(facts, start.member, actor=start.name, serves=True, applied=facts.commit)
 
 

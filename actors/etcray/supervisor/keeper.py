@@ -1,15 +1,14 @@
-"""Keeps actors alive: creates them, has them open, introduces them to each other, asks how they are, and
-buries them. `supervision` decides; this looks and acts.
+"""Keeps actors alive: creates, opens, connects and polls them, and cleans up after them. `supervision`
+decides when, and `locating` where.
 
-One thread does all of it; calls to actors are never waited for, their ends come back as news through a
-queue. What is heard of an actor that was replaced since is dropped by its generation.
+One thread does all of it. It never waits for a call: results come back as `News` through a queue. Results
+from an actor that has been replaced since are dropped by their generation.
 
-A death, as it goes:
-1. A member's process ends. Its pidfd becomes readable and wakes the loop, microseconds later. (On
-   another node Ray's error from a status call tells it.) The other members
-   and the gateways are told: if it led, they need not wait for time-outs.
-2. The actor is killed in Ray's books too, which frees its name and makes calls to it fail at once.
-3. A new actor of that name is created, on the node where the directory is, and told to open.
+When a member dies:
+1. Its pidfd becomes readable and wakes the loop. (On another node, a status call fails.) The other members
+   and the gateways are told, so that they need not wait for a timeout if it was the leader.
+2. The actor is killed in Ray too, which frees its name and makes calls to it fail at once.
+3. A new actor of that name is created on the node that has the directory, and told to open.
 4. When it has opened, it is told where all members are, and all others where it is.
 If the old process is not quite gone, the directory's lock refuses the new one, which is then tried again.
 """
@@ -25,10 +24,13 @@ from math import inf
 from typing import Any, Final
 
 from etcray.protocol.spec import ClusterSpec, GatewaySpec, Transport, client_urls
+from etcray.protocol.tuning import Durability
 from etcray.runtime import ray_runtime
 from etcray.runtime.ray_runtime import Failure, failure_of, problem_of
-from etcray.supervisor.placement import choose_node, pin_of
-from etcray.supervisor.supervision import Charge, Phase, Supervision
+from etcray.supervisor.locating import SearchingError, locate
+from etcray.supervisor.minimum_state import raised
+from etcray.supervisor.placement import pin_of
+from etcray.supervisor.supervision import REFUSED_PAUSE_SECONDS, Charge, Phase, Supervision
 from etcray.supervisor.watched import (
     ActorFactory,
     Known,
@@ -57,8 +59,10 @@ LOOP_INTERVAL_SECONDS: Final = 0.25
 """The loop comes round this often, even if nothing wakes it."""
 
 NAME_PAUSE_SECONDS: Final = 0.05
+SEARCH_PAUSE_SECONDS: Final = 0.1
 NODE_PAUSE_SECONDS: Final = 1.0
-"""Before trying again to create an actor whose name is not free yet, or whose node is away."""
+"""Before trying again to create an actor whose name is not free yet, whose directory is being looked for, or
+whose node is away."""
 
 HISTORY_PATIENCE_SECONDS: Final = 20.0
 """For so long after its own start the supervisor lets members and gateways come up before the history, whose
@@ -219,6 +223,9 @@ class Keeper:
             # when Ray's control service has dealt with that, which may be a moment later.
             self.supervision.postponed(charge.name, str(error), now + NAME_PAUSE_SECONDS)
             return
+        except SearchingError:
+            self.supervision.postponed(charge.name, charge.problem, now + SEARCH_PAUSE_SECONDS)
+            return
         except LookupError as error:
             self.supervision.postponed(charge.name, str(error), now + NODE_PAUSE_SECONDS)
             return
@@ -250,15 +257,8 @@ class Keeper:
         """The id of the Ray node where the actor has to live. Raises LookupError."""
         if watched.pin is None:
             return self.node
-        try:
-            node = choose_node(watched.pin, ray_runtime.living_nodes(), place=watched.place)
-        except LookupError:
-            if isinstance(watched, WatchedMember) and watched.gone_since is None:
-                watched.gone_since = self.clock()
-            raise
-        if isinstance(watched, WatchedMember):
-            watched.gone_since = None
-        return node
+        nodes = ray_runtime.living_nodes()
+        return locate(watched, self.watched.values(), self._cluster(), nodes, self.node, self.clock())
 
     def _begin(self, watched: Watched) -> None:
         """An actor exists: know it, learn where it runs, and have it open."""
@@ -296,7 +296,9 @@ class Keeper:
         addresses = {int(m.spec.id): m.address(self._cluster().transport) for m in members_of(self.watched)}
         members = {member: address for member, address in addresses.items() if address is not None}
         history = next((w.handle for w in serving if isinstance(w, WatchedHistory)), None)
-        known = Known(members, history, client_urls(self.gateways()))
+        pinned = [member for member in members_of(self.watched) if member.pin is not None]
+        incarnations = {int(member.spec.id): member.minimum.incarnation for member in pinned}
+        known = Known(members, history, client_urls(self.gateways()), incarnations)
         for watched in untold:
             watched.introduced = self._introduction
             introductions = watched.introductions(known)
@@ -345,12 +347,13 @@ class Keeper:
             self._on_error(news, watched, news.error)
         elif news.call == "locate":
             watched.process_id, watched.ray_node = news.answer
+            watched.placed_on = watched.ray_node
             is_here = watched.is_placed_on(self.node)
             if is_here and not self._processes.watch(news.name, watched.process_id):
                 self._on_death(watched, f"process {watched.process_id} ended")
         elif news.call == "open":
             watched.opened(news.answer)
-            watched.has_opened = True
+            self._settle(watched)
             self.supervision.opened(news.name, self.clock())
             self.introduce_soon()
         else:
@@ -359,9 +362,24 @@ class Keeper:
             self.supervision.answered(news.name, self.clock())
         self._on_news(news)
 
+    def _settle(self, watched: Watched) -> None:
+        """It has opened, perhaps on another machine than before."""
+        if watched.home is not None and watched.pin is not None and watched.pin != watched.home:
+            self._note("found", who=watched.name, node=watched.pin.name, before=watched.home.name)
+        watched.has_opened = watched.is_at_home = True
+        watched.home, watched.search = watched.pin, None
+        self._raise_minimums(watched)
+
+    def _raise_minimums(self, source: Watched) -> None:
+        if isinstance(source, WatchedMember) and source.status is not None and source.pin is not None:
+            is_synced = self._cluster().tuning.durability is Durability.SYNCED
+            for member in members_of(self.watched):
+                member.minimum = raised(member.minimum, member.spec.id, source.status, is_synced=is_synced)
+
     def _answered(self, watched: Watched, status: Any) -> None:
         before = _sockets_of(watched)
         watched.answered(status)
+        self._raise_minimums(watched)
         if _sockets_of(watched) != before:
             self.introduce_soon()  # it listens for other hosts now, too
 
@@ -392,15 +410,23 @@ class Keeper:
                 watched.introduce_after = self.clock() + LOOP_INTERVAL_SECONDS
 
     def _refused(self, watched: Watched, error: BaseException) -> None:
-        """It cannot open. A damaged or lost disk is for the membership to deal with."""
-        if isinstance(watched, WatchedMember) and isinstance(error, StorageCorruptError):
+        """It cannot open. A damaged or lost disk is for the membership to deal with; a bad copy on another
+        machine says nothing about the original, which is looked for further."""
+        problem, now = f"{type(error).__name__}: {error}", self.clock()
+        is_copy = not watched.is_at_home
+        if isinstance(watched, WatchedMember) and isinstance(error, StorageCorruptError) and not is_copy:
             watched.is_quarantined = True
         if isinstance(watched, WatchedGateway):
             self.introduce_soon()  # the others do not tell clients of it any more
-        problem = f"{type(error).__name__}: {error}"
         if problem != self.supervision.charges[watched.name].problem:  # it is tried again and again
             self._note("cannot_open", who=watched.name, reason=problem)
-        self.supervision.refused(watched.name, problem, self.clock())
+        self.supervision.refused(watched.name, problem, now)
+        if watched.search is not None:
+            watched.search.refuse(watched.placed_on, str(error), now + REFUSED_PAUSE_SECONDS)
+        watched.ray_node = watched.placed_on
+        watched.placed_on, watched.pin, watched.is_at_home = "", watched.home, True
+        if is_copy:
+            self.supervision.postponed(watched.name, problem, now)
 
     def _on_death(self, watched: Watched, problem: str) -> None:
         self.supervision.died(watched.name, problem, self.clock())

@@ -35,8 +35,10 @@ class Machines:
         told = ""
         while True:
             try:
-                self.living = tuple(ray_runtime.living_nodes()) or self.living
-                self.ending = ray_runtime.ending_nodes()
+                ending, living = ray_runtime.ending_nodes(), tuple(ray_runtime.living_nodes())
+                # Ray forgets a drain when the node ends: until `living` drops the node, it stays in `ending`.
+                self.ending = ending | (self.ending & {node["NodeID"] for node in self.living})
+                self.living = living or self.living
             except Exception as error:
                 if told != (told := str(error)):
                     sys.stderr.write(f"cannot list Ray's nodes: {told}\n")

@@ -1,4 +1,4 @@
-"""Brings the replicated member list, the actors and what people want together: the reconciler's hands.
+"""Builds the facts for the reconciler, and carries out its steps.
 
 Facts come from the members' last answers; the list is believed as the member tells it that has applied
 most. One change of the membership is under way at a time, and its effect has to be seen in the list before
@@ -23,14 +23,18 @@ from etcray.protocol.member import (
     decode_transfer_reply,
     encode,
 )
-from etcray.protocol.spec import MemberSpec, NodePin, client_urls, cluster_directory
+from etcray.protocol.spec import MemberSpec, client_urls, cluster_directory
 from etcray.runtime import ray_runtime, state_file
+from etcray.supervisor import spread
+from etcray.supervisor.facts import Facts, Node, Seen
 from etcray.supervisor.keeper import Keeper, News
 from etcray.supervisor.machines import Machines
-from etcray.supervisor.placement import choose_homes, choose_node, suited
-from etcray.supervisor.reconciler import Facts, Plan, Seen, next_name, plan
+from etcray.supervisor.minimum_state import STORE_SECONDS
+from etcray.supervisor.placement import pin_of, suited
+from etcray.supervisor.reconciler import Plan, next_name, plan
 from etcray.supervisor.report import find_leader, newest_status
 from etcray.supervisor.spec_store import SpecStore
+from etcray.supervisor.supervision import Phase
 from etcray.supervisor.watched import WatchedMember, members_of
 from etcray_storage import errors
 from etcray_storage.commands import INTERNAL_SESSION, Batch, encode_batch, encode_member_command
@@ -45,6 +49,10 @@ SILENT_SECONDS: Final = 10.0
 
 RETRY_SECONDS: Final = 0.5
 """Before the next attempt, when the leader refused a change for a reason that passes."""
+
+UNFIT_DEATHS: Final = 3
+UNFIT_SECONDS: Final = 600.0
+"""A node on which a new member was refused, or died so often before it opened, is avoided for this long."""
 
 _PASSING: Final = frozenset(
     {
@@ -90,6 +98,12 @@ class MembershipKeeper:
         self._keeper = keeper
         self._spec_store = spec_store
         self._machines = machines
+        self._zones: dict[str, str] = {}
+        """By member name; kept while its node is away."""
+        self._unfit_until: dict[str, float] = {}
+        """By Ray node."""
+        self._missing: frozenset[str] = frozenset()
+        self._store_at = 0.0
         self._random = random.Random()
         self._under_way: _UnderWay | None = None
         self._refused: Change | None = None
@@ -111,6 +125,10 @@ class MembershipKeeper:
     def described(self) -> str:
         """What is being done, and what is in the way."""
         return "; ".join(text for text in (self.doing, self.problem) if text)
+
+    @property
+    def quorum_warning(self) -> str:
+        return spread.quorum_warning(self.facts) if self.facts is not None else ""
 
     # --- wishes -------------------------------------------------------------------------------
 
@@ -145,6 +163,8 @@ class MembershipKeeper:
 
     def turn(self) -> None:
         """Look, decide, act."""
+        self._note_nodes()
+        self._store_minimums()
         self.facts = facts = self._facts()
         if facts is None:
             return
@@ -176,6 +196,45 @@ class MembershipKeeper:
 
     # --- facts --------------------------------------------------------------------------------
 
+    def _note_nodes(self) -> None:
+        """What has to be remembered of a node after it is gone, or after a member has failed on it."""
+        now, label = self._keeper.clock(), self._spec_store.spec.placement.zone_label
+        zones = {node["NodeID"]: str(node.get("Labels", {}).get(label, "")) for node in self._machines.living}
+        members = members_of(self._keeper.watched)
+        self._zones = {one.name: zones.get(one.placed_on, self._zones.get(one.name, "")) for one in members}
+        self._unfit_until = {node: until for node, until in self._unfit_until.items() if until > now}
+        for member in members:
+            member.is_drained |= member.placed_on in self._machines.ending
+            charge = self._keeper.supervision.charges[member.name]
+            has_failed = charge.phase is Phase.REFUSED or charge.deaths_in_a_row >= UNFIT_DEATHS
+            if member.spec.joining and not member.has_opened and has_failed and member.ray_node:
+                self._unfit_until[member.ray_node] = now + UNFIT_SECONDS
+
+    def _store_minimums(self) -> None:
+        members, now = members_of(self._keeper.watched), self._keeper.clock()
+        missing = frozenset(member.name for member in members if member.gone_since is not None)
+        if now >= self._store_at or not missing <= self._missing:
+            self._store_at = now + STORE_SECONDS
+            self._spec_store.record(members)
+        self._missing = missing
+
+    def _nodes(self) -> tuple[Node, ...] | None:
+        """A node that has just joined may bring a missing member's disk: it counts once that is known."""
+        spec, now = self._spec_store.spec, self._keeper.clock()
+        if any(member.pin is None for member in spec.members):
+            return None
+        missing = [one for one in members_of(self._keeper.watched) if one.gone_since is not None]
+        label = spec.placement.zone_label
+        return tuple(
+            Node(
+                node["NodeID"],
+                str(node.get("Labels", {}).get(label, "")),
+                node["NodeID"] not in self._unfit_until,
+            )
+            for node in suited(self._machines.staying, spec.placement.members_on)
+            if all(one.search is None or one.search.has_covered(node["NodeID"], now) for one in missing)
+        )
+
     def _facts(self) -> Facts | None:
         """None as long as no member has told the list."""
         newest = newest_status(self._keeper)
@@ -197,6 +256,8 @@ class MembershipKeeper:
             now=self._keeper.clock(),
             replace_after=spec.replace_after_seconds,
             replicas_wanted=spec.replicas,
+            nodes=self._nodes(),
+            node_count=len(self._machines.living),
         )
 
     def _seen(self, member: Any, watched: WatchedMember | None) -> Seen:
@@ -211,16 +272,14 @@ class MembershipKeeper:
             actor=watched.name if watched is not None else "",
             serves=watched is not None and status is not None and self._answers(watched),
             applied=status.applied_index if status is not None else 0,
-            place=str(watched.pin) if watched is not None else "",
+            place=(watched.placed_on or watched.ray_node) if watched is not None else "",
+            place_name=watched.pin.name if watched is not None and watched.pin else self._keeper.node_name,
+            zone=self._zones.get(watched.name, "") if watched is not None else "",
             is_quarantined=watched is not None and watched.is_quarantined,
             gone_since=watched.gone_since if watched is not None else None,
-            is_leaving=watched is not None and self._is_leaving(watched),
+            is_leaving=watched is not None and watched.is_drained,
             may_lead=watched is None or self._may_lead(watched),
         )
-
-    def _is_leaving(self, watched: WatchedMember) -> bool:
-        able = suited(self._machines.staying, self._spec_store.spec.placement.members_on)
-        return watched.ray_node in self._machines.ending and bool(able)
 
     def _may_lead(self, watched: WatchedMember) -> bool:
         words = self._spec_store.spec.placement.leader_on
@@ -241,7 +300,7 @@ class MembershipKeeper:
             return
         has_no_place = f"cannot place {step.name}: "
         try:
-            pin = self._new_pin()
+            node = self._new_node(step.member)
         except LookupError as error:
             self.problem = f"{has_no_place}{error}"
             return
@@ -251,24 +310,29 @@ class MembershipKeeper:
             id=step.member,
             name=step.name,
             data_directory=f"{cluster_directory(self._spec_store.spec)}/{step.name}",
-            pin=pin,
+            pin=pin_of(node) if node is not None else None,
             joining=True,
             is_replica=step.is_replica,
         )
         self._spec_store.add(spec)
         place = len(self._spec_store.spec.members) - 1
-        self._keeper.adopt(WatchedMember(self._spec_store.spec.name, spec, place))
+        watched = WatchedMember(self._spec_store.spec.name, spec, place)
+        if node is not None:
+            watched.move_to(node["NodeID"], pin_of(node), (one["NodeID"] for one in self._machines.living))
+        self._keeper.adopt(watched)
+        self._note_nodes()
 
-    def _new_pin(self) -> NodePin | None:
-        """On the node with the fewest members. None in a Ray that has no other node than the supervisor's.
-        Raises LookupError if no node may have one."""
-        taken = [member.pin for member in self._spec_store.spec.members]
-        if None in taken:
+    def _new_node(self, member_id: MemberId) -> dict[str, Any] | None:
+        """None if all members run with the supervisor. Raises LookupError if no node may take one."""
+        facts = self._facts()  # with the members that were placed earlier in this turn
+        if facts is None or facts.nodes is None or (member := facts.member(member_id)) is None:
             return None
-        ending = self._machines.ending
-        nodes = [node for node in ray_runtime.living_nodes() if node["NodeID"] not in ending]
-        nodes.sort(key=lambda node: str(node["NodeID"]))
-        return choose_homes(nodes, taken, 1, self._spec_store.spec.placement)[0]
+        chosen = spread.node_for(facts, member)
+        for node in self._machines.living:
+            if chosen is not None and node["NodeID"] == chosen.id:
+                return node
+        words = " or ".join(self._spec_store.spec.placement.members_on)
+        raise LookupError(f"no live Ray node matches {words}" if words else "no Ray node is available")
 
     def _stop(self, name: str) -> None:
         watched = self._keeper.watched[name]
@@ -277,18 +341,10 @@ class MembershipKeeper:
         self._spec_store.remove(name)
         self._keeper.introduce_soon()
         directory = Path(watched.spec.data_directory)
-        try:
-            pin = watched.pin
-            node = (
-                self._keeper.node
-                if pin is None
-                else choose_node(pin, ray_runtime.living_nodes(), watched.place)
-            )
-        except LookupError:
-            return  # Its node is gone, and its disk with it.
+        node = self._keeper.node if watched.pin is None else watched.placed_on or watched.ray_node
         if node == self._keeper.node:
             state_file.set_aside(directory)
-        else:
+        elif any(one["NodeID"] == node for one in self._machines.living):
             ray_runtime.run_on(node, state_file.set_aside, directory)
 
     def _copy_book(self) -> None:
@@ -333,8 +389,8 @@ class MembershipKeeper:
 
     def _opened(self, name: str) -> None:
         self._spec_store.copy_failed(name)
-        self._spec_store.opened(name)
         members = members_of(self._keeper.watched)
+        self._spec_store.record(members)
         if all(member.has_opened for member in members):
             self._spec_store.formed()
 

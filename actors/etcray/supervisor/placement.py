@@ -1,8 +1,7 @@
-"""Where an actor has to live: on the machine that has its directory or its port; and which machine that is to
-be, for one that is new. Pure but for one look at a directory.
+"""Matches Ray nodes against pins and placement options, and spreads the members of a new cluster.
 
-A person may say which Ray nodes are to have members, and which gateways, by words: a node's name, hostname or
-address, a label as KEY=VALUE, or a resource. A node has to answer to one of them."""
+The options name nodes by words: a node's name, hostname or address, a label as KEY=VALUE, or a resource. A
+node has to match one of them."""
 
 from __future__ import annotations
 
@@ -24,18 +23,22 @@ ANY: Final = "any"
 NO_ZONES: Final[Mapping[NodePin, str]] = MappingProxyType({})
 
 
-def choose_node(pin: NodePin, nodes: Sequence[dict[str, Any]], place: int) -> str:
-    """The id of a living Ray node on the pinned machine. Several nodes may run on one machine: there
-    the actors take turns, by their place among their kind. Raises LookupError if there is none."""
+def nodes_at(pin: NodePin, nodes: Sequence[dict[str, Any]]) -> list[str]:
+    """The ids of those nodes that run on the pinned machine, in a fixed order."""
     here = [
         n for n in nodes if n["NodeManagerHostname"] == pin.hostname and pin.node_name in ("", _own_name(n))
     ]
     exact = [n for n in here if n["NodeManagerAddress"] == pin.address]
-    exact = exact or ([] if pin.is_exact else here)
-    if not exact:
+    return sorted(str(node["NodeID"]) for node in exact or ([] if pin.is_exact else here))
+
+
+def choose_node(pin: NodePin, nodes: Sequence[dict[str, Any]], place: int) -> str:
+    """The id of a live Ray node on the pinned machine. If several run there, actors take turns by their
+    `place`. Raises LookupError if there is none."""
+    ids = nodes_at(pin, nodes)
+    if not ids:
         named = f", named {pin.node_name}" if pin.node_name else ""
-        raise LookupError(f"no live Ray node on {pin.hostname} ({pin.address}{named}), where its data is")
-    ids = sorted(str(node["NodeID"]) for node in exact)
+        raise LookupError(f"no live Ray node on {pin.hostname} ({pin.address}{named})")
     return ids[place % len(ids)]
 
 

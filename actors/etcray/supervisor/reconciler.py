@@ -1,20 +1,23 @@
 # etcray: pure
-"""What to do next so that the actors, the replicated member list and what a person wants agree.
+"""Decides the next step that makes the actors, the replicated member list and the user's goal agree.
 
-Pure: facts in, the next steps out. Nothing is remembered between two calls: the replicated list says how
-far a replacement or an addition has come, so a new supervisor goes on where the last one ended.
+Facts in, the next steps out. Nothing is remembered between two calls: the replicated list says how far a
+change has come, so a new supervisor goes on where the last one ended.
 
-How a lost member is replaced:
-1. A voter is lost: its disk is damaged, or its Ray node is gone for longer than the deadline.
-2. A learner with a new id, name and directory is added. Its peer URL says for whom it comes.
-3. An actor is made for it, on the node that has the fewest members. It catches up.
+Replacing a lost member:
+1. A voter is lost: its disk is damaged, or no Ray node has had its directory for longer than the deadline.
+2. A learner with a new id, name and directory is added. Its peer URL says which voter it replaces.
+3. An actor is created for it, on the node that `spread` chooses. It catches up.
 4. The lost voter is removed, and the learner is promoted.
 Until 4 the number of voters does not change, and between the two halves of 4 the quorum shrinks with it:
 no step makes a majority harder to reach than it was. If the voter comes back before it was removed, the
-learner is given up instead.
+learner is removed instead.
 
-A voter whose Ray node is about to end is replaced in the same way while it still serves; if it leads, it
-hands its leadership over first.
+When a node is drained, its leader hands over at once. Its voter is replaced in the same way, while it still
+serves, but only if `spread` allows it; otherwise the cluster waits for the node's return.
+
+A healthy voter is moved when that improves the spread. Its successor is promoted before it is removed, so
+that the cluster tolerates as many failures throughout.
 """
 
 from __future__ import annotations
@@ -39,6 +42,8 @@ from etcray.protocol.goals import (
     Update,
 )
 from etcray.protocol.spec import derive_member_id, peer_url
+from etcray.supervisor import spread
+from etcray.supervisor.facts import Facts, Seen
 from etcray_storage.commands import (
     CommandKind,
     MemberAdd,
@@ -50,116 +55,10 @@ from etcray_storage.commands import (
 from etcray_storage.errors import BAD_LEADER_TRANSFEREE
 from etcray_storage.types import NOBODY, MemberId
 
-CAUGHT_UP_ENTRIES: Final = 1_000
-"""A learner that has all but so many of the committed entries has caught up. The leader has the last
-word when it is promoted."""
-
 _VOTER: Final = "?voter"
 _REPLACES: Final = "?replaces="
-"""What the peer URL of a learner says that is on its way to become a voter. Gone once it is one."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Seen:
-    """One member of the replicated list, with what is known of its actor."""
-
-    id: MemberId
-    name: str
-    """As replicated: empty until it was published, if it was added by its URL only."""
-    is_learner: bool
-    peer_urls: tuple[str, ...]
-    client_urls: tuple[str, ...]
-    is_replica: bool = False
-    """A learner for reads, which never votes."""
-    actor: str = ""
-    """The name of its actor; empty: it has none yet."""
-    serves: bool = False
-    """It has opened, and answered a moment ago."""
-    applied: int = 0
-    place: str = ""
-    """The machine or Ray node where it lives."""
-    is_quarantined: bool = False
-    """Its disk is damaged or was lost: it will not open again."""
-    gone_since: float | None = None
-    """No living Ray node is where its directory is."""
-    is_leaving: bool = False
-    """Its Ray node is about to end, and there are others."""
-    may_lead: bool = True
-    """It lives where the leader is wanted, or that may be anywhere."""
-
-    @property
-    def intent(self) -> str:
-        """For what a learner was added: empty for one that stays a learner."""
-        return self.peer_urls[0].partition("?")[1:][1] if self.peer_urls else ""
-
-    @property
-    def is_coming(self) -> bool:
-        """It is a learner on its way to become a voter."""
-        return self.is_learner and bool(self.intent)
-
-    @property
-    def replaces(self) -> MemberId:
-        """The voter for which it comes, or nobody."""
-        key, _, value = self.intent.partition("=")
-        return MemberId(int(value, 16)) if key == "replaces" else NOBODY
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
-    """Everything that a decision depends on."""
-
-    cluster: str
-    token: str
-    members: tuple[Seen, ...]
-    """The replicated list, as the member knows it that has applied most."""
-    removed: frozenset[MemberId]
-    """Ids that will never be members again."""
-    actors: tuple[tuple[str, MemberId], ...]
-    """Name and id of every member actor that is kept alive."""
-    leader: MemberId
-    commit: int
-    client_urls: tuple[str, ...]
-    """Where clients reach the cluster: what every member publishes."""
-    now: float
-    replace_after: float
-    """Seconds; 0: no member is ever replaced."""
-    replicas_wanted: int = 0
-
-    @property
-    def voters(self) -> list[Seen]:
-        return [member for member in self.members if not member.is_learner]
-
-    @property
-    def learners(self) -> list[Seen]:
-        """Those that may come to vote."""
-        return [member for member in self.members if member.is_learner and not member.is_replica]
-
-    @property
-    def replicas(self) -> list[Seen]:
-        return [member for member in self.members if member.is_replica]
-
-    def member(self, member_id: MemberId) -> Seen | None:
-        return next((member for member in self.members if member.id == member_id), None)
-
-    def is_lost(self, member: Seen) -> bool:
-        """It will not come back by itself, as far as anybody can tell."""
-        if self.replace_after <= 0:
-            return False
-        if member.is_quarantined:
-            return True
-        return member.gone_since is not None and self.now - member.gone_since >= self.replace_after
-
-    def has_to_go(self, member: Seen) -> bool:
-        """It is lost, or will be."""
-        return self.is_lost(member) or (member.is_leaving and self.replace_after > 0)
-
-    def is_caught_up(self, member: Seen) -> bool:
-        return member.serves and member.applied + CAUGHT_UP_ENTRIES >= self.commit
-
-    def leaves_majority(self, without: Seen) -> bool:
-        """Whether the voters that are left without that one would have a majority at work."""
-        rest = [voter for voter in self.voters if voter.id != without.id]
-        return len([voter for voter in rest if voter.serves]) * 2 > len(rest)
+_MOVES: Final = "?moves="
+"""Endings of the peer URL of a learner that is to become a voter; see `Seen.intent`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,9 +90,9 @@ def plan(facts: Facts, goal: Goal | None) -> Plan:
     actors = _actors_due(facts)
     if facts.leader == NOBODY:
         return Plan(actors, doing="waiting for a leader" if goal else "")
-    published = _publication(facts)
-    if published is not None:
-        return Plan(actors, published, published.reason)
+    urgent = _leave_drained_node(facts) or _publication(facts)
+    if urgent is not None:
+        return Plan(actors, urgent, urgent.reason)
     step = _next(facts, goal)
     if step is not None:
         return Plan(
@@ -219,7 +118,7 @@ def _next(facts: Facts, goal: Goal | None) -> _Step | None:
             )
         case Replace():
             return _exchange(facts, goal)
-    return _heal(facts) or _replicate(facts) or _seat(facts)
+    return _heal(facts) or _replicate(facts) or _seat(facts) or _respread(facts) or _await_drained(facts)
 
 
 # --- actors -----------------------------------------------------------------------------------
@@ -270,7 +169,7 @@ def _publication(facts: Facts) -> Propose | None:
             return Propose(
                 CommandKind.MEMBER_PUBLISH, content, f"publishing the client URL of {member.actor}"
             )
-        if not member.is_learner and member.intent:
+        if not member.is_learner and member.intent and facts.member(member.predecessor) is None:
             url = (peer_url(facts.cluster, member.actor),)
             content_of_url = MemberUpdate(member.id, url)
             return Propose(CommandKind.MEMBER_UPDATE, content_of_url, f"{member.name} has become a voter")
@@ -285,27 +184,71 @@ def _unsettled(facts: Facts) -> str:
 # --- replacement ------------------------------------------------------------------------------
 
 
-def _heal(facts: Facts) -> _Step | None:
-    # Lost ones first: whoever is only about to go still counts for a majority.
-    lost = sorted(filter(facts.has_to_go, facts.voters), key=lambda voter: not facts.is_lost(voter))
+def _leave_drained_node(facts: Facts) -> HandOver | None:
     leader = facts.member(facts.leader)
-    staying = [voter for voter in facts.voters if voter.serves and voter not in lost]
-    if leader is not None and leader in lost and staying:
-        successor = max(staying, key=lambda voter: (voter.applied, voter.id))
-        return _Step(
-            HandOver(
-                successor.id,
-                f"transferring leadership to {successor.name}: the node of {leader.name} is being drained",
-            )
-        )
+    staying = [voter for voter in facts.voters if voter.serves and not voter.is_leaving]
+    if leader is None or not leader.is_leaving or not staying:
+        return None
+    successor = max(staying, key=lambda one: (facts.is_caught_up(one), one.may_lead, one.applied, one.id))
+    return HandOver(
+        successor.id,
+        f"transferring leadership to {successor.name}: the node of {leader.name} is being drained",
+    )
+
+
+def _heal(facts: Facts) -> _Step | None:
+    for new in facts.voters:
+        if (old := facts.member(new.predecessor)) is not None:
+            step = _remove(facts, new if old.serves and not new.serves else old)
+            return _Step(step.change, step.refusal)
+    # Lost ones first: one that is only about to go still counts for a majority.
+    going = sorted(filter(facts.has_to_go, facts.voters), key=lambda voter: not facts.is_lost(voter))
+    lost = [voter for voter in going if spread.can_replace(facts, voter)]
     for learner in facts.learners:
-        # One that a person keeps stays in the list, unless it is in the way of a voter.
+        # One that the user added stays in the list, unless it is in the way of a voter.
         if facts.is_lost(learner) and (learner.is_coming or lost):
             return _Step(_removal(learner, f"removing {learner.name}, which was lost before it could vote"))
     for coming in facts.learners:
         if coming.is_coming:
-            return _bring_in(facts, coming)
+            return _give_up(facts, coming) or _bring_in(facts, coming)
     return _replace(facts, lost[0]) if lost else None
+
+
+def _give_up(facts: Facts, coming: Seen) -> _Step | None:
+    """Remove a learner that the supervisor added, if it is no longer of use where it is."""
+    old = facts.member(coming.predecessor)
+    if old is None:
+        return None
+    if coming.is_leaving or coming.gone_since is not None:
+        return _Step(_removal(coming, f"removing {coming.name}, whose node is drained or gone"))
+    if coming.moves and not spread.is_worth_moving(facts, old, coming):
+        return _Step(_removal(coming, f"removing {coming.name}: {old.name} is not moved after all"))
+    if coming.replaces and old.is_leaving and not spread.can_replace(facts, old, coming):
+        return _Step(_removal(coming, f"removing {coming.name}, which would not keep the spread"))
+    return None
+
+
+def _respread(facts: Facts) -> _Step | None:
+    crowded = spread.voter_to_move(facts)
+    if crowded is not None:
+        name = next_name(facts)
+        reason = f"adding {name} to spread the members: it takes over from {crowded.name}"
+        return _Step(_addition(facts, name, f"{_MOVES}{crowded.id:x}", reason))
+    replica = spread.replica_to_move(facts)
+    if replica is not None:
+        return _Step(
+            _removal(replica, f"removing the replica {replica.name}: another node has fewer members")
+        )
+    return None
+
+
+def _await_drained(facts: Facts) -> _Step | None:
+    names = ", ".join(voter.name for voter in facts.voters if voter.is_leaving and facts.replace_after > 0)
+    if not names:
+        return None
+    return _Step(
+        doing=f"waiting for the drained node of {names} to return, or for a node that keeps the spread"
+    )
 
 
 def _replace(facts: Facts, lost: Seen) -> _Step:
@@ -341,7 +284,7 @@ def _bring_in(facts: Facts, coming: Seen) -> _Step:
 def _replicate(facts: Facts) -> _Step | None:
     """As many replicas as are wanted, where they can be of use."""
     surplus = len(facts.replicas) - facts.replicas_wanted
-    gone = [replica for replica in facts.replicas if facts.has_to_go(replica)]
+    gone = [replica for replica in facts.replicas if facts.is_lost(replica)]
     if gone:
         return _Step(_removal(gone[0], f"removing {gone[0].name}, a replica whose disk or node is lost"))
     if surplus > 0:
@@ -356,7 +299,11 @@ def _replicate(facts: Facts) -> _Step | None:
 def _seat(facts: Facts) -> _Step | None:
     """The leader where it is wanted, if a voter there has all but the newest entries."""
     leader = facts.member(facts.leader)
-    able = [voter for voter in facts.voters if voter.may_lead and facts.is_caught_up(voter)]
+    able = [
+        voter
+        for voter in facts.voters
+        if voter.may_lead and facts.is_caught_up(voter) and not voter.is_leaving
+    ]
     if leader is None or leader.may_lead or not able:
         return None
     successor = max(able, key=lambda voter: (voter.applied, voter.id))
@@ -375,7 +322,7 @@ def _removal(member: Seen, reason: str) -> Propose:
     return Propose(CommandKind.MEMBER_REMOVE, MemberRemove(member.id), reason)
 
 
-# --- what a person wants ----------------------------------------------------------------------
+# --- the user's goals -------------------------------------------------------------------------
 
 
 def _toward(facts: Facts, goal: Remove | Promote | Update | Lead) -> _Step | None:
@@ -407,6 +354,8 @@ def _toward(facts: Facts, goal: Remove | Promote | Update | Lead) -> _Step | Non
             return _Step(Propose(CommandKind.MEMBER_UPDATE, content, f"updating {member.name}"))
     if member.is_learner:
         return _bad_transferee(f"{member.name} is a learner and cannot lead")
+    if member.is_leaving and facts.leader != member.id:
+        return _bad_transferee(f"the node of {member.name} is being drained")
     return (
         None
         if facts.leader == member.id
@@ -437,7 +386,7 @@ def _remove(facts: Facts, member: Seen) -> _Step:
 def _successor(facts: Facts, leaving: Seen) -> Seen:
     """Who is furthest. There is somebody: a majority is at work without the one that leaves."""
     others = [voter for voter in facts.voters if voter.id != leaving.id and voter.serves]
-    return max(others, key=lambda voter: (voter.applied, voter.id))
+    return max(others, key=lambda voter: (not voter.is_leaving, voter.applied, voter.id))
 
 
 def _add(facts: Facts, goal: Add) -> _Step | None:

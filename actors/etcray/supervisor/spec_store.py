@@ -8,7 +8,7 @@ first day, and finds the newest one the same way.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -95,14 +95,21 @@ class SpecStore:
         self._change(members=tuple(member for member in self.spec.members if member.name != name))
         self._copied.pop(name, None)
 
-    def opened(self, name: str) -> None:
-        """It has a directory now, which must never be empty again."""
+    def record(self, watched: Iterable[WatchedMember]) -> None:
+        """Store where the members last opened, and their minimum state. One that has opened has a directory,
+        which must never be empty again."""
+        known = {one.name: one for one in watched}
         members = tuple(
-            msgspec.structs.replace(member, joining=False) if member.name == name else member
+            msgspec.structs.replace(
+                member, pin=one.home, minimum=one.minimum, joining=member.joining and not one.has_opened
+            )
+            if (one := known.get(member.name)) is not None
+            else member
             for member in self.spec.members
         )
         if members != self.spec.members:
-            self._change(members=members)
+            with suppress(DataDirectoryError):  # on a full disk; the members get their copies all the same
+                self._change(members=members)
 
     def configure(self, upkeep: Upkeep, history: HistorySpec | None) -> None:
         """Raises DataDirectoryError if it cannot be stored; nothing is changed then."""

@@ -7,14 +7,14 @@ What they have in common (create, introduce, ask, bury) is the `keeper`'s. A new
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
 from math import inf
 from typing import Any, ClassVar, Final
 
 import msgspec
 
-from etcray.protocol.gateway import GatewayStatus
+from etcray.protocol.gateway import GatewayCounters, GatewayStatus
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.history import decode_status as decode_history_status
 from etcray.protocol.member import MemberStatus, decode_status
@@ -32,6 +32,8 @@ from etcray.protocol.spec import (
     member_actor_name,
 )
 from etcray.protocol.status import ActorReport, GatewayReport, HistoryReport, MemberReport
+from etcray.runtime.ray_runtime import call_if_present
+from etcray.supervisor.disks import Copy, DiskSearch
 from etcray.supervisor.placement import check_directory
 from etcray.transport.link import Address
 from etcray.transport.ray import RayAddress
@@ -64,6 +66,8 @@ class Known:
     """None while it does not serve."""
     client_urls: tuple[str, ...]
     """Where clients find the gateways."""
+    incarnations: dict[int, int] = field(default_factory=dict)
+    """By member id; earlier ones are to be ignored."""
 
 
 class Watched(ABC):
@@ -81,8 +85,24 @@ class Watched(ABC):
     def __init__(self, name: str, ray_name: str, pin: NodePin | None, place: int) -> None:
         self.name: Final = name
         self.ray_name: Final = ray_name
-        self.pin: Final = pin
-        """Where it has to live. None: with the supervisor."""
+        self.pin = pin
+        """The machine where it runs, or last ran. None: with the supervisor."""
+        self.home = pin
+        """The machine where it last opened."""
+        self.is_at_home = True
+        """False while it tries to open a directory that was found on another machine."""
+        self.directory = ""
+        """If it has one, it runs on whichever node has that."""
+        self.placed_on = ""
+        """The Ray node where it is created while that node lives. Empty: one has to be found."""
+        self.neighbours: frozenset[str] = frozenset()
+        """The nodes that were alive when it was placed."""
+        self.search: DiskSearch | None = None
+        """From the loss of its node or directory until it has opened again."""
+        self.gone_since: float | None = None
+        """Since when no live Ray node has its directory, by the supervisor's clock."""
+        self.is_drained = False
+        """The node where it runs, or last ran, was told to end."""
         self.place: Final = place
         """Its number among its kind: several actors with one pin take turns over the nodes that match it."""
         self.handle: Any = None
@@ -105,6 +125,15 @@ class Watched(ABC):
     def is_placed_on(self, node: str) -> bool:
         """Whether it runs on that Ray node."""
         return self.ray_node == node
+
+    def move_to(self, node: str, pin: NodePin, living: Iterable[str]) -> None:
+        """It is to be created on that Ray node."""
+        self.placed_on, self.pin, self.neighbours = node, pin, frozenset(living)
+        self.gone_since, self.is_drained = None, False
+
+    def accepts(self, copy: Copy, cluster: ClusterSpec) -> bool:
+        """Whether a directory that was found may be its own."""
+        return True
 
     def forget_process(self) -> None:
         """It has ended."""
@@ -154,8 +183,13 @@ class WatchedMember(Watched):
         """How far it is until then."""
         self.is_quarantined = False
         """It refused to open because its disk is damaged, or lost what it had promised."""
-        self.gone_since: float | None = None
-        """Since when no living Ray node matches its pin, by the supervisor's clock."""
+        self.directory = spec.data_directory
+        self.minimum = spec.minimum
+        """See `minimum_state`."""
+
+    def accepts(self, copy: Copy, cluster: ClusterSpec) -> bool:
+        is_own = copy.owner == (f"{cluster.cluster_id:x}", f"{self.spec.id:x}")
+        return is_own and copy.incarnation >= self.minimum.incarnation
 
     def forget_process(self) -> None:
         super().forget_process()
@@ -169,8 +203,21 @@ class WatchedMember(Watched):
         return cluster.formed or self.has_opened
 
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
-        known = msgspec.structs.replace(cluster, formed=self._is_formed(cluster))
+        members = tuple(
+            msgspec.structs.replace(one, pin=self.pin, minimum=self.minimum)
+            if one.id == self.spec.id
+            else one
+            for one in cluster.members
+        )
+        known = msgspec.structs.replace(cluster, members=members, formed=self._is_formed(cluster))
         return encode_spec(known), self.name
+
+    def introductions(self, known: Known) -> list[tuple[Any, Any]]:
+        fence, incarnations = call_if_present("fence"), known.incarnations
+        fencing = (
+            [(self.handle.__ray_call__, lambda actor: fence(actor, incarnations))] if incarnations else []
+        )
+        return [*fencing, *super().introductions(known)]
 
     def address(self, transport: Transport) -> Address | None:
         """None until it has opened."""
@@ -182,7 +229,7 @@ class WatchedMember(Watched):
 
     def opened(self, answer: Any) -> None:
         self.status = decode_status(answer)
-        self.is_quarantined, self.gone_since = False, None
+        self.is_quarantined = False
 
     def answered(self, status: bytes) -> None:
         """Answers may overtake each other: an older one does not replace a newer one, and one from before
@@ -211,6 +258,11 @@ class WatchedGateway(Watched):
         """It was there when the supervisor began, and the cluster is not ready before it has opened."""
         self._has_history = has_history
         self._unreachable: dict[int, str] = {}
+        self.counters: GatewayCounters | None = None
+
+    def forget_process(self) -> None:
+        super().forget_process()
+        self.counters = None
 
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
         return encode_spec(cluster), self.spec.index
@@ -223,7 +275,8 @@ class WatchedGateway(Watched):
         """Where it serves was known before."""
 
     def answered(self, status: bytes) -> None:
-        self._unreachable = msgspec.msgpack.decode(status, type=GatewayStatus).unreachable
+        heard = msgspec.msgpack.decode(status, type=GatewayStatus)
+        self._unreachable, self.counters = heard.unreachable, heard.counters
 
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> GatewayReport:
         unreachable = _describe_unreachable(self._unreachable, names)
@@ -239,6 +292,7 @@ class WatchedHistory(Watched):
     def __init__(self, cluster: str, spec: HistorySpec) -> None:
         super().__init__(HISTORY_NAME, history_actor_name(cluster), spec.pin, 0)
         self.spec = spec
+        self.directory = spec.directory
         self.status: HistoryStatus | None = None
 
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:

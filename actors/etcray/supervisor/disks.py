@@ -1,0 +1,174 @@
+"""Finds the Ray node that has a data directory. Addresses and hostnames change; the directory does not.
+
+A search runs one small task on each live node, and only while a directory is missing: a task keeps its node
+from being idle. Which of several copies is used is decided by `choose_copy`; whether a member may vote from
+it, by `minimum_state`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from etcray.runtime import ray_runtime
+
+ANSWER_SECONDS: Final = 20.0
+"""A search is complete without a node that takes longer. Its late answer still counts."""
+
+REPEAT_SECONDS_MIN: Final = 5.0
+REPEAT_SECONDS_MAX: Final = 300.0
+"""A node is asked again, in case a disk was attached, after as long as the search had lasted before."""
+
+TASKS_MAX: Final = 64
+"""Tasks of one search that are waited for at once."""
+
+
+class Copy(NamedTuple):
+    """A directory as one node sees it."""
+
+    inode: int
+    changed_ns: int
+    """The last write to its Raft log, or to the directory itself if it has none."""
+    owner: tuple[str, str] = ("", "")
+    """A member's cluster ID and member ID in hexadecimal; empty without a readable `identity.json`."""
+    incarnation: int = 0
+
+
+class Search(NamedTuple):
+    """What is known so far."""
+
+    copies: dict[str, Copy]
+    """By Ray node ID."""
+    is_complete: bool
+
+
+def inspector() -> Callable[[str], tuple[Any, ...] | None]:
+    """A function that gives the fields of a `Copy`, or None for a missing or empty directory. Ray sends it by
+    value, so a node needs to import nothing for it."""
+
+    def inspect(directory: str) -> tuple[Any, ...] | None:
+        import contextlib
+        import json
+        import pathlib
+
+        path = pathlib.Path(directory)
+        try:
+            if not any(path.iterdir()):
+                return None
+            own = path.stat()
+        except OSError:
+            return None
+        times = []
+        for file in path.glob("log/*"):
+            with contextlib.suppress(OSError):
+                times.append(file.stat().st_mtime_ns)
+        found = own.st_ino, max(times, default=own.st_mtime_ns)
+        try:
+            identity = json.loads((path / "identity.json").read_bytes())
+            return *found, (identity["cluster_id"], identity["member_id"]), int(identity["incarnation"])
+        except (OSError, ValueError, KeyError, TypeError):
+            return found
+
+    return inspect
+
+
+@dataclass(slots=True)
+class _Probe:
+    """One node's part in a search."""
+
+    first_asked_at: float
+    asked_at: float = -inf
+    task: Future[Any] | None = None
+    has_answered: bool = False
+    copy: Copy | None = None
+
+
+class DiskSearch:
+    """The search for one directory, from its loss until its actor has opened again. Never blocks."""
+
+    def __init__(self, directory: str, own_node: str, now: float) -> None:
+        self.since: Final = now
+        self._directory = directory
+        self._own_node = own_node
+        self._probes: dict[str, _Probe] = {}
+        self._refused: dict[str, tuple[float, str]] = {}
+        """By node: until when its copy is passed over, and why."""
+
+    def look(self, nodes: Collection[str], now: float) -> Search:
+        """Ask those of these live nodes that are due, and collect the answers."""
+        probes = self._probes = {node: probe for node, probe in self._probes.items() if node in nodes}
+        awaited = sum(self._is_awaited(probe, now) for probe in probes.values())
+        for node in nodes:
+            if awaited < TASKS_MAX and self._is_due(probes.get(node), now):
+                self._ask(node, probes.setdefault(node, _Probe(now)), now)
+                awaited += 1
+        for probe in probes.values():
+            if probe.task is not None and probe.task.done():
+                found = None if probe.task.exception() else probe.task.result()
+                probe.task, probe.has_answered, probe.copy = None, True, Copy(*found) if found else None
+        copies = {node: probe.copy for node, probe in probes.items() if probe.copy is not None}
+        return Search(copies, all(self.has_covered(node, now) for node in nodes))
+
+    def has_covered(self, node: str, now: float) -> bool:
+        """Whether that node has answered, or is no longer waited for."""
+        probe = self._probes.get(node)
+        return probe is not None and (probe.has_answered or now - probe.first_asked_at >= ANSWER_SECONDS)
+
+    def refuse(self, node: str, problem: str, until: float) -> None:
+        """The copy on that node did not open."""
+        self._refused[node] = until, problem
+
+    def refusals(self, now: float) -> dict[str, str]:
+        """Why copies are passed over, by node."""
+        self._refused = {node: refusal for node, refusal in self._refused.items() if refusal[0] > now}
+        return {node: problem for node, (_, problem) in self._refused.items()}
+
+    @staticmethod
+    def _is_awaited(probe: _Probe, now: float) -> bool:
+        return probe.task is not None and now - probe.asked_at < ANSWER_SECONDS
+
+    def _is_due(self, probe: _Probe | None, now: float) -> bool:
+        if probe is None:
+            return True
+        pause = min(max(probe.asked_at - probe.first_asked_at, REPEAT_SECONDS_MIN), REPEAT_SECONDS_MAX)
+        return probe.task is None and now >= probe.asked_at + pause
+
+    def _ask(self, node: str, probe: _Probe, now: float) -> None:
+        probe.asked_at = now
+        if node == self._own_node:
+            probe.task = Future()
+            probe.task.set_result(inspector()(self._directory))
+        else:
+            probe.task = ray_runtime.run_on(node, inspector(), self._directory).future()
+
+
+def choose_copy(
+    copies: Mapping[str, Copy],
+    *,
+    home: Collection[str],
+    neighbours: Collection[str],
+    refused: Collection[str],
+    preferred: Sequence[str],
+) -> str | None:
+    """The node whose copy is to be opened: the one that was opened most often; of those, one on the machine
+    where it last ran (`home`); of those, the one that was written last.
+
+    A directory that several nodes see alike is on a shared file system, and says nothing about where it
+    belongs. It is not taken over by `neighbours`, the nodes that ran beside its last one: that would undo the
+    spread. Among the others, the order of `preferred` decides."""
+    seen = Counter(copies.values())
+    usable = [
+        node
+        for node in preferred
+        if node in copies and node not in refused
+        if node in home or node not in neighbours or seen[copies[node]] == 1
+    ]
+    return max(
+        usable,
+        key=lambda node: (copies[node].incarnation, node in home, copies[node].changed_ns),
+        default=None,
+    )

@@ -1,0 +1,254 @@
+"""Members follow their directories. The keeper and the directories are real; Ray is played by this test."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from concurrent.futures import Future
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from etcray.member.member import Member
+from etcray.protocol.member import PeerView, encode
+from etcray.protocol.spec import HistorySpec, MinimumState, NodePin, Timing, decode_spec
+from etcray.runtime import ray_runtime, state_file
+from etcray.supervisor import disks
+from etcray.supervisor import keeper as keeping
+from etcray.supervisor.disks import DiskSearch
+from etcray.supervisor.keeper import Keeper
+from etcray.supervisor.locating import SearchingError, locate
+from etcray.supervisor.minimum_state import raised
+from etcray.supervisor.spec_store import SpecStore
+from etcray.supervisor.supervision import Phase
+from etcray.supervisor.watched import Watched, WatchedHistory, WatchedMember
+from etcray_storage.data_directory import DataDirectory
+from etcray_storage.errors import QuarantinedError
+from tests.member.local_cluster import make_spec, wait_for
+from tests.supervisor.test_keeper import SlowActor, done
+
+OLD = NodePin(hostname="old", address="10.0.0.1")
+
+
+class Ray:
+    """Nodes, each of which sees the data directory in a folder of its own."""
+
+    def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._root = root
+        spec = make_spec(root / "data", 3, Timing())
+        members = tuple(msgspec.structs.replace(member, pin=OLD) for member in spec.members)
+        self.spec = msgspec.structs.replace(spec, members=members, formed=True)
+        self.members = [WatchedMember("test", member, place) for place, member in enumerate(members)]
+        self.nodes: list[dict[str, Any]] = []
+        self.volumes: dict[str, str] = {}
+        self.silent: dict[str, Callable[[], None] | None] = {}
+        """Nodes that do not answer until the test calls this."""
+        self.asked: list[str] = []
+        monkeypatch.setattr(ray_runtime, "run_on", self._run_on)
+        monkeypatch.setattr(ray_runtime, "living_nodes", lambda: self.nodes)
+
+    def join(self, name: str, volume: str = "", hostname: str = "", address: str = "") -> None:
+        where = {"NodeManagerHostname": hostname or name, "NodeManagerAddress": address or f"{name}.ip"}
+        self.nodes.append({"NodeID": name, **where})
+        self.volumes[name] = volume or name
+
+    def leave(self, name: str) -> None:
+        self.nodes = [node for node in self.nodes if node["NodeID"] != name]
+
+    def write(self, volume: str, *, starts: int = 1, at: int = 1, number: int = 0, cluster: int = 0) -> None:
+        """A member's directory, opened so often, and last written at that time."""
+        member = self.spec.members[number]
+        path = self._root / volume / member.name
+        for _ in range(starts):
+            DataDirectory.open(path, cluster or self.spec.cluster_id, member.id, "test", member.name).close()
+        (path / "log").mkdir()
+        (path / "log" / "journal").touch()
+        os.utime(path / "log" / "journal", (at, at))
+
+    def _run_on(self, node: str, function: Callable[[str], Any], directory: str) -> Any:
+        self.asked.append(node)
+        future: Future[Any] = Future()
+
+        def answer() -> None:
+            future.set_result(function(str(self._root / self.volumes[node] / Path(directory).name)))
+
+        if node in self.silent:
+            self.silent[node] = answer
+        else:
+            answer()
+        return SimpleNamespace(future=lambda: future)
+
+    def locate(self, watched: Watched | None = None, now: float = 0.0) -> str:
+        return locate(watched or self.members[0], self.members, self.spec, self.nodes, "head", now)
+
+
+@pytest.fixture
+def ray(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ray:
+    return Ray(tmp_path, monkeypatch)
+
+
+def test_members_and_the_history_are_found_under_new_and_swapped_hostnames(ray, tmp_path):
+    ray.join("a", hostname="old", address=OLD.address)
+    for number, name in enumerate("cab"):
+        ray.write(name, number=number)
+    for name in "bc":
+        ray.join(name)
+    (tmp_path / "b" / "history" / "rows").mkdir(parents=True)
+    history = WatchedHistory("test", HistorySpec(directory=str(tmp_path / "data" / "history"), pin=OLD))
+    assert [ray.locate(one) for one in (*ray.members, history)] == ["c", "a", "b", "b"]
+    given = decode_spec(ray.members[0].arguments(ray.spec)[0])
+    assert given.members[0].pin == NodePin(hostname="c", address="c.ip"), "the address that it binds"
+    ray.asked.clear()
+    assert (ray.locate(), ray.asked) == ("c", []), "a crashed process needs no search"
+
+
+def test_a_member_waits_for_its_disk_and_nodes_are_asked_ever_more_rarely(ray):
+    ray.join("a")
+    ray.write("a", cluster=77)
+    for now in range(5, 3_600):
+        with pytest.raises(LookupError, match=r"no live Ray node has its data.*of another cluster"):
+            ray.locate(now=now)
+    assert ray.members[0].gone_since == 5
+    assert 10 < len(ray.asked) < 25
+    ray.write("b")
+    ray.join("b")
+    assert (ray.locate(now=3_600), ray.members[0].gone_since) == ("b", None)
+
+
+@pytest.mark.parametrize(
+    ("clone", "original"),
+    [({"starts": 1, "at": 9}, {"starts": 2, "at": 1}), ({"at": 1}, {"at": 2})],
+)
+def test_the_newest_copy_is_waited_for_and_chosen(ray, clone, original):
+    for name, written in (("a", clone), ("b", original)):
+        ray.join(name)
+        ray.write(name, **written)
+    ray.silent["b"] = None
+    with pytest.raises(SearchingError):
+        ray.locate()
+    ray.silent["b"]()
+    assert ray.locate() == "b"
+
+
+def test_a_node_that_never_answers_holds_up_a_search_only_so_long(ray):
+    ray.write("a")
+    for name in "ab":
+        ray.join(name)
+    ray.silent["b"] = None
+    with pytest.raises(SearchingError):
+        ray.locate()
+    assert ray.locate(now=disks.ANSWER_SECONDS) == "a"
+
+
+def test_a_large_ray_is_searched_in_batches(ray):
+    names = [f"n{number}" for number in range(200)]
+    ray.silent = dict.fromkeys(names)
+    search = DiskSearch("m1", "head", 0.0)
+    assert not search.look(names, 0.0).is_complete
+    assert not search.look(names, 1.0).is_complete
+    assert len(ray.asked) == disks.TASKS_MAX
+
+
+def test_a_copy_from_an_earlier_start_is_not_used_even_if_it_is_the_only_one(ray):
+    ray.join("a")
+    ray.write("a", starts=2)
+    ray.members[0].minimum = MinimumState(incarnation=3)
+    with pytest.raises(LookupError, match=r"the copy on a\.ip is not used: it is outdated"):
+        ray.locate()
+
+
+def test_a_copy_is_not_used_while_the_leader_hears_from_the_original(ray):
+    ray.join("a", hostname="old")
+    ray.write("a")
+    closed = Member(ray.spec, "m2").status()
+
+    def hear(seconds_ago: float) -> None:
+        peers = (PeerView(ray.spec.members[0].id, 5, seconds_ago, False),)
+        ray.members[1].status = msgspec.structs.replace(closed, peers=peers)
+
+    hear(0.1)
+    with pytest.raises(LookupError, match="the leader still hears from it"):
+        ray.locate()
+    hear(10.0)
+    assert ray.locate() == "a"
+
+
+def test_on_a_shared_file_system_members_are_spread_and_wait_for_a_new_node(ray):
+    for number, name in enumerate("abc"):
+        ray.join(name, volume="shared")
+        ray.write("shared", number=number)
+    assert [ray.locate(one) for one in ray.members] == ["a", "b", "c"]
+    ray.members[0].home, ray.members[0].search = ray.members[0].pin, None
+    ray.leave("a")
+    with pytest.raises(LookupError):
+        ray.locate()
+    ray.join("d", volume="shared")
+    assert ray.locate() == "d"
+
+
+def test_a_machine_that_returns_without_its_disk_is_left_to_say_so(ray):
+    ray.join("a", hostname="old")
+    assert (ray.locate(), ray.members[0].is_at_home) == ("a", True)
+
+
+def test_the_minimum_state_has_only_what_is_durable_and_committed(ray):
+    mine, other = (member.id for member in ray.spec.members[:2])
+    closed = Member(ray.spec, "m1").status()
+    own = msgspec.structs.replace(closed, incarnation=2, term=3, applied_index=7, last_index=20)
+    known = raised(MinimumState(), mine, own, is_synced=True)
+    assert known == MinimumState(incarnation=2, term=3, index=7)
+    peers = (PeerView(mine, 15, 0.0, False),)
+    leader = msgspec.structs.replace(own, member=other, incarnation=9, term=4, commit_index=12, peers=peers)
+    assert raised(known, mine, leader, is_synced=True) == MinimumState(incarnation=2, term=4, index=12)
+    assert raised(known, mine, leader, is_synced=False) == MinimumState(incarnation=2, term=4, index=7)
+
+
+def test_the_keeper_passes_over_a_refused_clone_and_stores_where_the_original_opened(ray, monkeypatch):
+    closed = Member(ray.spec, "m1").status()
+    created: list[tuple[str, SlowActor]] = []
+
+    def create(*_: Any, node: str, **__: Any) -> SlowActor:
+        actor = SlowActor(encode(closed))
+        actor.__dict__["__ray_call__"]._answer = lambda *_: done((7, node))
+        actor.status._answer = lambda *_: Future()
+        created.append((node, actor))
+        return actor
+
+    monkeypatch.setattr(ray_runtime, "own_node", lambda: "head")
+    monkeypatch.setattr(ray_runtime, "create_actor", create)
+    monkeypatch.setattr(ray_runtime, "end_actor", lambda handle: None)
+    for pause in ("LOOP_INTERVAL_SECONDS", "NODE_PAUSE_SECONDS"):
+        monkeypatch.setattr(keeping, pause, 0.01)
+    member = ray.members[0]
+    keeper = Keeper([member], {WatchedMember: lambda: SlowActor}, lambda: ray.spec, lambda news: None)
+    charge = keeper.supervision.charges["m1"]
+
+    def until(is_true: Callable[[], object], what: str) -> None:
+        wait_for(lambda: keeper.turn() or keeper.wait() or is_true() or None, what)
+
+    ray.join("clone")
+    ray.write("clone", at=9)
+    until(lambda: created, "an actor")
+    created[0][1].opens[0].set_exception(QuarantinedError("it is outdated"))
+    until(lambda: "the copy on clone.ip is not used: it is outdated" in charge.problem, "the reason")
+    assert (member.is_quarantined, member.gone_since is None, len(created)) == (False, False, 1)
+
+    ray.write("original")
+    ray.join("original")
+    until(lambda: len(created) == 2, "another actor")
+    assert created[1][0] == "original"
+    opened = msgspec.structs.replace(closed, role="follower", incarnation=2, term=4, applied_index=30)
+    created[1][1].opens[0].set_result(encode(opened))
+    until(lambda: charge.phase is Phase.SERVING, "an open member")
+    directory = Path(member.directory).parent
+    directory.mkdir()
+    state_file.save(directory, ray.spec)
+    SpecStore(ray.spec).record([member])
+    stored = state_file.load(directory, "test").members[0]
+    assert (stored.pin.hostname, stored.minimum) == (
+        "original",
+        MinimumState(incarnation=2, term=4, index=30),
+    )
