@@ -21,6 +21,7 @@ import ray
 
 from etcray.protocol import member as api
 from etcray.protocol.spec import ClusterSpec
+from etcray.support.processes import avoid_oom_killer
 from etcray.transport.link import Address
 from etcray.transport.ray import joined
 from etcray_storage.types import MemberId
@@ -50,6 +51,7 @@ class MemberActor:
         from etcray_storage.engine import configure_arrow
 
         os.umask(0o077)  # what this process writes is for its owner
+        avoid_oom_killer()
         configure_arrow()
         from etcray.member.member import Member
 
