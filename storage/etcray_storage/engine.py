@@ -7,8 +7,8 @@ What the rest of storage relies on, and what it would have to know otherwise:
 - Memory and threads are bounded, because several members share a machine; DuckDB's defaults are 80 %
   of the memory and all cores for each instance. Nothing is spilled to the disk, which may be full just when
   a member has to start. What the WAL holds is in memory until the next checkpoint.
-- Checkpoints happen when `checkpoint` is called, never inside a commit: DuckDB's own threshold would
-  stall a commit for 85 ms, and large transactions would skip the WAL and block all others.
+- Checkpoints happen when they are asked for, never at DuckDB's own threshold, which would stall any
+  commit for 85 ms.
 - A checkpoint leaves row groups as they are, and begins a new one for what follows. DuckDB would join small
   ones until they are full; but it reads and writes 2,048 values at once, so that their size matters as well.
 - A failed statement aborts its transaction, and a COMMIT of an aborted transaction *succeeds* while
@@ -100,11 +100,16 @@ _COMMON_SETTINGS: Final = (
     "SET max_vacuum_tasks = 0",
 )
 
-_SETTINGS: Final = (
+_COMMIT_TO_WAL: Final = (
     "SET wal_autocheckpoint = '1TB'",
     "SET auto_checkpoint_skip_wal_threshold = 1000000000000",
-    *_COMMON_SETTINGS,
 )
+_COMMIT_BY_CHECKPOINT: Final = ("SET wal_autocheckpoint = '1B'", "SET auto_checkpoint_skip_wal_threshold = 0")
+
+_SETTINGS: Final = (*_COMMIT_TO_WAL, *_COMMON_SETTINGS)
+
+NO_WAL: Final = "RECOVERY_MODE 'no_wal_writes'"
+"""An option of `attach`: only checkpoints write to the file."""
 
 _UNSYNCED: Final = "SET fsync_mode = 'NONE'"
 _SCRATCH_SETTINGS: Final = (_UNSYNCED, *_COMMON_SETTINGS)
@@ -149,7 +154,7 @@ class Engine:
         """Open or create the database at `path`; None gives one in memory, to attach others to.
 
         `scratch` is for a file that is built in bulk and counts only once it is complete: nothing is
-        synced (its builder calls `sync_file` after `close`), and large transactions skip the WAL.
+        synced (its builder calls `sync_file` after `close`), and it has no WAL.
         Without `checkpoint_on_close`, neither closing nor detaching ever rewrites a file: what is
         suspicious stays as it was found. `wal_mib` is the size of a WAL that may be large: more memory is
         needed to open it. `row_group_rows`, a multiple of 2,048, counts for what is written from now on:
@@ -178,7 +183,8 @@ class Engine:
         engine = cls(connection, _Memory(memory_limit_mib, memory_limit_mib + 2 * wal_mib))
         if path is not None:
             try:
-                engine.attach(path, "file", row_group_rows)  # only ATTACH can be told of row groups
+                # Only ATTACH can be told of row groups.
+                engine.attach(path, "file", row_group_rows, [NO_WAL] if scratch else [])
             except BaseException:
                 engine.close()
                 raise
@@ -314,6 +320,20 @@ class Engine:
                     self._connection.execute("ROLLBACK")
                 raise
             self.execute("COMMIT")
+
+    @contextmanager
+    def committing_by_checkpoint(self) -> Iterator[None]:
+        """Commits in this block are made durable by a checkpoint instead of the WAL, which halves the CPU time
+        of a large one. DuckDB uses the WAL after all if it cannot checkpoint just then. After a
+        StorageFullError, see `is_usable`."""
+        for setting in _COMMIT_BY_CHECKPOINT:
+            self.execute(setting)
+        try:
+            yield
+        finally:
+            with suppress(duckdb.Error):  # of a file that is not usable any more
+                for setting in _COMMIT_TO_WAL:
+                    self._connection.execute(setting)
 
     def settle_memory(self) -> None:
         """Lower the memory limit to what is granted now. What cannot be dropped stays for now: a later call,

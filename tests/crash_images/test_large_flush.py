@@ -1,4 +1,4 @@
-"""A flush of a whole row group goes past DuckDB's WAL, straight into the file: it is as safe there."""
+"""A flush of a whole row group, or of large values, skips DuckDB's WAL, and is as safe in the file."""
 
 from __future__ import annotations
 
@@ -21,12 +21,18 @@ PROGRAM = """
 import os, sys
 from pathlib import Path
 from etcray_storage.limits import FLUSH_ROWS
+from etcray_storage.mvcc import tables as tables_module
 from etcray_storage.mvcc.tables import Tables
-from tests.storage.tables_model import puts
+from tests.storage.tables_model import flush, put, puts
+tables_module.SKIP_WAL_BYTES = 100_000
 tables = Tables.open(Path(sys.argv[1]))
 tables.stage(puts(10, 2, 5))
 tables.write()
-tables.stage(puts(20, 7, FLUSH_ROWS + 7))
+count = int(sys.argv[2])
+if count > FLUSH_ROWS:
+    tables.stage(puts(20, 7, count))
+else:
+    tables.stage(flush(20, [put(main, b"%d" % main, os.urandom(10_000)) for main in range(7, 7 + count)]))
 tables.write()
 os._exit(0)
 """
@@ -36,13 +42,12 @@ READ_ALL = "SELECT count(*), bit_xor(hash(revisions)) FROM revisions"
 
 SYNCED = "only what was synced"
 
-REVISIONS = (1, 6, 6 + FLUSH_ROWS + 7)
-"""Of the tables as they are opened first, after the small flush, and after the large one."""
-
 
 @pytest.mark.skipif(compiler() is None, reason="recording needs a C compiler")
 @pytest.mark.slow
-def test_a_large_flush_is_there_as_a_whole_or_not_at_all(tmp_path: Path, is_long: bool) -> None:
+@pytest.mark.parametrize("count", [FLUSH_ROWS + 7, 30], ids=["many rows", "large values"])
+def test_a_large_flush_is_there_as_a_whole_or_not_at_all(tmp_path: Path, is_long: bool, count: int) -> None:
+    revisions = (1, 6, 6 + count)  # when first opened, after the small flush, and after the large one
     watched, journal = tmp_path / "tables", tmp_path / "journal"
     environment = {
         **os.environ,
@@ -51,7 +56,7 @@ def test_a_large_flush_is_there_as_a_whole_or_not_at_all(tmp_path: Path, is_long
         "RECORDER_ROOT": str(watched),
         "RECORDER_JOURNAL": str(journal),
     }
-    subprocess.run([sys.executable, "-c", PROGRAM, str(watched)], check=True, env=environment)
+    subprocess.run([sys.executable, "-c", PROGRAM, str(watched), str(count)], check=True, env=environment)
     disk, chance = Disk(str(watched)), random.Random(5)
     safe: list[int] = []
     in_wal = 0
@@ -67,7 +72,7 @@ def test_a_large_flush_is_there_as_a_whole_or_not_at_all(tmp_path: Path, is_long
             except StorageCorruptError:
                 assert kind in ("torn", "zeros", "one write lost"), f"{kind} was refused"
                 continue
-            assert tables.revision in REVISIONS, f"{kind} has revision {tables.revision}"
+            assert tables.revision in revisions, f"{kind} has revision {tables.revision}"
             [[rows, _]] = tables._file.writer.query(READ_ALL)
             assert rows == tables.revision - 1
             if kind == SYNCED:
@@ -75,5 +80,5 @@ def test_a_large_flush_is_there_as_a_whole_or_not_at_all(tmp_path: Path, is_long
                 in_wal = sum(len(file.data) for name, file in image.items() if file and name.endswith(".wal"))
             tables.close()
     assert safe == sorted(safe), "what was safe is gone"
-    assert safe[-1] == REVISIONS[-1], "the flush had ended, and is lost"
+    assert safe[-1] == revisions[-1], "the flush had ended, and is lost"
     assert in_wal < FLUSH_ROWS, f"{in_wal} bytes went through the WAL"

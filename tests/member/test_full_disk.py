@@ -88,8 +88,12 @@ def test_a_member_that_cannot_be_defragmented_for_want_of_room_says_so_and_serve
         client = Client(process)
         for _ in range(100):
             assert client.put() == 0
-        fill(disk, leave=MAINTENANCE_FREE_BYTES_MIN // 2)
-        refused = api.decode_defragment_reply(process.call("defragment"))
+        # The member's background work may free a journal or a WAL after the disk was filled, a few times.
+        for _ in range(10):
+            fill(disk, leave=MAINTENANCE_FREE_BYTES_MIN // 2)
+            refused = api.decode_defragment_reply(process.call("defragment"))
+            if refused.outcome is not Outcome.ANSWERED:
+                break
         assert refused.outcome is Outcome.BUSY
         assert "no space left on device" in refused.lack_of_room
         assert {key: get(process, key) for key in client.answered} == client.answered

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import subprocess
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -113,3 +114,46 @@ def test_reads_go_on_while_a_checkpoint_finds_no_room(
     assert failures == []
     assert len(hashes - {0}) == 1
     check_that_all_goes_on(tables, disk)
+
+
+def large_flush(index: int, first: int):
+    rng = random.Random(first)
+    mains = range(first, first + 20)
+    return flush(index, [put(main, b"key-%d" % main, rng.randbytes(MIB)) for main in mains])
+
+
+def test_a_write_that_skips_the_wal_and_finds_no_room_stays_staged(
+    tables: Tables, disk: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tables_module, "TABLES_WAL_BYTES", 64 * MIB)
+    monkeypatch.setattr(tables_module, "free_bytes", lambda path: 1024 * MIB)
+    fill(disk, leave=2 * MIB)
+    tables.stage(large_flush(2, ROWS + 2))
+    with pytest.raises(StorageFullError):
+        tables.write()
+    assert (tables.revision, tables.staged_rows) == (ROWS + 1, 20)
+    assert tables.rows([Point(b"key-7", 7)])[0].main == 7
+    (disk / "filler").unlink()
+    assert tables.write()
+    assert tables._file.wal_bytes() == 0
+    assert [main for _, main, _ in read_history(tables)] == list(range(2, ROWS + 22))
+
+
+def test_a_write_that_skips_the_wal_is_durable_beside_a_long_read(tmp_path: Path) -> None:
+    tables = Tables.open(tmp_path / "tables")
+    tables.stage(large_flush(1, 2))
+    tables.write()
+    with tables.reading() as engine:
+        batches = engine.stream("SELECT main FROM revisions, range(100000)", 2_048)
+        next(batches)
+        tables.stage(large_flush(2, 22))
+        tables.write()
+        subprocess.run(["cp", "-r", tmp_path / "tables", tmp_path / "crashed"], check=True)
+        batches.close()
+    tables.stage(puts(3, 42, 5))
+    tables.write()
+    assert tables._file.wal_bytes() > 0, "small writes use the WAL again"
+    tables.close()
+    crashed = Tables.open(tmp_path / "crashed")
+    assert [main for _, main, _ in read_history(crashed)] == list(range(2, 42))
+    crashed.close()

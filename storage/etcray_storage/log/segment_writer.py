@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
-from etcray_storage.engine import Engine
+from etcray_storage.engine import NO_WAL, Engine
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.limits import KIB, MIB
 from etcray_storage.log.columns import ENTRY_SCHEMA, arrow_table, entry_row
@@ -83,7 +83,7 @@ class SegmentWriter:
             self._engine = Engine.open(None, LOG_MEMORY_MIB, scratch=True)
         engine = self._engine
         block_bytes = _SMALL_BLOCK_BYTES if journal.bytes < _SMALL_JOURNAL_BYTES else _BLOCK_BYTES
-        engine.attach(spare, "spare", options=(f"BLOCK_SIZE {block_bytes}", "RECOVERY_MODE 'no_wal_writes'"))
+        engine.attach(spare, "spare", options=(f"BLOCK_SIZE {block_bytes}", NO_WAL))
         if segment_format == SEGMENT_FORMAT_BLOB:
             _insert_records(engine, journal)
         else:

@@ -31,7 +31,7 @@ REOPEN_WAIT_SECONDS: Final = 1.0
 
 
 class CurrentFile:
-    """`replace`, `checkpoint`, `refresh` and `close` belong to whoever holds the tables' write lock."""
+    """`replace`, checkpoints, `refresh` and `close` belong to whoever holds the tables' write lock."""
 
     def __init__(self, file: TableFile) -> None:
         self._file = file
@@ -112,8 +112,21 @@ class CurrentFile:
 
     def checkpoint(self) -> None:
         """Raises StorageFullError: the WAL stays, and everything goes on."""
-        try:
+        with self._reopening_if_full():
             self._file.checkpoint()
+
+    @contextmanager
+    def committing_by_checkpoint(self) -> Iterator[None]:
+        """See `Engine.committing_by_checkpoint`. After a StorageFullError the file is usable."""
+        with self._reopening_if_full(), self._file.writer.committing_by_checkpoint():
+            yield
+        if not self._file.wal_bytes():
+            self._file.checkpointed()
+
+    @contextmanager
+    def _reopening_if_full(self) -> Iterator[None]:
+        try:
+            yield
         except StorageFullError:
             if not self._file.is_usable():
                 self._reopen(None)

@@ -8,6 +8,7 @@ from typing import Final
 import pyarrow as pa
 
 from etcray_storage.engine import Engine
+from etcray_storage.limits import MIB
 from etcray_storage.mvcc.columns import Chunk, Rows
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.layout import LARGE_ROW_BYTES, append_revisions, insert_revisions
@@ -15,6 +16,7 @@ from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.schema import REVISIONS_ARROW
 
 SMALL_INSERT_ROWS: Final = 128
+SMALL_INSERT_BYTES: Final = 1 * MIB
 """Up to here DuckDB's appender is cheaper than Arrow, whose fixed cost is 1 to 2 ms."""
 
 
@@ -56,7 +58,7 @@ def rows_between(staged: Sequence[Flush], first: int, last: int) -> Iterator[Rev
 def insert_staged(engine: Engine, staged: Sequence[Flush]) -> None:
     """Write the rows of flushes, in their order."""
     rows = Rows([chunk for flush in staged for chunk in flush.rows.chunks])
-    if len(rows) > SMALL_INSERT_ROWS:
+    if len(rows) > SMALL_INSERT_ROWS or rows.size > SMALL_INSERT_BYTES:
         insert_revisions(engine, as_arrow(rows, 0, len(rows)))
     elif rows:
         append_revisions(engine, list(rows))

@@ -94,9 +94,13 @@ class TableFile:
         check_free_space(self.path.parent, self.wal_bytes())
         with self.cursor() as engine, engine.more_memory(WRITE_MEMORY_FACTOR * self.wal_bytes()):
             engine.execute("CHECKPOINT")
+        self.checkpointed()
+        sync_directory(self.path.parent)
+
+    def checkpointed(self) -> None:
+        """Note that the WAL is empty."""
         self.is_stale |= self._large_bytes >= LARGE_BYTES_MIN
         self._large_bytes = 0
-        sync_directory(self.path.parent)
 
     def is_usable(self) -> bool:
         """See `Engine.is_usable`."""

@@ -23,16 +23,16 @@ A row that is staged must be found at any moment. The story of the race, told on
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import AbstractContextManager, closing
+from contextlib import AbstractContextManager, closing, contextmanager
 from pathlib import Path
 from threading import Lock
 from typing import Final, TypeVar
 
 from etcray_storage import errors
-from etcray_storage.disk_space import check_free_space
+from etcray_storage.disk_space import check_free_space, free_bytes
 from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
-from etcray_storage.errors import StorageCorruptError, StorageFatalError
-from etcray_storage.limits import CACHE_BYTES, KIB, MIB
+from etcray_storage.errors import StorageCorruptError, StorageFatalError, StorageFullError
+from etcray_storage.limits import CACHE_BYTES, DISK_FREE_LOW_BYTES, KIB, MIB
 from etcray_storage.mvcc import schema, snapshot
 from etcray_storage.mvcc.columns import CHUNK_ROWS
 from etcray_storage.mvcc.current_file import CurrentFile
@@ -66,6 +66,8 @@ from etcray_storage.types import Index, Membership, SnapshotMeta, Term
 TABLES_WAL_BYTES: Final = 32 * MIB
 """The tables are checkpointed once their WAL has this size, and before it would become larger: about 0.2 s of
 work, and about as long to replay at the next start. DuckDB has it in memory until then."""
+SKIP_WAL_BYTES: Final = 16 * MIB
+"""A write with so many bytes of large values is committed by a checkpoint, which would follow it anyway."""
 BUSY_BYTES: Final = 8 * MIB
 """Behind a write of this size DuckDB keeps its memory for the next one; behind any other it gives it back."""
 COUNTED_AT_OPEN_BYTES: Final = 16 * MIB
@@ -256,8 +258,9 @@ class Tables:
         newest = staged[-1]
         meta = Meta(*newest[:4], newest.membership)
         engine = self._file.writer
-        self._file.will_write(large_bytes_of(staged))
-        with engine.transaction(size_bytes, self._file.wal_bytes()):
+        large_bytes, wal_bytes = large_bytes_of(staged), self._file.wal_bytes()
+        self._file.will_write(large_bytes)
+        with self._committing(large_bytes), engine.transaction(size_bytes, wal_bytes):
             insert_staged(engine, staged)
             for flush in staged:
                 schema.insert_items(engine, flush.items, flush.applied_index)
@@ -268,6 +271,20 @@ class Tables:
         self._meta = meta
         with self._staged_lock:
             self._staged = self._staged[len(staged) :]
+
+    @contextmanager
+    def _committing(self, large_bytes: int) -> Iterator[None]:
+        """Many large values skip the WAL, unless the disk is nearly full."""
+        if large_bytes < SKIP_WAL_BYTES or free_bytes(self._directory) < DISK_FREE_LOW_BYTES + large_bytes:
+            yield
+            return
+        try:
+            with self._current.committing_by_checkpoint():
+                yield
+        except StorageFullError as e:
+            if schema.read_meta(self._file.writer) != self._meta:
+                raise StorageFatalError(f"a write that failed has changed {self.name}: {e}") from e
+            raise
 
     # --- reading --------------------------------------------------------------------------------
 
