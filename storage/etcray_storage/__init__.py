@@ -18,7 +18,8 @@ Layers, from the disk up
   durations. `versions` says which commands and formats each cluster version has.
 
 `recover` turns one member's directory into a one-member cluster after the loss of a quorum. `compiled` tells
-whether this installation has the compiled modules. `child_environment` is what child processes inherit.
+whether this installation has the compiled modules. `child_environment` is what child processes inherit,
+and `allocator` tunes jemalloc.
 
 The log and the tables
 ----------------------

@@ -38,6 +38,7 @@ from typing import Any, Final, TypeVar
 import duckdb
 import pyarrow as pa
 
+from etcray_storage.allocator import reuse_freed_memory
 from etcray_storage.errors import (
     StorageMemoryError,
 )
@@ -58,6 +59,7 @@ def configure_arrow() -> None:
     makes its first array, to know a DataFrame if it is given one. That import costs 0.3 s of CPU and tens of
     MiB, in each member, and nobody gives a member a DataFrame. Others may import pandas as before."""
     pa.set_memory_pool(pa.system_memory_pool())
+    reuse_freed_memory()
     if "pandas" not in sys.modules:
         absence = _PandasIsAbsent()
         sys.meta_path.insert(0, absence)
@@ -323,8 +325,8 @@ class Engine:
 
     @contextmanager
     def committing_by_checkpoint(self) -> Iterator[None]:
-        """Commits in this block are made durable by a checkpoint instead of the WAL, which halves the CPU time
-        of a large one. DuckDB uses the WAL after all if it cannot checkpoint just then. After a
+        """Commits in this block are made durable by a checkpoint instead of the WAL, which halves the CPU
+        time of a large one. DuckDB uses the WAL after all if it cannot checkpoint just then. After a
         StorageFullError, see `is_usable`."""
         for setting in _COMMIT_BY_CHECKPOINT:
             self.execute(setting)

@@ -17,6 +17,8 @@ from etcray_storage.errors import BAD_LEADER_TRANSFEREE
 
 CHANGE_SECONDS: Final = 120.0
 """A change of the membership that is not done by then is reported. It includes a new member's catching up."""
+PROGRESS_SECONDS: Final = 5.0
+"""Between two reports of the same step."""
 
 Teller = Callable[[str], None]
 """A progress callback, called with a description of each slow step."""
@@ -133,14 +135,16 @@ class Membership(ABC):
         with ray_connection.calls(self._session) as ray:
             reference = self._supervisor.reach.remote(goals.encode_goal(goal), timeout)
             deadline = time.monotonic() + timeout + STATUS_SECONDS
-            told = ""
+            told, told_at = "", 0.0
             done: list[Any] = []
             while not done and time.monotonic() < deadline:
                 done, _ = ray.wait([reference], timeout=0.3)
                 doing = self.status().membership
-                if doing and doing != told:
+                is_same_step = doing.partition(" (")[0] == told.partition(" (")[0]  # with other counts
+                is_due = not is_same_step or time.monotonic() - told_at >= PROGRESS_SECONDS
+                if doing and doing != told and is_due:
                     tell(doing)
-                    told = doing
+                    told, told_at = doing, time.monotonic()
             if not done:
                 raise NotReadyError(f"no answer from the supervisor of {self.name!r} for {timeout:.0f} s")
             try:

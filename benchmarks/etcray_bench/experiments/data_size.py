@@ -52,7 +52,9 @@ FIGURES: Final = {
     "replace_put_ms_p99": "put p99 while a member is replaced, ms",
     "replace_seconds": "replacing a member, s",
     "replace_mb_per_second": "the same, MB/s",
+    "defragment_put_ms_p99": "put p99 during a defragmentation, ms",
     "delete_writer_wait_seconds": "longest wait of a writer while all keys are deleted, s",
+    "compact_put_ms_p99": "put p99 while they are compacted, ms",
     "large_puts_per_second": f"puts of 1 MB by {probes.LARGE_PUT_CLIENTS} clients, per second",
 }
 
@@ -111,14 +113,14 @@ class DataSize(Experiment):
     def summary(self, points: Sequence[Point]) -> Table:
         measured = [point for point in points if point.samples]
         headings = [f"{point.variables['megabytes']:,} MB, {point.variables['system']}" for point in measured]
-        rows = [
-            (label, *(_shown([sample.figures[name] for sample in point.samples]) for point in measured))
-            for name, label in FIGURES.items()
-        ]
+        rows = [(label, *(_shown(point, name) for point in measured)) for name, label in FIGURES.items()]
         return Table("", ("", *headings), rows, 1)
 
 
-def _shown(values: Sequence[float]) -> str:
+def _shown(point: Point, figure: str) -> str:
+    values = [sample.figures[figure] for sample in point.samples if figure in sample.figures]
+    if not values:
+        return ""  # measured by an earlier version
     median = statistics.median(values)
     return f"{median:,.0f}" if median >= 10 else f"{median:.2g}"
 
@@ -203,11 +205,20 @@ def _changes(store: Store, keys: int, seconds: float, tell: Teller) -> dict[str,
         figures["replace_seconds"] = time.perf_counter() - begun
     figures["replace_mb_per_second"] = keys * probes.VALUE_BYTES / MB / figures["replace_seconds"]
     figures["replace_put_ms_p99"] = 1_000 * probes.percentile(writer.waits, 0.99)
+    tell("defragmenting")
+    with probes.Writer(staying) as writer:
+        probes.defragment(store.endpoints[follower if isinstance(follower, int) else 0])
+    figures["defragment_put_ms_p99"] = 1_000 * probes.percentile(writer.waits, 0.99)
     tell("deleting all keys")
     with probes.Writer(store.endpoints) as writer:
         probes.delete_all(store.endpoints)
         time.sleep(min(seconds, 2.0))  # for what is written to disk afterwards
     figures["delete_writer_wait_seconds"] = max(writer.waits)
+    tell("compacting")
+    with probes.Writer(store.endpoints) as writer:
+        probes.compact_all(store.endpoints)
+        time.sleep(seconds)  # for what is removed in the background
+    figures["compact_put_ms_p99"] = 1_000 * probes.percentile(writer.waits, 0.99)
     tell("puts of 1 MB")
     figures["large_puts_per_second"] = probes.large_puts_per_second(store.endpoints, seconds)
     return figures

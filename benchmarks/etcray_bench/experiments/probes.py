@@ -12,6 +12,7 @@ import subprocess
 import sys
 import threading
 import time
+import urllib.request
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, Self
@@ -24,6 +25,7 @@ PREFIX: Final = "/data/"
 TXN_KEYS: Final = 100
 LOADERS: Final = 4
 REQUEST_SECONDS: Final = 300.0
+DEFRAGMENT_SECONDS: Final = 1_800.0
 WRITER_PAUSE_SECONDS: Final = 0.005
 LARGE_VALUE_BYTES: Final = 1_000_000
 LARGE_PUT_CLIENTS: Final = 32
@@ -96,6 +98,17 @@ def time_lists(endpoints: Sequence[str], keys: int, *, clients: int = 1, keys_on
 def delete_all(endpoints: Sequence[str]) -> None:
     with connect(endpoints) as client:
         client.delete(PREFIX, prefix=True)
+
+
+def compact_all(endpoints: Sequence[str]) -> None:
+    with connect(endpoints) as client:
+        client.compact(client.status().revision, physical=True)
+
+
+def defragment(endpoint: str) -> None:
+    """Every member that serves on this port."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    opener.open(f"http://{endpoint}/v3/maintenance/defragment", b"{}", timeout=DEFRAGMENT_SECONDS).close()
 
 
 def large_puts_per_second(endpoints: Sequence[str], seconds: float) -> float:

@@ -316,7 +316,7 @@ class Log:
                 break
         if self._end[0] - self._maintained <= 1:  # idle, apart from the header of a new journal
             with self._files_lock:
-                self._segment_writer.release()
+                self._segment_writer.release_if_unused()
         self._maintained = self._end[0]
 
     def _closed_journals(self) -> list[int]:

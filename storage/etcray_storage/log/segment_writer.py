@@ -6,6 +6,7 @@ that name that DuckDB refuses is damaged, never just unfinished, and the journal
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -30,6 +31,8 @@ from etcray_storage.syncing import sync_directory, sync_file
 
 _PIECE_BYTES: Final = 1 * MIB
 """Read from the journal at once, so that the intermediate copies reuse their memory."""
+
+_KEPT_SECONDS: Final = 2.0
 
 _SMALL_JOURNAL_BYTES: Final = 1 * MIB
 _SMALL_BLOCK_BYTES: Final = 16 * KIB
@@ -57,6 +60,7 @@ class SegmentWriter:
         self._directory = directory
         self._engine: Engine | None = None
         """Kept between segments: a new instance, with new memory, doubles the cost of one."""
+        self._used_at = 0.0
 
     def write(self, journal: Journal, segment_format: int) -> None:
         """Durable on return. Raises StorageFullError, and StorageCorruptError for a damaged journal."""
@@ -71,6 +75,12 @@ class SegmentWriter:
             raise
         spare.rename(segment_path(self._directory, journal.number))
         sync_directory(self._directory)
+        self._used_at = time.monotonic()
+
+    def release_if_unused(self) -> None:
+        """Large records come with pauses between them, and yet fill a journal in less than a second."""
+        if time.monotonic() - self._used_at >= _KEPT_SECONDS:
+            self.release()
 
     def release(self) -> None:
         """Free the instance and its memory until the next `write`."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import closing
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -12,7 +13,7 @@ from etcray_storage.disk_space import check_free_space
 from etcray_storage.engine import Engine, translated
 from etcray_storage.mvcc import snapshot
 from etcray_storage.mvcc.layout import scan
-from etcray_storage.mvcc.pieces import pieces
+from etcray_storage.mvcc.pieces import pieces, read_ahead
 from etcray_storage.mvcc.schema import (
     ITEMS_ARROW,
     REVISIONS_ARROW,
@@ -68,8 +69,11 @@ def _write(batches: Iterable[pa.RecordBatch], file: BinaryIO, directory: Path, s
 
     rows = 0
     writeback = Writeback()
-    with parquet.ParquetWriter(_Embedded(file), schema, **_OPTIONS) as writer:
-        for piece in pieces(batches):
+    with (
+        parquet.ParquetWriter(_Embedded(file), schema, **_OPTIONS) as writer,
+        closing(read_ahead(pieces(batches))) as coming,
+    ):
+        for piece in coming:
             check_free_space(directory, piece.nbytes)
             writer.write_table(piece)
             writeback.keep_up(file.fileno(), file.tell())
