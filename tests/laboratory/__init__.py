@@ -1,9 +1,11 @@
 """Experiments: results, reports, comparisons and sweeps, and a short run of every experiment.
 
-synthetic                synthetic measurements with known medians, for the code that reads results
+synthetic                synthetic measurements with known means, for the code that reads results
 test_results             the results file: round trip, versions, resuming
-test_report              the data and the titles of a report
-test_comparison          ratios, spreads and verdicts
+test_intervals           the coverage of confidence intervals
+test_findings            headlines, warnings and the choice of plots
+test_report              what a report draws
+test_comparison          verdicts on two runs
 test_versus              the targets and the tables of versus-etcd
 test_choices             points, values, options and their errors
 test_interrupted         resuming a sweep after kill -9

@@ -1,9 +1,11 @@
-"""Made-up measurements: their medians are known, so what is drawn and compared can be checked."""
+"""Made-up measurements: their means are known, so what is drawn and compared can be checked."""
 
 from __future__ import annotations
 
 import base64
+import functools
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -16,6 +18,7 @@ from etcray_bench.results.records import (
     Plan,
     Point,
     RoleUse,
+    Run,
     Sample,
     Slice,
     Value,
@@ -36,6 +39,7 @@ ENVIRONMENT = Environment(
 )
 
 
+@functools.cache
 def histogram_of(milliseconds: float, count: int = 1000) -> bytes:
     """All requests take so long, but one in a hundred, which takes ten times as long."""
     histogram = HdrHistogram(1, 3_600_000_000, 3)
@@ -107,6 +111,30 @@ def point(variables: Variables, samples: Sequence[Sample], error: str = "") -> P
 def plan(experiment: str, values: Mapping[str, tuple[Value, ...]], **more: Any) -> Plan:
     fields = {"repetitions": 3, "seconds": 5.0, "warmup_seconds": 1.0, "quick": False, **more}
     return Plan(experiment=experiment, values=values, **fields)
+
+
+def repeated(rate: float, milliseconds: float = 2.0, **more: Any) -> list[Sample]:
+    """Three repetitions 2 % apart, with these geometric means."""
+    samples = [sample(rate * noise, milliseconds, **more) for noise in (1 / 1.02, 1, 1.02)]
+    return [replace(one, roles={}) for one in samples]
+
+
+def run_of(
+    points: Sequence[Variables],
+    samples_of: Callable[[Variables], Sequence[Sample]],
+    experiment: str = "sweep",
+    **more: Any,
+) -> Run:
+    """A finished run, without a file; `more` is for its plan."""
+    values = {name: tuple(dict.fromkeys(each[name] for each in points)) for name in points[0]}
+    return Run(
+        run_id=1,
+        plan=plan(experiment, values, variables=tuple(values), **more),
+        environment=ENVIRONMENT,
+        started_at=AT,
+        finished_at=AT,
+        points=tuple(point(each, samples_of(each)) for each in points),
+    )
 
 
 def write_run(

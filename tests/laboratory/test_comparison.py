@@ -8,22 +8,22 @@ from pathlib import Path
 import pytest
 
 from etcray_bench.report import comparison
-from etcray_bench.report.comparison import BETTER, SAME, UNKNOWN, WORSE, Row, compare
+from etcray_bench.report.comparison import compare
+from etcray_bench.report.intervals import HIGHER, LOWER, UNCLEAR, UNKNOWN
 from etcray_bench.report.page import comparison_page
+from etcray_bench.report.tables import BETTER, WORSE
 from etcray_bench.results.reading import read_source
 from etcray_bench.results.records import Variables
-from tests.laboratory.synthetic import ENVIRONMENT, sample, write_run
+from tests.laboratory.synthetic import ENVIRONMENT, run_of, sample, write_run
 
 
-def row(before: tuple[float, ...], after: tuple[float, ...], measure: str = "requests_per_second") -> Row:
-    return Row("clients", "clients 1", measure, before, after)
-
-
-def test_ratios_are_of_medians_and_their_spread_is_the_widest_that_repetitions_admit() -> None:
-    found = row((100.0, 90.0, 110.0), (200.0, 240.0, 190.0))
-    assert found.ratio == 2.0
-    assert found.ratio_low == pytest.approx(190 / 110)
-    assert found.ratio_high == pytest.approx(240 / 90)
+def verdict_of(before, after, measure="commits_per_second", **declared):
+    runs = [
+        run_of([{}], lambda _, found=found: [sample(1, figures={measure: one}) for one in found], **declared)
+        for found in (before, after)
+    ]
+    (row,) = [row for row in compare(runs[:1], runs[1:]).rows if row.measure == measure]
+    return row.verdict
 
 
 @pytest.mark.parametrize(
@@ -31,28 +31,27 @@ def test_ratios_are_of_medians_and_their_spread_is_the_widest_that_repetitions_a
     [
         ((100, 101, 102), (150, 151, 152), BETTER),
         ((150, 151, 152), (100, 101, 102), WORSE),
-        ((100, 101, 110), (105, 120, 125), SAME),  # they overlap
-        (
-            (100, 104, 108),
-            (109, 111, 113),
-            SAME,
-        ),  # they do not, but are as far from each other as from themselves
-        ((100, 100, 100), (102, 102, 102), SAME),  # too little to be anybody's doing
+        ((100, 101, 110), (105, 120, 125), UNCLEAR),  # they overlap
+        ((100, 104, 108), (109, 111, 113), UNCLEAR),  # they do not, but are as close as their own spread
+        ((100, 100, 100), (102, 102, 102), UNCLEAR),  # less than conditions drift
+        ((0, 0, 0), (50, 51, 52), BETTER),
         ((100,), (200,), UNKNOWN),
         ((100, 101), (200,), UNKNOWN),
     ],
 )
-def test_a_difference_has_to_be_larger_than_the_noise(
-    before: tuple[float, ...], after: tuple[float, ...], verdict: str
-) -> None:
-    assert row(before, after).verdict == verdict
+def test_a_difference_has_to_be_larger_than_the_noise(before, after, verdict) -> None:
+    assert verdict_of(before, after) == verdict
 
 
-def test_of_latencies_less_is_better() -> None:
-    assert row((10, 11, 12), (5, 5, 6), "latency_ms_p99").verdict == BETTER
-    assert row((5, 5, 6), (10, 11, 12), "pause_ms").verdict == WORSE
-    assert row((5, 5, 6), (10, 11, 12), "value_mib_per_second").verdict == BETTER
-    assert row((5, 5, 6), (10, 11, 12), "member_resident_mib").verdict == WORSE
+def test_better_and_worse_follow_the_name_or_the_declaration() -> None:
+    low, high = (5, 5, 5.5), (10, 11, 11)
+    assert verdict_of(high, low, "lock_wait_ms") == BETTER
+    assert verdict_of(low, high, "pause_ms") == WORSE
+    assert verdict_of(low, high, "value_mib_per_second") == BETTER
+    assert verdict_of(low, high, "member_resident_mib") == WORSE
+    assert (verdict_of(low, high, "retries"), verdict_of(high, low, "retries")) == (HIGHER, LOWER)
+    assert verdict_of(low, high, "retries", lower_is_better=("retries",)) == WORSE
+    assert verdict_of(low, high, "uptime_seconds", higher_is_better=("uptime_seconds",)) == BETTER
 
 
 def test_two_files_are_compared_at_the_points_that_both_have(tmp_path: Path) -> None:
@@ -77,13 +76,14 @@ def test_two_files_are_compared_at_the_points_that_both_have(tmp_path: Path) -> 
         ("latency_ms_p50", BETTER),
         ("latency_ms_p99", BETTER),
     }
-    assert found.rows[0].ratio == pytest.approx(1501 / 1001)
+    assert found.rows[0].contrast.change.value == pytest.approx(1501 / 1001)
     assert found.only_before == ("clients: clients 1, put",)
     assert found.only_after == ("clients: clients 64, put",)
     assert found.differences == ("commit: 0123456789ab -> fedcba", "etcd: 3.5.1 -> 3.6.0")
 
     summary = comparison.summary(found)
-    assert "3 better, 0 worse, 0 the same" in summary
+    assert "The comparison of 3 figures finds 3 better." in summary
+    assert summary.startswith("warning: Before, clients: Roles shared cores.")
     assert "1.50" in {cell for row in comparison.table(found).rows for cell in row}
     page = comparison_page(found, "before", "after")
     assert "fedcba" in page

@@ -6,6 +6,7 @@ import re
 import sys
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Iterator
+from dataclasses import replace
 from html.parser import HTMLParser
 from pathlib import Path
 
@@ -13,12 +14,13 @@ import pytest
 
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.registry import experiments
+from etcray_bench.report.charts import charts_of
 from etcray_bench.report.page import report_page
 from etcray_bench.report.percentiles import curve, value_at
-from etcray_bench.report.plots import KINDS
+from etcray_bench.report.plots import KINDS, draw
 from etcray_bench.results.reading import read_source
-from etcray_bench.results.records import PLACES, Event, Variables
-from tests.laboratory.synthetic import killed, point, sample, write_run
+from etcray_bench.results.records import PLACES, Event, Prediction, Variables
+from tests.laboratory.synthetic import killed, point, repeated, run_of, sample, write_run
 
 pytestmark = pytest.mark.slow
 
@@ -71,14 +73,12 @@ def page_of(path: Path) -> Page:
 def test_throughput_is_drawn_with_the_ideal_line_and_its_title_says_what_was_found(path: Path) -> None:
     rates = {1: 1000.0, 2: 2000.0, 4: 3000.0}
     points: list[Variables] = [{"gateways": count, "workload": "put", "clients": 64} for count in rates]
-    write_run(
-        path,
-        "gateways",
-        points,
-        lambda each: [sample(rates[int(each["gateways"])] * x) for x in (0.9, 1, 1.1)],
+    write_run(path, "gateways", points, lambda each: repeated(rates[int(each["gateways"])]))
+    plot = page_of(path).plot(
+        "Throughput rises from 1,000 requests per second with 1 gateway to 3,000 with 4 gateways, a ratio of "
+        "3.00 (95 % CI 2.80 to 3.22). Linear scaling would give a ratio of 4.00."
     )
-    page = page_of(path)
-    plot = page.plot("3.00 times the requests per second as gateways goes from 1 to 4; ideal is 4.00")
+    assert len(by_id(plot, "interval-0")["interval-0"]) == 3
     measured, ideal = heights(by_id(plot, "line-0")["line-0"]), heights(by_id(plot, "ideal-0")["ideal-0"])
     assert len(measured) == len(ideal) == 3
     # 1000, 2000, 3000 and 1000, 2000, 4000 on one axis.
@@ -94,7 +94,7 @@ def test_latency_by_throughput_names_the_load_at_its_points(path: Path) -> None:
     write_run(
         path, "clients", points, lambda each: [sample(100.0 * int(each["clients"]), int(each["clients"]) / 4)]
     )
-    plot = page_of(path).plot("25,600 requests per second with 256 clients, p50 64.0 ms")
+    plot = page_of(path).plot("at 25,600 requests per second and a median latency of 64.0 ms")
     for name in ("p50-0", "p50-1", "p99-0", "p99-1"):
         assert len(heights(by_id(plot, name)[name])) == 3
     assert [text for text in texts(plot) if text in ("1", "16", "256")].count("256") >= 2
@@ -113,8 +113,8 @@ def test_percentiles_are_those_of_the_histograms(path: Path) -> None:
 
     variables: list[Variables] = [{"durability": name, "clients": 64} for name in ("synced", "written")]
     write_run(path, "durability", variables, lambda each: slow if each["durability"] == "synced" else quick)
-    plot = page_of(path).plot("p99 from")
-    assert "(written)" in plot.attrib["aria-label"]
+    plot = page_of(path).plot("P99 latency was 40.0 ms with durability=synced")
+    assert "20.0 ms with durability=written" in plot.attrib["aria-label"]
     assert {"50 %", "90 %", "99 %", "99.9 %"} <= set(texts(plot))
     tops = [min(heights(by_id(plot, name)[name])) for name in ("line-0", "line-1")]
     assert tops[0] < tops[1], "the slower line does not go higher"
@@ -125,13 +125,14 @@ def test_a_timeline_marks_the_fault_and_the_pauses_are_ranked(path: Path) -> Non
     points: list[Variables] = [{"system": name, "writers": 8} for name in pauses]
     write_run(path, "failover", points, lambda each: [killed(ms) for ms in pauses[str(each["system"])]])
     page = page_of(path)
-    title = "SIGKILL of the leader&#x27;s process: etcray pauses for 200 ms, etcd pauses for 1,000 ms"
-    assert title in page.titles
-    timeline = page.plot("SIGKILL of")
+    timeline = page.plot("800 requests per second before the fault (SIGKILL")
+    assert "With etcray, the longest pause is 200 ms (median of 3)." in page.html
+    assert "With etcd, the longest pause is 1,000 ms (median of 3)." in page.html
     assert by_id(timeline, "event-SIGKILL")
     assert "SIGKILL" in texts(timeline)
     assert {"line-0", "line-1"} <= by_id(timeline, "line-").keys()
-    distribution = page.plot("etcd 1,000 (worst of 3: 4,000)")
+    assert "With etcd, the median of 3 repetitions is 1,000 ms and the maximum 4,000 ms." in page.html
+    distribution = page.plot("the longest pause between")
     assert {"line-0", "line-1"} <= by_id(distribution, "line-").keys()
 
 
@@ -145,9 +146,9 @@ def test_values_that_are_compared_stand_side_by_side(path: Path) -> None:
         path,
         "durability",
         points,
-        lambda each: [sample(1000.0 if each["durability"] == "synced" else 1800.0)],
+        lambda each: repeated(1000.0 if each["durability"] == "synced" else 1800.0),
     )
-    plot = page_of(path).plot("written: 1.80 times the requests per second of synced")
+    plot = page_of(path).plot("with durability=synced to 1,800 with durability=written, a ratio of 1.80")
     assert by_id(plot, "bar-").keys() == {"bar-0-1", "bar-0-64", "bar-1-1", "bar-1-64"}
     assert texts(plot).count("1,800") == 2
 
@@ -165,9 +166,9 @@ def test_every_figure_is_in_the_table_and_every_failure_is_said(path: Path) -> N
     )
     html = page_of(path).html
     cells = re.findall(r"<td[^>]*>(.*?)</td>", html)
-    assert {"1,300", "1,234", "1,400", "2.00", "20.0"} <= set(cells)
+    assert {"1,310", "1,119 to 1,533", "1,234", "1,400", "2.00", "20.0"} <= set(cells)
     assert "LoadError: &lt;lost&gt; &amp; gone" in html
-    for fact in ("A Processor", "Linux 6.1", "0123456789ab", "etcd 3.5.1", "not finished"):
+    for fact in ("A Processor", "Linux 6.1", "0123456789ab", "etcd 3.5.1", "not finished", "with 64 clients"):
         assert fact in html
 
 
@@ -212,6 +213,67 @@ def test_plots_without_matplotlib_say_what_to_install(path: Path, monkeypatch: p
 def test_an_experiment_that_this_version_does_not_know_is_shown_all_the_same(path: Path) -> None:
     write_run(path, "of-old", [{"colour": "red"}], lambda each: [sample(4321.0)])
     assert "4,321" in page_of(path).html
+
+
+def test_a_heat_map_has_a_cell_for_each_pair_of_values() -> None:
+    points = [{"members": members, "mode": mode} for members in (1, 3) for mode in ("$a$", "<b>")]
+    rates = {(1, "$a$"): 4000.0, (3, "$a$"): 1000.0, (1, "<b>"): 2000.0}
+    run = run_of(points, lambda each: repeated(rate) if (rate := rates.get(tuple(each.values()))) else [])
+    chart = next(chart for chart in charts_of(run) if chart.plot.kind == "heatmap")
+    plot = ElementTree.fromstring(draw(chart).svg)
+    shades = {
+        name: float(re.findall(r"opacity: ([\d.]+)", cell[0].attrib["style"])[0])
+        for name, cell in by_id(plot, "cell-").items()
+    }
+    assert sorted(shades, key=shades.get) == ["cell-1-0", "cell-0-1", "cell-0-0"]
+    assert {"4,000", "3,808 to 4,202", "no result", "$a$", "<b>", "members", "mode"} <= set(texts(plot))
+
+
+def test_a_timeline_of_a_users_experiment_marks_faults_and_elections_where_they_happened() -> None:
+    events = (
+        Event(at_seconds=0.0, name=PLACES, detail="a: leader"),
+        Event(at_seconds=1.0, name="partition"),
+        Event(at_seconds=2.0, name="election", detail="member 2, term 5"),
+        Event(at_seconds=4.0, name="healed"),
+    )
+    run = run_of([{}], lambda _: [replace(killed(1000.0), events=events)] * 3, question="What if?")
+    (chart,) = [chart for chart in charts_of(run) if chart.plot.kind == "timeline"]
+    plot = ElementTree.fromstring(draw(chart).svg)
+    at = {name: float(line[0].attrib["d"].split()[1]) for name, line in by_id(plot, "event-").items()}
+    assert at.keys() == {"event-partition", "event-healed"}
+    (election,) = by_id(plot, "election-0")["election-0"].iter(f"{SVG}use")
+    begin, end = at.values()
+    assert float(election.attrib["x"]) == pytest.approx(begin + (end - begin) / 3, abs=0.1)
+    assert {"partition", "healed", "election"} <= set(texts(plot))
+
+
+@pytest.mark.parametrize("xs", [(1, 2, 8), ("one", "two", "eight")])
+def test_a_prediction_is_drawn_beside_the_measurement_and_extrapolation_is_marked(xs) -> None:
+    predictions = tuple(
+        Prediction(
+            variables={"size": x}, requests_per_second=rate, latency_ms={}, bottleneck="CPU", extrapolated=why
+        )
+        for x, rate, why in zip(xs, (1000.0, 1500.0, 2000.0), ("", "", "too large"), strict=True)
+    )
+    run = replace(run_of([{"size": x} for x in xs[:2]], lambda _: repeated(1000.0)), predictions=predictions)
+    plot = ElementTree.fromstring(draw(charts_of(run)[0]).svg)
+    fitted, beyond = (
+        list(by_id(plot, name)[name].iter(f"{SVG}use")) for name in ("predicted-0", "extrapolated-0")
+    )
+    first, second, third = (float(one.attrib["y"]) for one in (*fitted, *beyond))
+    assert first - second == pytest.approx(second - third, abs=0.1)
+    assert first > second
+    assert ["fill-opacity: 0" in one.attrib["style"] for one in (*fitted, *beyond)] == [False, False, True]
+    assert {"predicted", "predicted, extrapolated"} <= set(texts(plot))
+
+
+def test_warnings_stand_above_the_plots_and_at_the_top_of_a_page_with_several_runs() -> None:
+    busy = run_of([{}], lambda _: repeated(100.0, figures={"machine.other_cores": 1.0}), "busy")
+    calm = run_of([{}], lambda _: [], "calm")
+    html = report_page([calm, busy], "file")
+    assert html.index("busy:</strong> The machine was busy.") < html.index("<section")
+    assert html.index("Other processes used up to 1.00 cores") < html.index("<figure")
+    assert "machine.other_cores" not in html
 
 
 def kinds() -> Iterator[str]:

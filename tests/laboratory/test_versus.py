@@ -42,8 +42,13 @@ def test_the_readme_gets_every_row_the_bad_ones_too(run: Run, capsys: pytest.Cap
     rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in capsys.readouterr().out.splitlines()]
     found = {row[0]: row for row in rows if len(row) == 8}
     assert {*RATES, "failover (pause, ms)"} < found.keys()
-    assert found["put-64"][2:5] == ["1,000 (900-1,200)", "1,900 (1,710-2,280)", "1.90"]
-    assert found["failover (pause, ms)"][2:5] == ["1,100 (1,100-1,100)", "250 (200-310)", "0.23"]
+    assert found["put-64"][2:5] == ["1,026 (900-1,200)", "1,949 (1,710-2,280)", "1.90 (1.14 to 3.17)"]
+    assert found["failover (pause, ms)"][2:5] == [
+        "1,100 (1,100-1,100)",
+        "249 (200-310)",
+        "0.23 (0.13 to 0.39)",
+    ]
+    assert found["put-1"][4] == "0.50 (0.30 to 0.83)"
 
 
 def test_costs_are_per_request_and_per_log_entry(run: Run) -> None:

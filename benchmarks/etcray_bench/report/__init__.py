@@ -9,31 +9,34 @@ light or dark theme. It is made from a results file alone, without a running clu
 
 Contents
 --------
-- For each experiment, its question and its plots. A plot's title states the finding, computed from the
-  samples, so it cannot be out of date.
-- Every figure is a median over the repetitions, with an error bar from minimum to maximum. A single
-  repetition has no bar and says nothing about noise.
-- A table under the plots has the same numbers, and the error of every failed point. The environment comes
-  last: machine, load average, versions and commit.
-- Percentile axes give each further nine the same width, as HdrHistogram does, to show the tail.
+- `contents.describe` decides everything that a report says. The HTML page and the console only lay it out.
+- Warnings come first: a busy machine, shared cores, a saturated load generator, too few repetitions.
+- A built-in experiment declares its plots. For a sweep or a user's experiment they are chosen from the
+  variables and measures in the file.
+- A plot's headline is a sentence computed from the samples. Every ratio has a 95 % confidence interval, and
+  a difference is stated only if that interval excludes 1. `intervals` has the method.
+- Tables have every number of the plots. The environment comes last.
 
-Comparisons
------------
-Points match if experiment, system and variables are equal. The ratio of medians is shown with the lowest and
-highest ratio of single repetitions. A difference is significant only if the two sets of repetitions do not
-overlap, and the medians differ by more than the spread of either set and by more than 3 %. (No overlap is not
-enough: two sets of three from one distribution do not overlap one time in ten.) A difference between single
-repetitions is never significant.
+The console also compares runs of different files, which no Python process sees together. For that the JSON
+has each measure's mean and margin, and the thresholds and words of `comparison`; the console subtracts them.
 
-Plots need matplotlib, from the extra `etcray[lab]`. Tables and comparisons on the terminal do not.
+Plots need matplotlib, from the extra `etcray[lab]`. Sentences, tables and comparisons on the terminal do not.
 
-    lines         samples grouped into lines of points
+    intervals     means, ratios and their confidence intervals
+    measures      the values and names of measures
+    wording       numbers and settings as text
+    lines         points grouped into panels and lines
+    charts        which plots a run gets
+    findings      headlines
+    timelines     faults, elections, and their effect on throughput
+    cautions      the warnings
+    predictions   predictions against measurements
     percentiles   latency distributions from encoded histograms
-    findings      plot titles
-    plots         lines and distributions as figures
+    plots         draws each kind of plot
     drawing       matplotlib, and colours that follow the theme
     contents      the contents of a report; as JSON, the console opens them
     page, style   HTML and CSS
+    summary       warnings and headlines for a terminal
     comparison    two results, point by point
     versus        the additional tables of versus-etcd
     tables        a table, independent of its output format

@@ -1,22 +1,30 @@
-"""Two results, point by point: what got better or worse, and what of that is more than noise."""
+"""Two results, point by point: what got better or worse, and what cannot be told from noise."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from statistics import median
 from typing import Final
 
-from etcray_bench.report.findings import is_time, number
-from etcray_bench.report.lines import label, measure
+from etcray_bench.report.cautions import Caution, cautions_of
+from etcray_bench.report.intervals import HIGHER, LOWER, UNCLEAR, UNKNOWN, Contrast, contrast
+from etcray_bench.report.lines import label
+from etcray_bench.report.measures import STANDARD, better_when, figures_of, title_of, values
 from etcray_bench.report.tables import BETTER, WORSE, Table
+from etcray_bench.report.wording import change_cells, counted, listed, number
 from etcray_bench.results.records import Point, Run, canonical
 
-LEAST_CHANGE: Final = 0.03
-"""A smaller one is never called a change: the conditions of two runs are not the same to such a degree."""
-MEASURES: Final = ("requests_per_second", "latency_ms_p50", "latency_ms_p99")
-SAME: Final = "same"
-UNKNOWN: Final = "one sample"
+VERDICTS: Final = {
+    WORSE: "worse",
+    BETTER: "better",
+    HIGHER: "higher",
+    LOWER: "lower",
+    UNCLEAR: "with no clear difference",
+    UNKNOWN: "with too few repetitions to judge",
+}
+"""In the order of the table, each with its words in the summary."""
+TITLE: Final = "Geometric means and their ratio; up to 1 in 20 unchanged figures differs by chance"
+HEADINGS: Final = ("experiment", "point", "measure", "before", "after", "ratio", "95 % CI", "verdict")
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,32 +34,15 @@ class Row:
     experiment: str
     point: str
     measure: str
-    before: tuple[float, ...]
-    after: tuple[float, ...]
-
-    @property
-    def ratio(self) -> float:
-        """Of the medians, after by before."""
-        return median(self.after) / median(self.before)
-
-    @property
-    def ratio_low(self) -> float:
-        return min(self.after) / max(self.before)
-
-    @property
-    def ratio_high(self) -> float:
-        return max(self.after) / min(self.before)
+    contrast: Contrast
+    better: str
+    """HIGHER, LOWER, or empty if neither is known to be better."""
 
     @property
     def verdict(self) -> str:
-        if len(self.before) < 2 or len(self.after) < 2:
-            return UNKNOWN
-        widest = max(max(values) - min(values) for values in (self.before, self.after))
-        difference = abs(median(self.after) - median(self.before))
-        overlap = self.ratio_low <= 1 <= self.ratio_high
-        if overlap or difference <= widest or abs(self.ratio - 1) < LEAST_CHANGE:
-            return SAME
-        return BETTER if (self.ratio < 1) == is_time(self.measure) else WORSE
+        if self.better and self.contrast.is_clear:
+            return BETTER if self.contrast.verdict == self.better else WORSE
+        return self.contrast.verdict
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,24 +53,35 @@ class Comparison:
     only_after: tuple[str, ...]
     differences: tuple[str, ...]
     """Of the environments: what else may be the cause."""
+    cautions: tuple[Caution, ...]
 
 
 def compare(before: Sequence[Run], after: Sequence[Run]) -> Comparison:
-    """Points are the same if experiment and variables are."""
+    """Points match if experiment and variables are equal."""
     first, second = by_key(before), by_key(after)
+    plans = {run.experiment: run.plan for run in after}
     rows = []
     for key in (key for key in first if key in second):
         old, new = first[key], second[key]
-        measures = [*MEASURES, *(name for name in figures_of(old) if name in figures_of(new))]
-        for name in measures:
-            pair = (values(old, name), values(new, name))
-            if all(pair) and min(min(pair[0]), min(pair[1])) > 0:
-                rows.append(Row(key[0], name_of(old), name, *pair))
+        for name in (*STANDARD, *figures_of(old.samples)):
+            pair = (values(old.samples, name), values(new.samples, name))
+            if all(pair):
+                rows.append(
+                    Row(key[0], name_of(old), name, contrast(*pair), better_when(name, plans[key[0]]))
+                )
+    compared = {row.experiment for row in rows}
     return Comparison(
         rows=tuple(rows),
         only_before=tuple(f"{key[0]}: {name_of(first[key])}" for key in first if key not in second),
         only_after=tuple(f"{key[0]}: {name_of(second[key])}" for key in second if key not in first),
         differences=tuple(environment_differences(before[-1], after[-1])),
+        cautions=tuple(
+            Caution(f"{side}, {run.experiment}: {caution.title}", caution.text)
+            for side, runs in (("Before", before), ("After", after))
+            for run in runs
+            if run.experiment in compared
+            for caution in cautions_of(run)
+        ),
     )
 
 
@@ -97,15 +99,6 @@ def name_of(point: Point) -> str:
     return label(point.variables, list(point.variables))
 
 
-def figures_of(point: Point) -> list[str]:
-    return list(dict.fromkeys(name for sample in point.samples for name in sample.figures))
-
-
-def values(point: Point, name: str) -> tuple[float, ...]:
-    found = (measure(sample, name) for sample in point.samples)
-    return tuple(value for value in found if value is not None)
-
-
 def environment_differences(before: Run, after: Run) -> list[str]:
     old, new = before.environment, after.environment
     pairs = {
@@ -120,44 +113,34 @@ def environment_differences(before: Run, after: Run) -> list[str]:
     return [f"{name}: {first} -> {second}" for name, (first, second) in pairs.items() if first != second]
 
 
-def summary(comparison: Comparison) -> str:
-    """In one sentence, and what the two do not have in common."""
+def headline(comparison: Comparison) -> str:
     verdicts = [row.verdict for row in comparison.rows]
-    counted = {verdict: verdicts.count(verdict) for verdict in (BETTER, WORSE, SAME, UNKNOWN)}
     parts = [
-        f"{counted[BETTER]} better, {counted[WORSE]} worse, {counted[SAME]} the same within noise",
-        *([f"{counted[UNKNOWN]} with too few samples to compare"] if counted[UNKNOWN] else []),
+        f"{verdicts.count(verdict)} {words}" for verdict, words in VERDICTS.items() if verdict in verdicts
     ]
-    lines = [f"{len(comparison.rows)} figures: {', '.join(parts)}."]
-    for which, points in (("first", comparison.only_before), ("second", comparison.only_after)):
-        if points:
-            lines.append(f"Only in the {which}: {len(points)} points.")
-    lines += comparison.differences
-    return "\n".join(lines)
+    return f"The comparison of {counted(len(verdicts), 'figure')} finds {listed(parts)}."
 
 
-HEADINGS: Final = ("experiment", "point", "measure", "before", "after", "ratio", "spread", "verdict")
+def remarks(comparison: Comparison) -> list[str]:
+    """What the two do not have in common."""
+    sides = (("first", comparison.only_before), ("second", comparison.only_after))
+    lines = [f"Only in the {which}: {counted(len(points), 'point')}." for which, points in sides if points]
+    return [*lines, *comparison.differences]
+
+
+def summary(comparison: Comparison) -> str:
+    """For a terminal."""
+    warnings = [f"warning: {caution.title} {caution.text}" for caution in comparison.cautions]
+    return "\n".join([*warnings, headline(comparison), *remarks(comparison)])
 
 
 def cells(row: Row) -> tuple[str, ...]:
-    return (
-        row.experiment,
-        row.point,
-        row.measure,
-        number(median(row.before)),
-        number(median(row.after)),
-        f"{row.ratio:.2f}",
-        f"{row.ratio_low:.2f}-{row.ratio_high:.2f}",
-        row.verdict,
-    )
+    found = row.contrast
+    means = (number(found.before), number(found.after))
+    return (row.experiment, row.point, title_of(row.measure), *means, *change_cells(found), row.verdict)
 
 
 def table(comparison: Comparison) -> Table:
-    """Changes first, and of those the largest."""
-    title = "ratio after / before: medians, and the lowest and highest ratio of single repetitions"
-    return Table(title, HEADINGS, [cells(row) for row in in_order(comparison.rows)], 3)
-
-
-def in_order(rows: Sequence[Row]) -> list[Row]:
-    rank = {WORSE: 0, BETTER: 1, SAME: 2, UNKNOWN: 3}
-    return sorted(rows, key=lambda row: (rank[row.verdict], -abs(row.ratio - 1)))
+    """Clear changes first; within a verdict, in the order of the points."""
+    rows = sorted(comparison.rows, key=lambda row: list(VERDICTS).index(row.verdict))
+    return Table(TITLE, HEADINGS, [cells(row) for row in rows], 3)

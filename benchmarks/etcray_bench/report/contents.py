@@ -1,52 +1,63 @@
-"""What a report says of a run, whether it becomes a page or JSON."""
+"""The contents of a report. The HTML page and the console only lay them out."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from statistics import median
 from typing import Final
 
 import msgspec
 
-from etcray_bench.errors import LaboratoryError
-from etcray_bench.experiments.experiment import Experiment, Plot, shown
-from etcray_bench.experiments.registry import find
-from etcray_bench.report import plots, versus
-from etcray_bench.report.comparison import MEASURES, figures_of, name_of, values
-from etcray_bench.report.findings import is_time, number
-from etcray_bench.report.lines import names_of
+from etcray_bench.experiments.experiment import shown
+from etcray_bench.report import comparison, plots, predictions, versus
+from etcray_bench.report.cautions import Caution, cautions_of
+from etcray_bench.report.charts import Chart, built_in, charts_of
+from etcray_bench.report.findings import cells_of
+from etcray_bench.report.intervals import LEAST_CHANGE, LOWER, Mean, estimate
+from etcray_bench.report.lines import in_order, names_of
+from etcray_bench.report.measures import STANDARD, THROUGHPUT, better_when, figures_of, title_of, values
 from etcray_bench.report.plots import Drawn
 from etcray_bench.report.style import COLOURS
 from etcray_bench.report.tables import Table
-from etcray_bench.results.records import PLACES, Point, Run, Sample
+from etcray_bench.report.wording import change_cells, counted, interval, number, settings
+from etcray_bench.results.records import PLACES, Point, Run, Sample, canonical
 
 FORMAT: Final = "etcray experiment report"
 VERSION: Final = 1
-UNKNOWN_PLOTS: Final = (Plot("percentiles"),)
+"""Fields may be added within a version."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Measure:
-    """Every repetition, so that whoever reads two reports can compare them as `comparison` does."""
+    """One measure at one point. The console compares runs of different files by subtracting these means."""
 
     point: str
     measure: str
+    title: str
+    better: str
     less_is_better: bool
+    """With `values`, what the consoles of older versions read."""
     values: Sequence[float]
+    mean: Mean
+    log_mean: Mean | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunReport:
+    """The fields are in the order of the page."""
+
     id: int
     experiment: str
     started_at: str
     question: str
+    warnings: Sequence[Caution]
+    failures: Sequence[str]
     conditions: str
     """How it was measured."""
     caption: str
-    """What a reader of the plots must know besides; may be empty."""
-    failures: Sequence[str]
+    """What else a reader of the plots must know; may be empty."""
+    headlines: Sequence[str]
+    """Findings that belong to no single plot."""
     plots: Sequence[Drawn]
     tables: Sequence[Table]
     environment: dict[str, str]
@@ -56,86 +67,120 @@ class RunReport:
 
 def describe(run: Run) -> RunReport:
     """Raises LaboratoryError if there is no matplotlib."""
-    experiment = _known(run.experiment)
-    tables = [points_of(run)]
-    if run.experiment == "versus-etcd":
+    experiment, charts = built_in(run), charts_of(run)
+    tables = [*predictions.tables(run), ratios_of(charts), points_of(run)]
+    if experiment and run.experiment == "versus-etcd":
         tables = [*versus.tables_of(run), *tables]
-    wanted = experiment.plots if experiment else UNKNOWN_PLOTS
     return RunReport(
         id=run.run_id,
         experiment=run.experiment,
         started_at=f"{run.started_at:%Y-%m-%dT%H:%M:%SZ}",
-        question=experiment.question if experiment else run.experiment,
+        question=experiment.question if experiment else run.plan.question or run.experiment,
+        warnings=cautions_of(run),
+        failures=[
+            f"Failed at {one.name or 'its only point'}: {one.error}" for one in run.points if one.error
+        ],
         conditions=_conditions_of(run),
-        caption=experiment.caption if experiment else "",
-        failures=[f"{point.name}: {point.error}" for point in run.points if point.error],
-        plots=[drawn for plot in wanted for drawn in plots.draw(run, plot)],
+        caption=experiment.caption if experiment else run.plan.caption,
+        headlines=predictions.sentences(run),
+        plots=[plots.draw(chart) for chart in charts],
         tables=[table for table in tables if table.rows],
         environment=environment_of(run),
         measures=[
-            Measure(name_of(point), measure, is_time(measure), measured)
+            Measure(
+                point=comparison.name_of(point),
+                measure=name,
+                title=title_of(name),
+                better=better_when(name, run.plan),
+                less_is_better=better_when(name, run.plan) == LOWER,
+                values=measured,
+                mean=Mean.of(measured),
+                log_mean=Mean.of_logarithms(measured),
+            )
             for point in run.points
-            for measure in (*MEASURES, *figures_of(point))
-            if (measured := values(point, measure))
+            for name in (*STANDARD, *figures_of(point.samples))
+            if (measured := values(point.samples, name))
         ],
     )
 
 
 def report_json(runs: Sequence[Run], source: str) -> bytes:
-    """For programs that show reports: the console of etcray opens it. A plot is an SVG that stands alone."""
+    """For the console and other programs. Each plot is an SVG that stands alone."""
     style = f"<style>{COLOURS}text {{ font-family: system-ui, sans-serif; }}</style><defs>"
     found = []
     for one in map(describe, runs):
         alone = [replace(drawn, svg=drawn.svg.replace("<defs>", style, 1)) for drawn in one.plots]
         found.append(replace(one, plots=alone))
-    return msgspec.json.encode({"format": FORMAT, "version": VERSION, "source": source, "runs": found})
-
-
-def _known(name: str) -> Experiment | None:
-    """None for an experiment of another version: its samples are shown all the same."""
-    try:
-        return find(name)
-    except LaboratoryError:
-        return None
+    rules = {
+        "least_change": LEAST_CHANGE,
+        "verdicts": comparison.VERDICTS,
+        "title": comparison.TITLE,
+        "headings": comparison.HEADINGS[1:],
+    }
+    report = {"format": FORMAT, "version": VERSION, "source": source, "comparison": rules, "runs": found}
+    return msgspec.json.encode(report)
 
 
 def _conditions_of(run: Run) -> str:
     plan = run.plan
     state = "" if run.finished_at else ", not finished"
     quick = ", quick" if plan.quick else ""
+    first, *others = [
+        {**plan.options.get(canonical(one.variables), {}), **one.variables} for one in run.points
+    ] or [{}]
+    fixed = {name: value for name, value in first.items() if all(one.get(name) == value for one in others)}
     return (
         f"{run.experiment}, run {run.run_id} of {run.started_at:%Y-%m-%d %H:%M} UTC{state}{quick}: "
-        f"{len(run.points)} points, {plan.repetitions} repetitions of {plan.seconds:g} s after "
-        f"{plan.warmup_seconds:g} s of warm-up"
+        f"{counted(len(run.points), 'point')}, {counted(plan.repetitions, 'repetition')} of "
+        f"{plan.seconds:g} s after {plan.warmup_seconds:g} s of warm-up"
+        f"{f', with {settings(fixed)}' if fixed else ''}"
     )
+
+
+def ratios_of(charts: Sequence[Chart]) -> Table:
+    """Every comparison that a plot makes, once."""
+    found = {cells_of(pair): pair.contrast for chart in charts for pair in chart.finding.pairs}
+    rows = [
+        (*words, number(one.before), number(one.after), *change_cells(one), one.verdict)
+        for words, one in found.items()
+    ]
+    headings = ("measure", "with", "from", "to", "first", "second", "ratio", "95 % CI", "verdict")
+    return Table("Ratios, with their 95 % confidence intervals", headings, rows, 4)
 
 
 def points_of(run: Run) -> Table:
     """Everything that was measured, as numbers."""
-    variables = names_of(run.points)
+    variables = names_of(run)
     samples = [sample for point in run.points for sample in point.samples]
-    figures = list(dict.fromkeys(name for sample in samples for name in sample.figures))
+    figures = figures_of(samples)
     roles = list(dict.fromkeys(role for sample in samples for role in sample.roles))
-    rates = ("samples", "requests/s", "lowest", "highest", "p50 ms", "p99 ms", "p99.9 ms", "failed")
+    rates = ("repetitions", "requests/s", "95 % CI", "lowest", "highest")
+    latencies = ("p50 ms", "p99 ms", "p99.9 ms", "failed")
     of_roles = [*(f"{role} us CPU per request" for role in roles), *(f"{role} MiB" for role in roles)]
-    rows = [_cells(point, variables, figures, roles) for point in run.points if point.samples]
-    headings = [*variables, *rates, *figures, *of_roles]
-    return Table("all figures: medians over the repetitions", headings, rows, len(variables))
+    rows = [_cells(point, variables, figures, roles) for point in in_order(run) if point.samples]
+    of_figures = [heading for name in figures for heading in (name, "95 % CI")]
+    headings = [*variables, *rates, *latencies, *of_figures, *of_roles]
+    return Table("All figures: geometric means of the repetitions", headings, rows, len(variables))
 
 
 def _cells(point: Point, variables: Sequence[str], figures: Sequence[str], roles: Sequence[str]) -> list[str]:
     samples = point.samples
-    rates = [sample.requests_per_second for sample in samples if sample.requests]
+    rates = values(samples, THROUGHPUT)
     return [
         *(shown(point.variables.get(name, "")) for name in variables),
         str(len(samples)),
-        *(number(of(rates)) if rates else "" for of in (median, min, max)),
-        *(_median(each.latency_ms.get(share) for each in samples) for share in ("p50", "p99", "p999")),
+        *_with_interval(rates),
+        *(number(of(rates)) if rates else "" for of in (min, max)),
+        *(_mean(each.latency_ms.get(share) for each in samples) for share in ("p50", "p99", "p999")),
         f"{sum(sample.failures for sample in samples):,}",
-        *(_median(sample.figures.get(name) for sample in samples) for name in figures),
-        *(_median(_cpu_each(sample, role) for sample in samples) for role in roles),
-        *(_median(_mib(sample, role) for sample in samples) for role in roles),
+        *(cell for name in figures for cell in _with_interval(values(samples, name))),
+        *(_mean(_cpu_each(sample, role) for sample in samples) for role in roles),
+        *(_mean(_mib(sample, role) for sample in samples) for role in roles),
     ]
+
+
+def _with_interval(measured: Sequence[float]) -> tuple[str, str]:
+    return (_mean(measured), interval(estimate(measured))) if measured else ("", "")
 
 
 def _cpu_each(sample: Sample, role: str) -> float | None:
@@ -149,9 +194,9 @@ def _mib(sample: Sample, role: str) -> float | None:
     return sample.roles[role].resident_bytes / 2**20 if role in sample.roles else None
 
 
-def _median(values: Iterable[float | None]) -> str:
-    found = [value for value in values if value is not None]
-    return number(median(found)) if found else ""
+def _mean(measured: Iterable[float | None]) -> str:
+    found = [value for value in measured if value is not None]
+    return number(estimate(found).value) if found else ""
 
 
 def environment_of(run: Run) -> dict[str, str]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import io
 import re
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
@@ -37,9 +37,9 @@ STYLE: Final = {
     "figure.constrained_layout.use": True,
     "font.size": 10,
     "text.color": INK,
+    "text.parse_math": False,  # a value of a variable may contain $
     "lines.linewidth": 1.8,
     "lines.markersize": 4.5,
-    "errorbar.capsize": 2.5,
     "axes.prop_cycle": f"cycler('color', {list(SERIES)})",
     "axes.edgecolor": GRID,
     "axes.labelcolor": INK,
@@ -57,7 +57,9 @@ STYLE: Final = {
     "axes.formatter.use_mathtext": False,
     "axes.unicode_minus": False,
 }
-LEGEND_COLUMNS: Final = 4
+LEGEND_CHARACTERS: Final = 110
+"""About as many fit across a figure."""
+LEGEND_HANDLE_CHARACTERS: Final = 8
 
 _OWN_IDS: Final = re.compile(
     r' id="(?:figure|axes|patch|text|line2d|legend|matplotlib\.axis|[xy]tick|\w*Collection)_\d+"'
@@ -66,7 +68,7 @@ _OWN_IDS: Final = re.compile(
 
 @contextmanager
 def style() -> Generator[None]:
-    """All that is drawn is drawn within. Raises LaboratoryError if matplotlib is not installed."""
+    """Draw only within this. Raises LaboratoryError if matplotlib is not installed."""
     try:
         import matplotlib
     except ImportError as error:
@@ -81,15 +83,26 @@ def new_axes() -> Axes:
     return Figure().add_subplot()
 
 
-def legend(axes: Axes) -> None:
-    """Above the axes, where it hides nothing."""
+def heighten(axes: Axes, inches: float) -> None:
+    from matplotlib.figure import Figure
+
+    assert isinstance(axes.figure, Figure)
+    axes.figure.set_figheight(axes.figure.get_figheight() + inches)
+
+
+def legend(axes: Axes, *, last: Sequence[str]) -> None:
+    """Above the axes, where it hides nothing. Each label appears once; those in `last` at the end."""
     handles, labels = axes.get_legend_handles_labels()
-    columns = min(len(handles), LEGEND_COLUMNS)
-    axes.figure.legend(handles, labels, loc="outside upper left", ncols=columns)
+    entries = dict(sorted(zip(labels, handles, strict=True), key=lambda entry: entry[0] in last))
+    if entries:
+        fitting = LEGEND_CHARACTERS // (max(map(len, entries)) + LEGEND_HANDLE_CHARACTERS)
+        columns = max(1, min(len(entries), fitting))
+        axes.figure.legend(list(entries.values()), list(entries), loc="outside upper left", ncols=columns)
+        heighten(axes, 0.2 * ((len(entries) - 1) // columns))
 
 
 def plain_numbers(axis: Axis) -> None:
-    """Thousands are told apart, and nothing is in powers of ten."""
+    """With thousands separators, and without powers of ten."""
     from matplotlib.ticker import FuncFormatter
 
     axis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,.10g}"))

@@ -1,135 +1,199 @@
-"""Titles of plots: what was found, in one sentence, computed from what is drawn."""
+"""What a plot shows, in sentences. A difference is stated only if its confidence interval supports it."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from statistics import median
+from typing import Final
 
-from etcray_bench.experiments.experiment import Plot, shown
-from etcray_bench.report.lines import Line, Mark, Panel
+from etcray_bench.experiments.experiment import Plot
+from etcray_bench.report.intervals import HIGHER, LOWER, UNCLEAR, UNKNOWN, Contrast, contrast, estimate
+from etcray_bench.report.lines import Line, Mark, Panel, are_numbers
+from etcray_bench.report.measures import P50, THROUGHPUT, Quantity, title_of, values
+from etcray_bench.report.wording import (
+    counted,
+    interval,
+    listed,
+    number,
+    sentence,
+    settings,
+    with_interval,
+)
+from etcray_bench.results.records import Variables
 
-
-def number(value: float) -> str:
-    """Three digits that matter, never in powers of ten."""
-    if value == 0:
-        return "0"
-    size = abs(value)
-    if size >= 100:
-        return f"{value:,.0f}"
-    return f"{value:.1f}" if size >= 10 else f"{value:.2f}"
-
-
-def of_line(line: Line) -> str:
-    return f" ({line.name})" if line.name else ""
-
-
-def is_time(measure: str) -> bool:
-    """Less of it is better."""
-    words = ("latency", "pause", "_ms", "_seconds", "resident", "bytes_per")
-    return any(word in measure for word in words) and "per_second" not in measure
+SENTENCES_MAX: Final = 6
+"""For one plot. More comparisons are counted, and listed in the table of ratios."""
 
 
-def best_of(marks: Sequence[Mark], plot: Plot) -> Mark:
-    return (min if is_time(plot.y) else max)(marks, key=lambda mark: mark.middle)
+@dataclass(frozen=True, slots=True)
+class Pair:
+    """Two points that are compared in one measure."""
+
+    measure: str
+    before: Mark
+    after: Mark
+
+    @property
+    def contrast(self) -> Contrast:
+        return contrast(self.before.values, self.after.values)
+
+    @property
+    def common(self) -> Variables:
+        return {name: v for name, v in self.before.variables.items() if self.after.variables.get(name) == v}
+
+    @property
+    def sides(self) -> tuple[str, str]:
+        """The settings in which the two differ."""
+        common = self.common
+        first, second = (
+            settings({name: value for name, value in mark.variables.items() if name not in common})
+            for mark in (self.before, self.after)
+        )
+        return first, second
 
 
-def scaling(panel: Panel, plot: Plot) -> str:
-    """About the line with the highest value: it is the one that matters for capacity."""
-    line = max(panel.lines, key=lambda each: max(mark.middle for mark in each.marks))
-    name = plot.x_label
-    first, last = line.marks[0], line.marks[-1]
-    if first is last:
-        return f"{number(first.middle)} {plot.y_label} at {name} {shown(first.x)}{of_line(line)}"
-    ratio = last.middle / first.middle if first.middle else 0.0
-    span = f"as {name} goes from {shown(first.x)} to {shown(last.x)}"
-    if plot.ideal == "linear" and float(first.x) > 0:
-        ideal = float(last.x) / float(first.x)
-        return f"{number(ratio)} times the {plot.y_label} {span}; ideal is {number(ideal)}{of_line(line)}"
-    change = f"{plot.y_label} changes from {number(first.middle)} to {number(last.middle)} {span}"
-    if plot.ideal == "flat":
-        return f"{change}, which is {ratio:.0%} of the first{of_line(line)}"
-    best = best_of(line.marks, plot)
-    return f"{change}; the best {name} is {shown(best.x)}{of_line(line)}"
+@dataclass(frozen=True, slots=True)
+class Finding:
+    sentences: Sequence[str]
+    """The first is the headline."""
+    pairs: Sequence[Pair] = ()
+    """For the table of ratios."""
 
 
-def tradeoff(panel: Panel, plot: Plot) -> str:
-    fastest = max(panel.lines, key=lambda each: max(mark.middle for mark in each.marks))
-    best = max(fastest.marks, key=lambda mark: mark.middle)
-    least = fastest.marks[0]
-    name = plot.x_label
-    text = (
-        f"{number(best.middle)} requests per second with {shown(best.x)} {name}, p50 {number(p50(best))} ms"
-    )
-    if least is not best:
-        text += f"; p50 {number(p50(least))} ms with {shown(least.x)}"
-    return text + of_line(fastest)
+def quantity_of(plot: Plot) -> Quantity:
+    """A plot of throughput may name another unit than requests."""
+    quantity = Quantity.of(plot.y)
+    return replace(quantity, unit=plot.y_label) if plot.y == THROUGHPUT else quantity
 
 
-def p50(mark: Mark) -> float:
-    found = [sample.latency_ms["p50"] for sample in mark.samples if "p50" in sample.latency_ms]
-    return median(found) if found else 0.0
+def describe_change(quantity: Quantity, found: Contrast, before: str, after: str) -> str:
+    """`before` and `after` say under which conditions, with their preposition: `with 3 members`."""
+    again = number(found.after) if " " in quantity.unit else quantity.amount(found.after)
+    first, second = f"{quantity.amount(found.before)} {before}", f"{again} {after}"
+    if found.verdict == UNKNOWN:
+        return f"{quantity.subject} was {first} and {second}; one repetition cannot show a difference"
+    if found.verdict == UNCLEAR:
+        what = "ratio" if found.is_ratio else "difference"
+        return (
+            f"there is no clear difference in {quantity.subject} between {first} and {second} "
+            f"(95 % CI of the {what}: {interval(found.change)})"
+        )
+    verb = "rises" if found.verdict == HIGHER else "falls"
+    change = "a ratio of" if found.is_ratio else "a difference of"
+    return f"{quantity.subject} {verb} from {first} to {second}, {change} {with_interval(found.change)}"
 
 
-def percentiles(tails: Mapping[str, tuple[float, float]]) -> str:
-    """By line: the median, and the 99th percentile."""
-    best = min(tails, key=lambda name: tails[name][1])
-    worst = max(tails, key=lambda name: tails[name][1])
-    if best == worst:
-        of = f" ({best})" if best else ""
-        return f"p50 {number(tails[best][0])} ms, p99 {number(tails[best][1])} ms{of}"
-    return f"p99 from {number(tails[best][1])} ms ({best}) to {number(tails[worst][1])} ms ({worst})"
+def _compared(pair: Pair, plot: Plot) -> str:
+    before, after = pair.sides
+    text = describe_change(quantity_of(plot), pair.contrast, f"with {before}", f"with {after}")
+    return sentence(text, pair.common)
 
 
-def bars(panel: Panel, plot: Plot) -> str:
-    """How the second line and those after it compare with the first one."""
+def _alone(mark: Mark, plot: Plot) -> str:
+    quantity = quantity_of(plot)
+    return sentence(f"{quantity.subject} is {with_interval(mark.estimate, quantity.unit)}", mark.variables)
+
+
+def _finding(panel: Panel, plot: Plot, stated: Sequence[tuple[Pair, str]], pairs: Sequence[Pair]) -> Finding:
+    """Clear differences come first, and of those the one with the largest baseline. The size of a difference
+    plays no part: choosing the largest would favour noise."""
+    if not stated:
+        return Finding([_alone(mark, plot) for mark in panel.marks[:SENTENCES_MAX]])
+    if len(stated) > SENTENCES_MAX:
+        return Finding([_tally([pair for pair, _ in stated], panel, plot)], pairs)
+    ranked = sorted(stated, key=lambda one: (not one[0].contrast.is_clear, -one[0].before.middle))
+    return Finding([text for _, text in ranked], pairs)
+
+
+def _tally(pairs: Sequence[Pair], panel: Panel, plot: Plot) -> str:
+    verdicts = [pair.contrast.verdict for pair in pairs]
+    words = {
+        HIGHER: "is higher in",
+        LOWER: "is lower in",
+        UNCLEAR: "shows no clear difference in",
+        UNKNOWN: "has too few repetitions to judge in",
+    }
+    parts = [f"{text} {verdicts.count(verdict)}" for verdict, text in words.items() if verdict in verdicts]
+    baselines, others = (list(dict.fromkeys(pair.sides[side] for pair in pairs)) for side in (0, 1))
+    subject = quantity_of(plot).subject + (f" with {' or '.join(others)}" if len(others) <= 2 else "")
+    text = f"{subject}, compared with {' or '.join(baselines)}, {listed(parts)} of {len(pairs)} cases"
+    return sentence(text, panel.common)
+
+
+def along(panel: Panel, plot: Plot) -> Finding:
+    """Each line's points against its first. Of numbers, only the last gets a sentence."""
+    lines = [line for line in panel.lines if len(line.marks) > 1]
+    if not lines and len(panel.lines) > 1:
+        return across(panel, plot)
+    pairs = [Pair(plot.y, line.marks[0], mark) for line in lines for mark in line.marks[1:]]
+    if are_numbers(panel.xs):
+        return _finding(panel, plot, [_trend(line, plot) for line in lines], pairs)
+    return _finding(panel, plot, [(pair, _compared(pair, plot)) for pair in pairs], pairs)
+
+
+def _trend(line: Line, plot: Plot) -> tuple[Pair, str]:
+    first, *between, last = line.marks
+    pair = Pair(plot.y, first, last)
+    text = _compared(pair, plot)
+    if plot.ideal == "linear" and float(first.x) > 0 and pair.contrast.verdict != UNKNOWN:
+        text += f" Linear scaling would give a ratio of {number(float(last.x) / float(first.x))}."
+    for word, verdict, pick in (("peak", HIGHER, max), ("minimum", LOWER, min)):
+        turn = pick(between, key=lambda mark: mark.middle, default=None)
+        if turn and all(contrast(end.values, turn.values).verdict == verdict for end in (first, last)):
+            text += f" Between them is a {word} of {number(turn.middle)} with {settings({plot.x: turn.x})}."
+    return pair, text
+
+
+def across(panel: Panel, plot: Plot) -> Finding:
+    """Each line against the first line, at every x."""
     first, *others = panel.lines
     if not others:
-        best = best_of(first.marks, plot)
-        if len(first.marks) == 1:
-            return f"{number(best.middle)} {plot.y_label} ({shown(best.x)})"
-        ranked = sorted(first.marks, key=lambda mark: mark.middle)
-        ratio = ranked[-1].middle / ranked[0].middle if ranked[0].middle else 0.0
-        return (
-            f"{number(ranked[0].middle)} ({shown(ranked[0].x)}) to {number(ranked[-1].middle)} "
-            f"({shown(ranked[-1].x)}) {plot.y_label}: {number(ratio)} times"
+        return along(panel, plot)
+    base = {mark.x: mark for mark in first.marks}
+    pairs = [Pair(plot.y, base[mark.x], mark) for line in others for mark in line.marks if mark.x in base]
+    return _finding(panel, plot, [(pair, _compared(pair, plot)) for pair in pairs], pairs)
+
+
+def extreme(panel: Panel, plot: Plot, *, lowest: bool = False) -> Finding:
+    """The best point, and how many others cannot be told from it. It gives no ratio: the interval of a pair
+    that was picked for being far apart would not hold."""
+    quantity, marks = quantity_of(plot), panel.marks
+    if len(marks) == 1:
+        return Finding([_alone(marks[0], plot)])
+    best = (min if lowest else max)(marks, key=lambda mark: mark.middle)
+    verdicts = [contrast(mark.values, best.values).verdict for mark in marks if mark is not best]
+    if set(verdicts) == {UNCLEAR}:
+        text = f"there is no clear difference in {quantity.subject} between the best point and the other"
+        return Finding([sentence(f"{text} {len(verdicts)}", panel.common)])
+    where = settings({name: value for name, value in best.variables.items() if name not in panel.common})
+    text = f"{quantity.subject} is {'lowest' if lowest else 'highest'} with {where}, at "
+    text += quantity.amount(best.middle)
+    if plot.kind == "tradeoff" and (latencies := values(best.samples, P50)):
+        text += f" and a median latency of {number(estimate(latencies).value)} ms"
+    if UNKNOWN in verdicts:
+        text += "; one repetition cannot show a difference"
+    elif UNCLEAR in verdicts:
+        text += (
+            f"; there is no clear difference to {verdicts.count(UNCLEAR)} of the other {len(verdicts)} points"
         )
-    base = {mark.x: mark.middle for mark in first.marks}
-    parts = []
-    for line in others:
-        ratios = [mark.middle / base[mark.x] for mark in line.marks if base.get(mark.x)]
-        if ratios:
-            low, high = number(min(ratios)), number(max(ratios))
-            span = low if low == high else f"{low} to {high}"
-            parts.append(f"{line.name}: {span} times the {plot.y_label} of {first.name}")
-    return "; ".join(parts) or f"Only {first.name} was measured"
+    return Finding([sentence(text, panel.common)])
 
 
-def distribution(panel: Panel, plot: Plot) -> str:
-    parts = []
-    for line in panel.lines:
-        values = sorted(value for mark in line.marks for value in mark.values)
-        name = f"{line.name} " if line.name else ""
-        parts.append(f"{name}{number(median(values))} (worst of {len(values)}: {number(values[-1])})")
-    return f"Median {plot.y_label}: {', '.join(parts)}"
+def distribution(panel: Panel, plot: Plot) -> Finding:
+    """The comparison of the lines, and the median and the maximum of each."""
+    found, quantity = across(panel, plot), quantity_of(plot)
+    extremes = [
+        sentence(
+            f"the median of {counted(len(mark.values), 'repetition')} is "
+            f"{quantity.amount(median(mark.values))} and the maximum {quantity.amount(max(mark.values))}",
+            mark.variables,
+        )
+        for mark in panel.marks[:SENTENCES_MAX]
+    ]
+    return replace(found, sentences=[*found.sentences, *extremes])
 
 
-def timeline(panel: Panel) -> str:
-    """What the event did to the rate: the pause if one was measured, else the share that was left."""
-    parts = []
-    for line in panel.lines:
-        samples = [sample for mark in line.marks for sample in mark.samples]
-        pauses = [sample.figures["pause_ms"] for sample in samples if "pause_ms" in sample.figures]
-        shares = [each.figures["share_while_slow"] for each in samples if "share_while_slow" in each.figures]
-        name = f"{line.name} " if line.name else ""
-        if pauses:
-            parts.append(f"{name}pauses for {number(median(pauses))} ms")
-        elif shares:
-            parts.append(f"{name}keeps {median(shares):.0%}")
-    return f"{cause(panel.lines)}: {', '.join(parts)}" if parts else f"{cause(panel.lines)} under load"
-
-
-def cause(lines: Sequence[Line]) -> str:
-    """What the first event of the samples is, if it is the same for all."""
-    samples = [sample for line in lines for mark in line.marks for sample in mark.samples]
-    names = {f"{event.name} of {event.detail}" for sample in samples for event in sample.events[:1]}
-    return names.pop() if len(names) == 1 else "Throughput with the fault" if names else "Throughput"
+def cells_of(pair: Pair) -> tuple[str, ...]:
+    """The words of its row in the table of ratios."""
+    return (title_of(pair.measure), settings(pair.common), *pair.sides)

@@ -1,105 +1,150 @@
-"""Samples as lines of points, by what a plot wants."""
+"""The points of a run, grouped into the panels and lines of a plot."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from statistics import median
 
 from etcray_bench.experiments.experiment import Plot, shown
-from etcray_bench.results.records import Point, Run, Sample, Value
+from etcray_bench.report.intervals import Estimate, estimate
+from etcray_bench.report.measures import THROUGHPUT, values
+from etcray_bench.results.records import Point, Prediction, Run, Sample, Value, Variables
 
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """One point on a line: a value of x, and what every repetition found there."""
+    """One point on a line, with the value of every repetition."""
 
     x: Value
+    variables: Variables
+    """Only those that the run varies."""
     values: tuple[float, ...]
     samples: tuple[Sample, ...]
 
     @property
+    def estimate(self) -> Estimate:
+        return estimate(self.values)
+
+    @property
     def middle(self) -> float:
-        return median(self.values)
+        return self.estimate.value
 
-    @property
-    def low(self) -> float:
-        return min(self.values)
 
-    @property
-    def high(self) -> float:
-        return max(self.values)
+@dataclass(frozen=True, slots=True)
+class Predicted:
+    """What the model predicts for one value of x, which need not have been measured."""
+
+    x: Value
+    value: float
+    is_extrapolated: bool
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """Marks in the order of x."""
+    """Marks and predictions in the order of x."""
 
     name: str
     marks: tuple[Mark, ...]
+    predicted: tuple[Predicted, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Panel:
     """What is drawn into one pair of axes."""
 
-    name: str
-    """The values that all of it has in common, of variables that are varied; may be empty."""
+    common: Variables
+    """The values that all its points share, of variables that the run varies."""
     lines: tuple[Line, ...]
+    xs: tuple[Value, ...]
+    """Every value of x in order, whether it was measured, failed or only predicted."""
 
     @property
     def marks(self) -> list[Mark]:
         return [mark for line in self.lines for mark in line.marks]
 
 
-def measure(sample: Sample, name: str) -> float | None:
-    """A rate, a latency or a figure; None if the sample has none of that name."""
-    if name.startswith("latency_ms_"):
-        return sample.latency_ms.get(name.removeprefix("latency_ms_"))
-    if name == "requests_per_second":
-        return sample.requests_per_second if sample.requests else None
-    return sample.figures.get(name)
-
-
 def panels(run: Run, plot: Plot) -> list[Panel]:
-    """Each combination of values of the varied variables that the plot does not name has its own panel."""
-    done = [point for point in run.points if point.samples]
-    varied = [name for name in names_of(done) if len({point.variables[name] for point in done}) > 1]
+    """One for each combination of the varied variables that the plot does not name."""
+    varied = varied_in(run)
     apart = [name for name in varied if name != plot.x and name not in plot.lines]
     in_lines = [name for name in plot.lines if name in varied]
-    found: dict[str, dict[str, list[Mark]]] = {}
-    for point in done:
-        pairs = [(sample, measure(sample, plot.y)) for sample in point.samples]
-        kept = [(sample, value) for sample, value in pairs if value is not None]
-        if kept:
-            values = tuple(value for _, value in kept)
-            mark = Mark(point.variables.get(plot.x, ""), values, tuple(sample for sample, _ in kept))
-            lines = found.setdefault(label(point.variables, apart), {})
-            lines.setdefault(label(point.variables, in_lines), []).append(mark)
-    return [
-        Panel(name, tuple(Line(line, tuple(in_order(marks))) for line, marks in lines.items()))
-        for name, lines in found.items()
-    ]
+    found: dict[tuple[Value | None, ...], dict[tuple[Value | None, ...], list[Mark]]] = {}
+    for point in in_order(run):
+        if measured := values(point.samples, plot.y):
+            variables = point.variables
+            mark = Mark(variables.get(plot.x, ""), only(variables, varied), measured, point.samples)
+            lines = found.setdefault(tuple(map(variables.get, apart)), {})
+            lines.setdefault(tuple(map(variables.get, in_lines)), []).append(mark)
+    tried = {point.variables.get(plot.x, "") for point in run.points}
+    foreseen = {one.x for one in _predicted(run, plot, {})}
+    xs = tuple(x for x in dict.fromkeys([*values_of(run, plot.x), ""]) if x in tried | foreseen)
+
+    def line_of(marks: list[Mark]) -> Line:
+        marks.sort(key=lambda mark: xs.index(mark.x))
+        fixed = only(marks[0].variables, [*apart, *in_lines])
+        predicted = sorted(_predicted(run, plot, fixed), key=lambda one: xs.index(one.x))
+        return Line(label(fixed, in_lines), tuple(marks), tuple(predicted))
+
+    grouped = [tuple(map(line_of, lines.values())) for lines in found.values()]
+    return [Panel(only(lines[0].marks[0].variables, apart), lines, xs) for lines in grouped]
 
 
-def in_order(marks: Sequence[Mark]) -> list[Mark]:
-    """Numbers by size; words as they come."""
-    if all(isinstance(mark.x, int | float) for mark in marks):
-        return sorted(marks, key=lambda mark: float(mark.x))
-    return list(marks)
+def _predicted(run: Run, plot: Plot, fixed: Variables) -> Iterable[Predicted]:
+    for one in run.predictions if plot.kind in ("scaling", "bars") else ():
+        value = predicted_value(one, plot.y)
+        if value is not None and fixed.items() <= one.variables.items():
+            yield Predicted(one.variables.get(plot.x, ""), value, bool(one.extrapolated))
 
 
-def names_of(points: Sequence[Point]) -> list[str]:
-    return list(dict.fromkeys(name for point in points for name in point.variables))
+def predicted_value(prediction: Prediction, name: str) -> float | None:
+    if name == THROUGHPUT:
+        return prediction.requests_per_second
+    return prediction.latency_ms.get(name.removeprefix("latency_ms_"))
+
+
+def names_of(run: Run) -> list[str]:
+    """The variables, in the order in which the experiment declares them."""
+    found = dict.fromkeys(name for point in run.points for name in point.variables)
+    return [name for name in dict.fromkeys([*run.plan.variables, *found]) if name in found]
+
+
+def varied_in(run: Run) -> list[str]:
+    return [name for name in names_of(run) if len(values_of(run, name)) > 1]
+
+
+def values_of(run: Run, name: str) -> list[Value]:
+    """Numbers by size; other values in the order of the plan, whose first is the baseline of ratios."""
+    every = [*(point.variables for point in run.points), *(one.variables for one in run.predictions)]
+    found = dict.fromkeys(variables[name] for variables in every if name in variables)
+    if are_numbers(found):
+        return sorted(found, key=float)
+    return list(
+        dict.fromkeys([*(value for value in run.plan.values.get(name, ()) if value in found), *found])
+    )
+
+
+def are_numbers(found: Iterable[Value]) -> bool:
+    return all(isinstance(value, int | float) and not isinstance(value, bool) for value in found)
+
+
+def in_order(run: Run) -> list[Point]:
+    """By their values: the file has them in the order in which they were measured."""
+    orders = {name: values_of(run, name) for name in names_of(run)}
+
+    def place(point: Point) -> list[int]:
+        variables = point.variables
+        return [order.index(variables[name]) if name in variables else -1 for name, order in orders.items()]
+
+    return sorted(run.points, key=place)
+
+
+def only(variables: Variables, names: Sequence[str]) -> dict[str, Value]:
+    return {name: variables[name] for name in names if name in variables}
 
 
 def label(variables: Mapping[str, Value], names: Sequence[str]) -> str:
-    """`put, clients 64`: words say by themselves what they are."""
-    parts = []
-    for name in names:
-        value = variables.get(name)
-        if isinstance(value, str):
-            parts.append(value)
-        elif value is not None:
-            parts.append(f"{name.replace('_', ' ')} {shown(value)}")
-    return ", ".join(parts)
+    """For a legend: `put, clients 64`. A word needs no name before it."""
+    return ", ".join(
+        value if isinstance(value, str) else f"{name.replace('_', ' ')} {shown(value)}"
+        for name, value in only(variables, names).items()
+    )

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from html import escape
 
 from etcray_bench.report import comparison as comparing
+from etcray_bench.report.cautions import Caution, cautions_of
 from etcray_bench.report.comparison import Comparison
 from etcray_bench.report.contents import RunReport, describe
 from etcray_bench.report.style import STYLE
@@ -17,12 +18,16 @@ def report_page(runs: Sequence[Run], source: str) -> str:
     """Raises LaboratoryError if there is no matplotlib."""
     links = "".join(f'<a href="#run-{run.run_id}">{escape(run.experiment)}</a>' for run in runs)
     head = f"<h1>etcray laboratory</h1>{_faint(source)}<nav>{links}</nav>"
+    if len(runs) > 1:
+        titles = {run.experiment: " ".join(one.title for one in cautions_of(run)) for run in runs}
+        head += _warnings([Caution(f"{name}:", text) for name, text in titles.items() if text])
     return _page("etcray laboratory", head + "".join(_section(describe(run)) for run in runs))
 
 
 def comparison_page(found: Comparison, before: str, after: str) -> str:
     """The table of a comparison, and what the two do not have in common."""
-    lines = "".join(f"<p>{escape(line)}</p>" for line in comparing.summary(found).splitlines())
+    lines = f"{_warnings(found.cautions)}<p class=headline>{escape(comparing.headline(found))}</p>"
+    lines += "".join(map(_faint, comparing.remarks(found)))
     missing = [("only in the first", found.only_before), ("only in the second", found.only_after)]
     lists = "".join(
         _table(Table(title, ("",), [(one,) for one in points], 1)) for title, points in missing if points
@@ -41,16 +46,27 @@ def _page(title: str, body: str) -> str:
 
 def _section(run: RunReport) -> str:
     figures = "".join(
-        f"<figure><h3>{escape(drawn.title)}</h3>{_faint(drawn.note)}{drawn.svg}</figure>"
+        f"<figure><h3>{escape(drawn.title)}</h3>{_paragraphs(drawn.details, 'detail')}"
+        f"{drawn.svg}{_faint(drawn.note)}</figure>"
         for drawn in run.plots
     )
-    failures = "".join(f"<p class=bad>{escape(failure)}</p>" for failure in run.failures)
-    environment = Table("environment", ("", ""), list(run.environment.items()), 2)
+    environment = Table("Environment", ("", ""), list(run.environment.items()), 2)
     return (
         f'<section id="run-{run.id}"><h2>{escape(run.question)}</h2>'
-        f"{_faint(run.conditions)}{_faint(run.caption)}{failures}"
+        f"{_warnings(run.warnings)}{_paragraphs(run.failures, 'bad')}"
+        f"{_faint(run.conditions)}{_faint(run.caption)}{_paragraphs(run.headlines, 'headline')}"
         f'<div class="plots">{figures}</div>{"".join(map(_table, (*run.tables, environment)))}</section>'
     )
+
+
+def _warnings(cautions: Sequence[Caution]) -> str:
+    return "".join(
+        f"<p class=warning><strong>{escape(one.title)}</strong> {escape(one.text)}</p>" for one in cautions
+    )
+
+
+def _paragraphs(texts: Sequence[str], kind: str) -> str:
+    return "".join(f"<p class={kind}>{escape(text)}</p>" for text in texts)
 
 
 def _faint(text: str) -> str:

@@ -1,152 +1,286 @@
-"""What an experiment's plots look like: one function for each kind, from lines to figures with a title."""
+"""Draws a chart: one function for each kind of plot. What a chart says is decided in `charts`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
-from statistics import median
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from etcray_bench.experiments.experiment import Plot, shown
-from etcray_bench.report import drawing, findings, percentiles
-from etcray_bench.report.lines import Line, Mark, Panel, panels
-from etcray_bench.results.records import Run, Sample
+from etcray_bench.report import drawing, percentiles, timelines
+from etcray_bench.report.charts import Chart
+from etcray_bench.report.intervals import Estimate, contrast, estimate
+from etcray_bench.report.lines import Line, Panel, Predicted, are_numbers
+from etcray_bench.report.measures import P50, P99, Quantity, values
+from etcray_bench.report.wording import interval, number, sentence
+from etcray_bench.results.records import ELECTION, Sample, Value
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-IDEAL_ROOM: Final = 1.7
-"""An ideal that is further away leaves the plot: what was measured should fill it."""
+REACH_MAX: Final = 1.7
+"""An ideal or an interval leaves the plot at this multiple of the data, so that the data fills it."""
 NINES: Final = (0.5, 0.9, 0.99, 0.999, 0.9999, 0.99999)
 LINEAR_UP_TO: Final = 10
 """Times the least value of a variable; if there are larger ones, its axis is logarithmic."""
 DASHED: Final = (0, (4, 3))
-LABELS_IN_LINE_MAX: Final = 8
-"""More names than that stand upright."""
+LABEL_CHARACTERS_MAX: Final = 70
+"""Of all labels along the horizontal axis; with more they are slanted."""
+LABELLED_BARS_MAX: Final = 14
+HEAT_OPACITY: Final = (0.04, 0.62)
+"""Of the lowest and the highest cell; text stays readable on both, in both themes."""
+HEAT_COLUMNS_WITH_INTERVALS: Final = 6
+TIMELINE_STEPS_MAX: Final = 400
+PREDICTED: Final = "predicted"
+EXTRAPOLATED: Final = "predicted, extrapolated"
+WHISKERS: Final = "whiskers: 95 % CI; dots: repetitions"
 
 
 @dataclass(frozen=True, slots=True)
 class Drawn:
-    """One figure of the page."""
+    """One figure of a report."""
 
     title: str
-    """What was found."""
+    """The headline."""
+    details: Sequence[str]
+    """Further findings."""
     note: str
-    """What is drawn; with the values that all of it has in common."""
+    """What is drawn."""
     svg: str
 
 
-def draw(run: Run, plot: Plot) -> list[Drawn]:
-    """A figure for each panel; none if no sample has what the plot shows. Raises LaboratoryError without
-    matplotlib."""
+def draw(chart: Chart) -> Drawn:
+    """Raises LaboratoryError without matplotlib."""
+    title, *details = chart.finding.sentences
     with drawing.style():
-        drawn = [KINDS[plot.kind](panel, plot) for panel in panels(run, plot)]
-    return [one for one in drawn if one is not None]
+        axes = drawing.new_axes()
+        note = sentence(KINDS[chart.plot.kind](axes, chart.panel, chart.plot), chart.panel.common)
+        drawing.legend(axes, last=(PREDICTED, EXTRAPOLATED, ELECTION))
+        svg = drawing.to_svg(axes, title)
+    if chart.omitted:
+        note += f" {chart.omitted} more plots of this kind are omitted; the tables have every point."
+    return Drawn(title, details, note, svg)
 
 
-def _finish(panel: Panel, axes: Axes, title: str, what: str) -> Drawn:
-    if len(axes.get_legend_handles_labels()[0]) > 1:
-        drawing.legend(axes)
-    note = f"{what} — {panel.name}" if panel.name else what
-    return Drawn(title, note, drawing.to_svg(axes, title))
-
-
-def _of_line(number: int, line: Line) -> dict[str, Any]:
-    """How everything is drawn that belongs to it."""
-    return {"color": f"C{number}", "label": line.name or None, "gid": f"line-{number}"}
-
-
-def _spread(line: Line) -> list[list[float]]:
-    """How far the repetitions lie below and above the median, at each mark."""
-    below = [mark.middle - mark.low for mark in line.marks]
-    return [below, [mark.high - mark.middle for mark in line.marks]]
+def _of_line(place: int, line: Line) -> dict[str, Any]:
+    return {"color": f"C{place}", "label": line.name or None, "gid": f"line-{place}"}
 
 
 def _annotate(axes: Axes, text: str, at: tuple[float, float], offset: tuple[int, int], **how: Any) -> None:
     axes.annotate(text, at, textcoords="offset points", xytext=offset, fontsize=8, **how)
 
 
-def scaling(panel: Panel, plot: Plot) -> Drawn | None:
-    """A measure over a variable, with what would be ideal."""
-    if not all(isinstance(mark.x, int | float) for mark in panel.marks):
-        return bars(panel, plot)
-    axes = drawing.new_axes()
-    highest_ideal = 0.0
-    for number, line in enumerate(panel.lines):
-        xs, first = [float(mark.x) for mark in line.marks], line.marks[0].middle
-        how = _of_line(number, line)
-        bars_of_line = axes.errorbar(
-            xs, [mark.middle for mark in line.marks], _spread(line), marker="o", elinewidth=1.0, **how
-        )
-        bars_of_line.lines[0].set_gid(how["gid"])
+def _whiskers(axes: Axes, xs: Sequence[float], found: Sequence[Estimate], colour: str, gid: str) -> None:
+    spans = [(x, *one.interval) for x, one in zip(xs, found, strict=True) if one.interval]
+    if spans:
+        places, lows, highs = zip(*spans, strict=True)
+        axes.vlines(places, lows, highs, color=colour, linewidth=1.0, gid=gid)
+        axes.plot(places * 2, lows + highs, "_", color=colour, markersize=6)
+
+
+def _repetitions(axes: Axes, xs: Sequence[float], line: Line, colour: str) -> None:
+    dots = [(x, value) for x, mark in zip(xs, line.marks, strict=True) for value in mark.values]
+    axes.plot(*zip(*dots, strict=True), "o", color=colour, markersize=2.5, markeredgewidth=0, alpha=0.6)
+
+
+def _predictions(
+    axes: Axes, xs: Sequence[float], found: Sequence[Predicted], colour: str, place: int
+) -> None:
+    """Diamonds, hollow where the model extrapolates."""
+    for name, is_hollow in (("predicted", False), ("extrapolated", True)):
+        chosen = [
+            (x, one.value) for x, one in zip(xs, found, strict=True) if one.is_extrapolated == is_hollow
+        ]
+        if chosen:
+            how: dict[str, Any] = {"markersize": 6, "fillstyle": "none" if is_hollow else "full"}
+            axes.plot(*zip(*chosen, strict=True), "D", color=colour, gid=f"{name}-{place}", zorder=4, **how)
+            axes.plot([], [], "D", color=drawing.INK, label=EXTRAPOLATED if is_hollow else PREDICTED, **how)
+
+
+def _scale_y(axes: Axes, label: str, data: Sequence[float], beyond: Sequence[float]) -> None:
+    """From zero, over all of `data` and as much of `beyond` as is near."""
+    low, high = min(0.0, *data), max(0.0, *data)
+    top = min(max([high, *beyond]), high * REACH_MAX)
+    bottom = max(min([low, *beyond]), low * REACH_MAX)
+    axes.set_ylim(1.12 * bottom, 1.12 * top or (0 if bottom else 1))
+    drawing.plain_numbers(axes.yaxis)
+    axes.set_ylabel(label)
+
+
+def _data(panel: Panel) -> list[float]:
+    predicted = [one.value for line in panel.lines for one in line.predicted]
+    return [*(value for mark in panel.marks for value in mark.values), *predicted]
+
+
+def _bounds(panel: Panel) -> list[float]:
+    return [bound for mark in panel.marks for bound in mark.estimate.interval or ()]
+
+
+def _name_columns(axes: Axes, xs: Sequence[Value], plot: Plot) -> None:
+    labels = [shown(x) for x in xs]
+    is_crowded = max(map(len, labels)) * len(labels) > LABEL_CHARACTERS_MAX
+    how: dict[str, Any] = {"rotation": 35, "ha": "right", "rotation_mode": "anchor"} if is_crowded else {}
+    axes.set_xticks(range(len(xs)), labels, **how)
+    axes.set_xlabel(plot.x_label)
+    axes.grid(False, axis="x")
+    if is_crowded:
+        drawing.heighten(axes, min(2.5, 0.045 * max(map(len, labels))))
+
+
+def scaling(axes: Axes, panel: Panel, plot: Plot) -> str:
+    """A measure over a variable, with the ideal and the prediction."""
+    if not are_numbers(panel.xs):
+        return bars(axes, panel, plot)
+    beyond, has_ideal = _bounds(panel), False
+    for place, line in enumerate(panel.lines):
+        xs, first, colour = [float(mark.x) for mark in line.marks], line.marks[0].middle, f"C{place}"
+        axes.plot(xs, [mark.middle for mark in line.marks], marker="o", **_of_line(place, line))
+        _whiskers(axes, xs, [mark.estimate for mark in line.marks], colour, f"interval-{place}")
+        _repetitions(axes, xs, line, colour)
         if plot.ideal and len(xs) > 1 and (xs[0] or plot.ideal == "flat"):
             ideal = [first if plot.ideal == "flat" else first * x / xs[0] for x in xs]
-            axes.plot(xs, ideal, linestyle=DASHED, linewidth=1.0, color=how["color"], gid=f"ideal-{number}")
-            highest_ideal = max(highest_ideal, *ideal)
-    _scale_x(axes, panel, plot)
-    measured = max(mark.high for mark in panel.marks)
-    axes.set_ylim(0, 1.12 * max(measured, min(highest_ideal, measured * IDEAL_ROOM)) or 1)
-    drawing.plain_numbers(axes.yaxis)
-    axes.set_ylabel(plot.y_label)
-    note = f"{plot.y_label} by {plot.x_label}{'; dashed: ideal' if plot.ideal else ''}"
-    return _finish(panel, axes, findings.scaling(panel, plot), note)
-
-
-def _scale_x(axes: Axes, panel: Panel, plot: Plot) -> None:
-    xs = sorted({float(mark.x) for mark in panel.marks})
+            axes.plot(xs, ideal, linestyle=":", linewidth=1.0, color=colour, gid=f"ideal-{place}")
+            beyond, has_ideal = [*beyond, *ideal], True
+        if line.predicted:
+            xs = [float(one.x) for one in line.predicted]
+            axes.plot(
+                xs, [one.value for one in line.predicted], linestyle=DASHED, linewidth=1.0, color=colour
+            )
+            _predictions(axes, xs, line.predicted, colour, place)
+    xs = [float(x) for x in panel.xs]
     if xs[0] > 0 and xs[-1] > LINEAR_UP_TO * xs[0]:
         axes.set_xscale("log", base=2)
-    axes.set_xticks(xs, [shown(int(x)) if x == int(x) else f"{x:g}" for x in xs])
+    axes.set_xticks(xs, [f"{x:,.10g}" for x in xs])
     axes.minorticks_off()
     axes.set_xlabel(plot.x_label)
+    _scale_y(axes, plot.y_label, _data(panel), beyond)
+    marks = f"{WHISKERS}; dotted: ideal" if has_ideal else WHISKERS
+    return f"the plot shows {Quantity.of(plot.y).subject} by {plot.x_label} ({marks})"
 
 
-def tradeoff(panel: Panel, plot: Plot) -> Drawn | None:
+def bars(axes: Axes, panel: Panel, plot: Plot) -> str:
+    """A group for each x, with a bar for each line."""
+    width = 0.8 / len(panel.lines)
+    for place, line in enumerate(panel.lines):
+        shift = (place - (len(panel.lines) - 1) / 2) * width
+        xs = [panel.xs.index(mark.x) + shift for mark in line.marks]
+        _draw_bars(axes, panel, place, xs, [mark.estimate for mark in line.marks], width)
+        _repetitions(axes, xs, line, drawing.INK)
+        beside = [panel.xs.index(one.x) + shift + 0.3 * width for one in line.predicted]
+        _predictions(axes, beside, line.predicted, drawing.INK, place)
+    _name_columns(axes, panel.xs, plot)
+    margin = max(0.6, 2 - len(panel.xs) * len(panel.lines) / 2)
+    axes.set_xlim(-margin, len(panel.xs) - 1 + margin)
+    _scale_y(axes, plot.y_label, _data(panel), _bounds(panel))
+    return f"the plot shows {Quantity.of(plot.y).subject}{plot.x and ' by '}{plot.x_label} ({WHISKERS})"
+
+
+def _draw_bars(
+    axes: Axes, panel: Panel, place: int, xs: Sequence[float], found: Sequence[Estimate], width: float
+) -> None:
+    line = panel.lines[place]
+    drawn = axes.bar(xs, [one.value for one in found], width * 0.92, alpha=0.75, **_of_line(place, line))
+    _whiskers(axes, xs, found, drawing.INK, f"interval-{place}")
+    for bar, x, one in zip(drawn, xs, found, strict=True):
+        bar.set_gid(f"bar-{place}-{shown(panel.xs[round(x)])}")
+        if len(panel.xs) * len(panel.lines) <= LABELLED_BARS_MAX:
+            _annotate(axes, number(one.value), (x, one.value), (-4, 2), ha="right")
+
+
+def ratios(axes: Axes, panel: Panel, plot: Plot) -> str:
+    """Each line as a multiple of the first one."""
+    first, *others = panel.lines
+    base = {mark.x: mark.values for mark in first.marks}
+    found = [
+        {
+            mark.x: one.change
+            for mark in line.marks
+            if mark.x in base and (one := contrast(base[mark.x], mark.values)).is_ratio
+        }
+        for line in others
+    ]
+    if not any(found):
+        return bars(axes, panel, plot)
+    width = 0.8 / len(others)
+    for place, changes in enumerate(found):
+        xs = [panel.xs.index(x) + (place - (len(others) - 1) / 2) * width for x in changes]
+        _draw_bars(axes, panel, place + 1, xs, list(changes.values()), width)
+    axes.axhline(1, color="C0", linewidth=1.0, label=first.name)
+    _name_columns(axes, panel.xs, plot)
+    every = [one for changes in found for one in changes.values()]
+    bounds = [bound for one in every for bound in one.interval or ()]
+    _scale_y(axes, f"ratio to {first.name}", [1.0, *(one.value for one in every)], bounds)
+    return f"the plot shows {Quantity.of(plot.y).subject} as a ratio to {first.name} (whiskers: 95 % CI)"
+
+
+def heatmap(axes: Axes, panel: Panel, plot: Plot) -> str:
+    """A column for each x and a row for each line. Shades start at zero, so noise makes no pattern."""
+    from matplotlib.patches import Rectangle
+
+    middles = [mark.middle for mark in panel.marks]
+    low, high = min(0.0, *middles), max(0.0, *middles)
+    faintest, strongest = HEAT_OPACITY
+    has_intervals = len(panel.xs) <= HEAT_COLUMNS_WITH_INTERVALS
+    for row, line in enumerate(panel.lines):
+        marks = {mark.x: mark for mark in line.marks}
+        for column, x in enumerate(panel.xs):
+            if x not in marks:
+                axes.text(column, row, "no result", ha="center", va="center", fontsize=8)
+                continue
+            found = marks[x].estimate
+            alpha = faintest + (strongest - faintest) * (found.value - low) / (high - low or 1)
+            cell = Rectangle((column - 0.49, row - 0.48), 0.98, 0.96, facecolor="C0", alpha=alpha)
+            cell.set_gid(f"cell-{column}-{row}")
+            axes.add_patch(cell)
+            is_split = has_intervals and found.interval is not None
+            axes.text(column, row, number(found.value), ha="center", va="bottom" if is_split else "center")
+            if is_split:
+                _annotate(axes, interval(found), (column, row), (0, -2), ha="center", va="top")
+    rows = [line.marks[0].variables for line in panel.lines]
+    names = [name for name in plot.lines if name in rows[0]]
+    axes.set_yticks(range(len(rows)), [", ".join(shown(row[name]) for name in names) for row in rows])
+    axes.set_ylabel(", ".join(names).replace("_", " "))
+    _name_columns(axes, panel.xs, plot)
+    axes.set(xlim=(-0.5, len(panel.xs) - 0.5), ylim=(-0.5, len(rows) - 0.5))
+    axes.grid(False)
+    drawing.heighten(axes, max(0.0, 0.45 * (len(rows) - 6)))
+    return f"the cells show {plot.y_label} ({'small: 95 % CI; ' * has_intervals}stronger colour: higher)"
+
+
+def tradeoff(axes: Axes, panel: Panel, plot: Plot) -> str:
     """Latency over throughput; the load grows along each line."""
-    axes = drawing.new_axes()
-    for number, line in enumerate(panel.lines):
-        for share, style in (("p50", "-"), ("p99", ":")):
-            timed = [mark for mark in line.marks if all(share in each.latency_ms for each in mark.samples)]
-            rates = [mark.middle for mark in timed]
-            latencies = [median(each.latency_ms[share] for each in mark.samples) for mark in timed]
-            label = f"{line.name} {share}".strip()
-            how = {"color": f"C{number}", "label": label, "gid": f"{share}-{number}"}
-            axes.plot(rates, latencies, style, marker="o", **how)  # type: ignore[arg-type]
-            if share == "p50":
-                for mark, rate, latency in zip(timed, rates, latencies, strict=True):
-                    _annotate(axes, shown(mark.x), (rate, latency), (4, -10))
-    axes.set_yscale("log")
-    axes.set_xlim(left=0)
-    _plain_log_labels(axes)
-    drawing.plain_numbers(axes.xaxis)
-    axes.set_xlabel("requests per second")
-    axes.set_ylabel("latency, ms")
-    what = f"latency by throughput; point labels: {plot.x_label}"
-    return _finish(panel, axes, findings.tradeoff(panel, plot), what)
-
-
-def _plain_log_labels(axes: Axes) -> None:
     from matplotlib.ticker import FuncFormatter, LogLocator, NullFormatter
 
+    for place, line in enumerate(panel.lines):
+        for share, name, style in (("p50", P50, "-"), ("p99", P99, ":")):
+            timed = [
+                (mark, estimate(found).value) for mark in line.marks if (found := values(mark.samples, name))
+            ]
+            how: dict[str, Any] = {"color": f"C{place}", "gid": f"{share}-{place}", "marker": "o"}
+            rates, latencies = [mark.middle for mark, _ in timed], [latency for _, latency in timed]
+            axes.plot(rates, latencies, style, label=f"{line.name} {share}".strip(), **how)
+            for mark, latency in timed if name == P50 else ():
+                _annotate(axes, shown(mark.x), (mark.middle, latency), (4, -10))
+    axes.set_yscale("log")
+    axes.set_xlim(left=0)
     axes.yaxis.set_major_locator(LogLocator(base=10, subs=(1.0, 2.0, 5.0)))
     axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
     axes.yaxis.set_minor_formatter(NullFormatter())
+    drawing.plain_numbers(axes.xaxis)
+    axes.set_xlabel("requests per second")
+    axes.set_ylabel("latency, ms")
+    return f"the plot shows latency by throughput (labels: {plot.x_label})"
 
 
-def latency_percentiles(panel: Panel, plot: Plot) -> Drawn | None:
+def latency_percentiles(axes: Axes, panel: Panel, plot: Plot) -> str:
     """Latency by share of requests, on an axis of nines."""
-    axes = drawing.new_axes()
-    tails: dict[str, tuple[float, float]] = {}
     last = 0.9
-    for number, line in enumerate(panel.lines):
+    for place, line in enumerate(panel.lines):
         points = percentiles.curve(sample for mark in line.marks for sample in mark.samples)
         if points:
-            tails[line.name] = (percentiles.value_at(points, 0.5), percentiles.value_at(points, 0.99))
             last = max(last, points[-1][0])
             xs = [1 / (1 - share) for share, _ in points]
-            axes.plot(xs, [value for _, value in points], **_of_line(number, line))
-    if not tails:
-        return None
+            axes.plot(xs, [value for _, value in points], **_of_line(place, line))
     axes.set_xscale("log")
     ticks = [share for share in NINES if (1 - share) * 1.1 >= 1 - last]
     axes.set_xticks([1 / (1 - share) for share in ticks], [f"{share * 100:g} %" for share in ticks])
@@ -154,97 +288,63 @@ def latency_percentiles(panel: Panel, plot: Plot) -> Drawn | None:
     axes.set_ylim(bottom=0)
     axes.set_xlabel("percentile of requests")
     axes.set_ylabel("latency, ms")
-    return _finish(panel, axes, findings.percentiles(tails), "distribution of latencies")
+    return "the plot shows the latency distribution of all repetitions together"
 
 
-def timeline(panel: Panel, plot: Plot) -> Drawn | None:
-    """Throughput over time, with the events. Of repetitions, the one whose pause is the median is drawn."""
-    axes = drawing.new_axes()
-    events: dict[tuple[float, str], None] = {}
-    for number, line in enumerate(panel.lines):
-        sample = _typical([sample for mark in line.marks for sample in mark.samples if sample.series])
+def timeline(axes: Axes, panel: Panel, plot: Plot) -> str:
+    """Throughput over time in one repetition of each line, with its faults and elections."""
+    faults: dict[tuple[float, str], None] = {}
+    highest = 0.0
+    for place, line in enumerate(panel.lines):
+        sample = timelines.typical([sample for mark in line.marks for sample in mark.samples])
         if sample is None:
             continue
-        begin = sample.events[0].at_seconds if sample.events else 0.0
-        edges = [each.at_seconds - begin for each in sample.series]
-        edges.append(edges[-1] + sample.series[-1].slice_seconds)
-        rates = [each.requests / each.slice_seconds for each in sample.series]
-        axes.stairs(rates, edges, baseline=None, linewidth=1.4, **_of_line(number, line))
-        events |= {(round(event.at_seconds - begin, 1), event.name): None for event in sample.events}
-    if not axes.patches:
-        return None
-    for at, name in events:
+        rates, edges = _steps(sample)
+        highest = max(highest, *rates)
+        axes.stairs(rates, edges, baseline=None, linewidth=1.4, **_of_line(place, line))
+        faults |= {(round(event.at_seconds, 1), event.name): None for event in timelines.faults_of(sample)}
+        if times := [event.at_seconds for event in timelines.elections_of(sample)]:
+            how: dict[str, Any] = {"color": f"C{place}", "transform": axes.get_xaxis_transform()}
+            axes.vlines(times, 0, 1, linestyle=":", linewidth=1.0, **how)
+            axes.plot(
+                times, [1] * len(times), "v", markersize=8, clip_on=False, gid=f"election-{place}", **how
+            )
+            axes.plot([], [], "v", color=drawing.INK, markersize=8, label=ELECTION)
+    for place, (at, name) in enumerate(sorted(faults)):
         axes.axvline(at, color=drawing.MARK, linewidth=1.4, linestyle=DASHED, gid=f"event-{name}")
-        _annotate(axes, name, (at, 1.0), (3, -10), xycoords=("data", "axes fraction"), color=drawing.MARK)
-    axes.set_ylim(bottom=0)
-    drawing.plain_numbers(axes.yaxis)
-    axes.set_xlabel("seconds since the fault began")
-    axes.set_ylabel("requests per second")
-    return _finish(panel, axes, findings.timeline(panel), "throughput over time")
+        offset = (3, -14 - 10 * (place % 3))
+        _annotate(axes, name, (at, 1.0), offset, xycoords=("data", "axes fraction"), color=drawing.MARK)
+    _scale_y(axes, "requests per second", [-0.02 * highest, 1.15 * highest], [])
+    axes.set_xlabel("seconds")
+    return f"the plot shows throughput over time in the median repetition{' (dashed: faults)' * bool(faults)}"
 
 
-def _typical(samples: list[Sample]) -> Sample | None:
-    ranked = sorted(samples, key=lambda sample: sample.figures.get("pause_ms", 0.0))
-    return ranked[len(ranked) // 2] if ranked else None
+def _steps(sample: Sample) -> tuple[list[float], list[float]]:
+    """Rates, and the times between them. The slices of a long sample are merged."""
+    series = sample.series
+    size = -(-len(series) // TIMELINE_STEPS_MAX)
+    groups = [series[begin : begin + size] for begin in range(0, len(series), size)]
+    rates = [sum(one.requests for one in group) / sum(one.slice_seconds for one in group) for group in groups]
+    return rates, [
+        *(group[0].at_seconds for group in groups),
+        series[-1].at_seconds + series[-1].slice_seconds,
+    ]
 
 
-def distribution(panel: Panel, plot: Plot) -> Drawn | None:
-    """Every repetition's value, in order: how many were at most so long."""
-    axes = drawing.new_axes()
-    for number, line in enumerate(panel.lines):
-        values = sorted(value for mark in line.marks for value in mark.values)
-        shares = [100 * place / len(values) for place in range(len(values) + 1)]
-        axes.step([values[0], *values], shares, where="post", marker=".", **_of_line(number, line))
+def distribution(axes: Axes, panel: Panel, plot: Plot) -> str:
+    """The cumulative distribution of the repetitions."""
+    for place, line in enumerate(panel.lines):
+        found = sorted(value for mark in line.marks for value in mark.values)
+        shares = [100 * count / len(found) for count in range(len(found) + 1)]
+        axes.step([found[0], *found], shares, where="post", marker=".", **_of_line(place, line))
     axes.set_xlim(left=0)
     axes.set_ylim(0, 103)
     axes.set_xlabel(plot.y_label)
     axes.set_ylabel("% of repetitions at or below")
-    return _finish(panel, axes, findings.distribution(panel, plot), f"{plot.y_label}, every repetition")
+    return "the plot shows every repetition"
 
 
-def bars(panel: Panel, plot: Plot) -> Drawn | None:
-    """Groups of bars: by x, one for each line."""
-    return _bars(panel, plot, findings.bars(panel, plot))
-
-
-def _bars(panel: Panel, plot: Plot, title: str) -> Drawn:
-    axes = drawing.new_axes()
-    xs = list(dict.fromkeys(mark.x for mark in panel.marks))
-    width = 0.8 / len(panel.lines)
-    for number, line in enumerate(panel.lines):
-        places = [xs.index(mark.x) + (number - (len(panel.lines) - 1) / 2) * width for mark in line.marks]
-        heights, how = [mark.middle for mark in line.marks], _of_line(number, line)
-        drawn = axes.bar(places, heights, width * 0.92, yerr=_spread(line), ecolor=drawing.INK, **how)
-        for bar, place, mark in zip(drawn, places, line.marks, strict=True):
-            bar.set_gid(f"bar-{number}-{shown(mark.x)}")
-            _annotate(axes, findings.number(mark.middle), (place, mark.high), (0, 3), ha="center")
-    axes.set_xticks(
-        range(len(xs)), [shown(x) for x in xs], rotation=90 if len(xs) > LABELS_IN_LINE_MAX else 0
-    )
-    axes.set_ylim(0, max(mark.high for mark in panel.marks) * 1.15 or 1)
-    drawing.plain_numbers(axes.yaxis)
-    if not any(isinstance(x, str) for x in xs):
-        axes.set_xlabel(plot.x_label)
-    axes.set_ylabel(plot.y_label)
-    return _finish(panel, axes, title, plot.y_label)
-
-
-def ratios(panel: Panel, plot: Plot) -> Drawn | None:
-    """Each line as a multiple of the first one."""
-    first, *others = panel.lines
-    base = {mark.x: mark.middle for mark in first.marks}
-
-    def scaled(mark: Mark) -> Mark:
-        return replace(mark, values=tuple(value / base[mark.x] for value in mark.values))
-
-    lines = [Line(line.name, tuple(scaled(mark) for mark in line.marks if mark.x in base)) for line in others]
-    found = Panel(panel.name, tuple(line for line in lines if line.marks))
-    times = replace(plot, y_label=f"times {first.name}'s")
-    return _bars(found, times, findings.bars(panel, plot)) if found.lines else None
-
-
-Draw = Callable[[Panel, Plot], Drawn | None]
-KINDS: Final[Mapping[str, Draw]] = {
+KINDS: Final[Mapping[str, Callable[[Axes, Panel, Plot], str]]] = {
     "scaling": scaling,
     "tradeoff": tradeoff,
     "percentiles": latency_percentiles,
@@ -252,4 +352,6 @@ KINDS: Final[Mapping[str, Draw]] = {
     "distribution": distribution,
     "bars": bars,
     "ratios": ratios,
+    "heatmap": heatmap,
 }
+"""Each draws into the axes, and returns what it drew in words."""

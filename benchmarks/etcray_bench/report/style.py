@@ -6,14 +6,14 @@ COLOURS: Final = """
 :root {
   color-scheme: light dark;
   --paper: #ffffff; --ink: #1c2024; --faint: #5f6b76; --grid: #d9dee3; --panel: #f6f8fa; --mark: #c2185b;
-  --good: #1a7f37; --bad: #c62828;
+  --good: #1a7f37; --bad: #c62828; --warning: #fff4d6; --warning-edge: #b7791f;
   --series-0: #0072b2; --series-1: #d55e00; --series-2: #009e73; --series-3: #9c4f96;
   --series-4: #8a6d00; --series-5: #3e7cb1; --series-6: #7a3b2e; --series-7: #5b616a;
 }
 @media (prefers-color-scheme: dark) {
   :root {
     --paper: #14181c; --ink: #e6eaee; --faint: #9aa6b2; --grid: #3a434c; --panel: #1c2227; --mark: #ff6f9f;
-    --good: #57c46f; --bad: #ff7b72;
+    --good: #57c46f; --bad: #ff7b72; --warning: #33290f; --warning-edge: #e8b341;
     --series-0: #56b4e9; --series-1: #ff9e57; --series-2: #3ddbaa; --series-3: #d79bd2;
     --series-4: #e8cf5b; --series-5: #8fc1ea; --series-6: #d69a8c; --series-7: #aab4be;
   }
@@ -30,9 +30,13 @@ h1 { font-size: 1.6rem; margin: 0 0 .3rem; }
 h2 { font-size: 1.25rem; margin: 2.5rem 0 .3rem; padding-top: 1rem; border-top: 1px solid var(--grid); }
 p { margin: .3rem 0; max-width: 60rem; }
 .faint { color: var(--faint); font-size: .9rem; }
+.warning { max-width: none; padding: .4rem .7rem; background: var(--warning);
+  border-left: 4px solid var(--warning-edge); }
+.headline { font-weight: 600; }
+.detail { font-size: .9rem; }
 nav a { margin-right: 1rem; }
 a { color: var(--series-0); }
-.plots { display: grid; grid-template-columns: repeat(auto-fit, minmax(min(30rem, 100%), 1fr)); gap: 1rem;
+.plots { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(30rem, 100%), 1fr)); gap: 1rem;
   margin: 1rem 0; }
 figure { margin: 0; padding: .8rem; background: var(--panel); border-radius: 6px; }
 figure h3 { font-size: 1rem; margin: 0; }

@@ -6,7 +6,10 @@ from collections.abc import Callable, Iterable, Sequence
 from statistics import median
 from typing import Final
 
+from etcray_bench.report.intervals import contrast, estimate
+from etcray_bench.report.lines import in_order
 from etcray_bench.report.tables import FAILED, Table
+from etcray_bench.report.wording import change_cells
 from etcray_bench.results.records import Run, Sample
 
 FAILOVER: Final = "failover"
@@ -16,10 +19,19 @@ Of = Callable[[Sample], float | None]
 
 
 def tables_of(run: Run) -> list[Table]:
-    speed = ("load", "system", "etcd /s", "etcray /s", "ratio", "p50 ms etcd / etcray", "p99 ms", "")
+    speed = (
+        "load",
+        "system",
+        "etcd /s",
+        "etcray /s",
+        "ratio (95 % CI)",
+        "p50 ms etcd / etcray",
+        "p99 ms",
+        "",
+    )
     cost = ("load", "system", *ROLES, "generator", "requests per entry")
     found = [
-        Table("Side by side, medians over the repetitions (lowest-highest)", speed, speed_rows(run), 2),
+        Table("Side by side, geometric means of the repetitions (lowest-highest)", speed, speed_rows(run), 2),
         Table("CPU per request in us; per log entry in ms in brackets", cost, cost_rows(run), 2),
     ]
     return [table for table in found if table.rows]
@@ -27,7 +39,9 @@ def tables_of(run: Run) -> list[Table]:
 
 def speed_rows(run: Run) -> list[tuple[str, ...]]:
     """A row for each load and transport of etcray. Nothing that was measured is left out."""
-    points = {(str(point.variables["load"]), str(point.variables["system"])): point for point in run.points}
+    points = {
+        (str(point.variables["load"]), str(point.variables["system"])): point for point in in_order(run)
+    }
     rows: list[tuple[str, ...]] = []
     for (load, system), point in points.items():
         if system == "etcd":
@@ -53,28 +67,31 @@ def pause(sample: Sample) -> float | None:
 
 
 def _compared(both: Iterable[Sequence[Sample]], of: Of) -> tuple[str, str, str]:
-    """Of etcd, of etcray, and the ratio of the medians."""
+    """Of etcd, of etcray, and their ratio."""
     theirs, ours = ([value for one in samples if (value := of(one)) is not None] for samples in both)
-    ratio = f"{median(ours) / median(theirs):.2f}" if ours and theirs and median(theirs) else ""
+    ratio = ""
+    if ours and theirs:
+        found = contrast(theirs, ours)
+        ratio = "{} ({})".format(*change_cells(found)) + ("" if found.is_clear else f", {found.verdict}")
     return _spread(theirs), _spread(ours), ratio
 
 
 def _spread(values: Sequence[float]) -> str:
     if len(values) < 2:
         return f"{values[0]:,.0f}" if values else ""
-    return f"{median(values):,.0f} ({min(values):,.0f}-{max(values):,.0f})"
+    return f"{estimate(values).value:,.0f} ({min(values):,.0f}-{max(values):,.0f})"
 
 
 def _short(samples: Sequence[Sample], share: str) -> str:
     found = [sample.latency_ms[share] for sample in samples if share in sample.latency_ms]
-    return f"{median(found):.2f}" if found else ""
+    return f"{estimate(found).value:.2f}" if found else ""
 
 
 def cost_rows(run: Run) -> list[tuple[str, ...]]:
     """Where the CPU time goes: in us per request, and of members also in ms per log entry (in brackets). A
     log entry is a batch in etcray and a request in etcd."""
     rows: list[tuple[str, ...]] = []
-    for point in run.points:
+    for point in in_order(run):
         loads = [sample for sample in point.samples if sample.requests and sample.roles]
         if not loads or point.variables["load"] == FAILOVER:
             continue

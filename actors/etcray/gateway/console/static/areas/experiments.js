@@ -6,10 +6,8 @@ import { element, fill } from "../shared/dom.js";
 import { compare, readReport } from "./experiments/reports.js";
 
 /** @import { Moved } from "../main.js" */
-/** @import { Difference, Run, Table } from "./experiments/reports.js" */
-
-const MEASURES = { requests_per_second: "requests per second", latency_ms_p50: "p50, ms", latency_ms_p99: "p99, ms" };
-const numbers = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
+/** @import { Child } from "../shared/dom.js" */
+/** @import { Run, Table } from "./experiments/reports.js" */
 
 /** They stay here while the page is open. @type {Run[]} */
 const runs = [];
@@ -86,20 +84,27 @@ function nameOf({ experiment, id, started_at, file }) {
 
 /** Part by part, so that what belongs together is in one line. @param {Run[]} shown */
 function showRuns(shown) {
-  const line = (/** @type {(run: Run) => any} */ part) => shown.map((run) => element("div", {}, part(run)));
+  const line = (/** @type {(run: Run) => Child | Child[]} */ part) => shown.map((run) => element("div", {}, part(run)));
   const plots = Math.max(...shown.map((run) => run.plots.length));
   return element(
     "div",
     { class: shown.length === 2 ? "beside" : "alone" },
     line((run) => [
       element("h2", {}, run.question),
+      ...run.warnings.map(showWarning),
+      ...run.failures.map((failure) => element("p", { class: "notice bad" }, failure)),
       element("p", { class: "quiet" }, run.conditions, `, ${run.file}`),
       run.caption && element("p", { class: "quiet" }, run.caption),
-      run.failures.map((failure) => element("p", { class: "notice bad" }, failure)),
+      ...run.headlines.map((headline) => element("h3", {}, headline)),
     ]),
     Array.from({ length: plots }, (_, place) => line((run) => showPlot(run.plots[place]))).flat(),
     line((run) => [...run.tables.map(showTable), showEnvironment(run)]),
   );
+}
+
+/** @param {Run["warnings"][0]} warning */
+function showWarning({ title, text }) {
+  return element("p", { class: "notice warn" }, element("strong", {}, title), ` ${text}`);
 }
 
 /** As an image a plot can neither run anything nor load anything. @param {Run["plots"][0] | undefined} plot */
@@ -109,7 +114,8 @@ function showPlot(plot) {
   }
   const address = URL.createObjectURL(new Blob([plot.svg], { type: "image/svg+xml" }));
   const image = element("img", { src: address, alt: plot.title, onload: () => URL.revokeObjectURL(address) });
-  return element("figure", {}, element("h3", {}, plot.title), element("p", { class: "quiet" }, plot.note), image);
+  const details = (plot.details ?? []).map((detail) => element("p", {}, detail));
+  return element("figure", {}, element("h3", {}, plot.title), details, image, element("p", { class: "quiet" }, plot.note));
 }
 
 /** @param {Table} table */
@@ -136,38 +142,31 @@ function showTable({ title, headings, rows, words }) {
 /** @param {Run} run */
 function showEnvironment({ environment }) {
   const rows = Object.entries(environment).map(([name, value]) => element("tr", {}, element("th", {}, name), element("td", {}, value)));
-  return element("details", {}, element("summary", {}, "environment"), element("table", {}, element("tbody", {}, rows)));
+  return element("details", {}, element("summary", {}, "Environment"), element("table", {}, element("tbody", {}, rows)));
 }
 
 /** @param {Run} first @param {Run} second */
 function showComparison(first, second) {
-  const found = compare(first, second);
-  if (!found.length) {
+  if (!first.rules || !second.rules) {
+    const older = first.rules ? second : first;
+    return element("p", { class: "notice" }, `${older.file} has no confidence intervals. To compare its runs, write it again with this version of etcray.`);
+  }
+  const { headline, table } = compare(first, second, second.rules);
+  if (!table.rows.length) {
     return element("p", { class: "notice" }, "These two runs have no measured point in common.");
   }
-  const counted = (/** @type {Difference["verdict"]} */ verdict) => found.filter((one) => one.verdict === verdict).length;
-  const unsure = counted("one sample") ? `, ${counted("one sample")} with too few samples to compare` : "";
   const changed = Object.keys({ ...first.environment, ...second.environment }).filter(
     (name) => name !== "load average" && first.environment[name] !== second.environment[name],
   );
   return element(
     "section",
     { class: "comparison-of-runs" },
-    element("h2", {}, `The second compared with the first: ${counted("better")} better, ${counted("worse")} worse, ${counted("same")} the same within noise${unsure}`),
+    [first, second].map(
+      ({ warnings }, side) =>
+        warnings.length > 0 && showWarning({ title: side ? "After:" : "Before:", text: warnings.map(({ title }) => title).join(" ") }),
+    ),
+    element("h2", {}, headline),
     changed.map((name) => element("p", { class: "notice warn" }, `Other ${name}: ${first.environment[name]} → ${second.environment[name]}`)),
-    showTable({
-      title: "medians, their ratio, and the lowest and highest ratio of single repetitions",
-      headings: ["point", "measure", "first", "second", "ratio", "spread", "verdict"],
-      rows: found.map(({ point, measure, before, after, ratio, low, high, verdict }) => [
-        point,
-        /** @type {Record<string, string>} */ (MEASURES)[measure] ?? measure.replaceAll("_", " "),
-        numbers.format(before),
-        numbers.format(after),
-        ratio.toFixed(2),
-        `${low.toFixed(2)}–${high.toFixed(2)}`,
-        verdict,
-      ]),
-      words: 2,
-    }),
+    showTable(table),
   );
 }

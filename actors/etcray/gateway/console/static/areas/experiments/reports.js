@@ -3,7 +3,9 @@
  */
 
 /** @typedef {{ title: string, headings: string[], rows: string[][], words: number }} Table The first columns hold words. */
-/** @typedef {{ point: string, measure: string, less_is_better: boolean, values: number[] }} Measure */
+/** @typedef {{ value: number, margin: number | null }} Mean With half the width of its 95 % interval; null from one repetition. */
+/** @typedef {{ point: string, measure: string, title: string, better: string, mean: Mean, log_mean: Mean | null }} Measure */
+/** @typedef {{ least_change: number, verdicts: Record<string, string>, title: string, headings: string[] }} Rules */
 /**
  * @typedef {object} Run
  * @property {number} id
@@ -13,15 +15,19 @@
  * @property {string} conditions
  * @property {string} caption
  * @property {string[]} failures
- * @property {{ title: string, note: string, svg: string }[]} plots
+ * @property {{ title: string, text: string }[]} warnings
+ * @property {string[]} headlines
+ * @property {{ title: string, details?: string[], note: string, svg: string }[]} plots
  * @property {Table[]} tables
  * @property {Record<string, string>} environment
  * @property {Measure[]} measures
+ * @property {Rules | undefined} rules For comparisons; reports of older versions have none.
  * @property {string} file Its name on the reader's machine.
  */
 
 const FORMAT = "etcray experiment report";
 const VERSION = 1;
+const NOT_IN_OLDER_REPORTS = { warnings: [], headlines: [] };
 const HOW = "`etcray experiment report RESULTS.duckdb -o report.json` writes a report that this page can open.";
 
 /** Read in the page; nothing is sent anywhere. @param {File} file @returns {Promise<Run[]>} */
@@ -41,46 +47,52 @@ export async function readReport(file) {
   if (report.version !== VERSION) {
     throw new Error(`${file.name} was written by another version of etcray: write it again with the version that serves this page.`);
   }
-  return report.runs.map((/** @type {Run} */ run) => ({ ...run, file: file.name }));
+  return report.runs.map((/** @type {Run} */ run) => ({ ...NOT_IN_OLDER_REPORTS, ...run, rules: report.comparison, file: file.name }));
 }
 
-/** A smaller difference is never called one: the conditions of two runs are not the same to such a degree. */
-const LEAST_CHANGE = 0.03;
-
-/** @typedef {{ point: string, measure: string, before: number, after: number, ratio: number, low: number, high: number,
- *   verdict: "better" | "worse" | "same" | "one sample" }} Difference */
-
-/** What both measured at the same points; by the rules of `etcray experiment compare`. @param {Run} first
- * @param {Run} second @returns {Difference[]} */
-export function compare(first, second) {
+/**
+ * What both runs measured at the same points, as `etcray experiment compare` gives it. Means, margins, thresholds and words
+ * come from the reports; only the subtraction is done here, because the runs may be of different files.
+ * @param {Run} first @param {Run} second @param {Rules} rules @returns {{ headline: string, table: Table }}
+ */
+export function compare(first, second, rules) {
   const key = (/** @type {Measure} */ { point, measure }) => `${point}\n${measure}`;
   const others = new Map(second.measures.map((one) => [key(one), one]));
-  const rank = { worse: 0, better: 1, same: 2, "one sample": 3 };
-  return first.measures
-    .flatMap((one) => {
-      const other = others.get(key(one));
-      const isFit = other && Math.min(...one.values, ...other.values) > 0;
-      return isFit ? [differenceOf(one, one.values, other.values)] : [];
-    })
-    .toSorted((one, other) => rank[one.verdict] - rank[other.verdict] || Math.abs(other.ratio - 1) - Math.abs(one.ratio - 1));
+  const found = first.measures.flatMap((one) => {
+    const other = others.get(key(one));
+    return other ? [rowOf(one, other, rules)] : [];
+  });
+  const groups = Object.entries(rules.verdicts)
+    .map(([verdict, words]) => ({ words, rows: found.filter((row) => row.at(-1) === verdict) }))
+    .filter(({ rows }) => rows.length);
+  const parts = new Intl.ListFormat("en-GB").format(groups.map(({ words, rows }) => `${rows.length} ${words}`));
+  return {
+    headline: `The comparison of ${found.length.toLocaleString("en")} figure${found.length === 1 ? "" : "s"} finds ${parts}.`,
+    table: { title: rules.title, headings: rules.headings, rows: groups.flatMap(({ rows }) => rows), words: 2 },
+  };
 }
 
-/** @param {Measure} about @param {number[]} old @param {number[]} now @returns {Difference} */
-function differenceOf({ point, measure, less_is_better }, old, now) {
-  const [before, after] = [median(old), median(now)];
-  const ratio = after / before;
-  const low = Math.min(...now) / Math.max(...old);
-  const high = Math.max(...now) / Math.min(...old);
-  const widest = Math.max(...[old, now].map((values) => Math.max(...values) - Math.min(...values)));
-  const isNoise = (low <= 1 && high >= 1) || Math.abs(after - before) <= widest || Math.abs(ratio - 1) < LEAST_CHANGE;
-  const change = ratio < 1 === less_is_better ? "better" : "worse";
-  const verdict = old.length < 2 || now.length < 2 ? "one sample" : isNoise ? "same" : change;
-  return { point, measure, before, after, ratio, low, high, verdict };
+/** A ratio if both have only positive values, otherwise a difference. @param {Measure} old @param {Measure} now @param {Rules} rules */
+function rowOf(old, now, rules) {
+  const [first, second, scale] = old.log_mean && now.log_mean ? [old.log_mean, now.log_mean, Math.exp] : [old.mean, now.mean, Number];
+  const [before, after, change] = [scale(first.value), scale(second.value), second.value - first.value];
+  const cells = [old.point, now.title, number(before), number(after), (scale === Number ? "difference " : "") + number(scale(change))];
+  if (first.margin === null || second.margin === null) {
+    return [...cells, "none", "one repetition"];
+  }
+  const margin = Math.hypot(first.margin, second.margin);
+  const isClear = Math.abs(change) > margin && Math.abs(after - before) >= rules.least_change * Math.abs(before);
+  const direction = change > 0 ? "higher" : "lower";
+  const verdict = now.better ? (direction === now.better ? "better" : "worse") : direction;
+  return [...cells, `${number(scale(change - margin))} to ${number(scale(change + margin))}`, isClear ? verdict : "no clear difference"];
 }
 
-/** @param {number[]} values */
-function median(values) {
-  const sorted = values.toSorted((one, other) => one - other);
-  const middle = sorted.length >> 1;
-  return sorted.length % 2 ? sorted[middle] : (sorted[middle - 1] + sorted[middle]) / 2;
+/** About three significant digits. @param {number} value */
+function number(value) {
+  const size = Math.abs(value);
+  if (size < 0.1 || size >= 1e12) {
+    return size ? value.toPrecision(2) : "0";
+  }
+  const digits = size >= 99.95 ? 0 : size >= 9.995 ? 1 : 2;
+  return value.toLocaleString("en", { minimumFractionDigits: digits, maximumFractionDigits: digits });
 }

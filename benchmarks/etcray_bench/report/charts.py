@@ -1,0 +1,124 @@
+"""Which plots a run gets, and what each of them says. Nothing is drawn here."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from etcray_bench.errors import LaboratoryError
+from etcray_bench.experiments.experiment import Experiment, Plot
+from etcray_bench.experiments.registry import find
+from etcray_bench.report import findings, timelines
+from etcray_bench.report.findings import Finding
+from etcray_bench.report.intervals import LOWER
+from etcray_bench.report.lines import Panel, names_of, panels, values_of, varied_in
+from etcray_bench.report.measures import (
+    P50,
+    P99,
+    STANDARD,
+    THROUGHPUT,
+    better_when,
+    figures_of,
+    title_of,
+    values,
+)
+from etcray_bench.results.records import Run
+
+LINES_MAX: Final = 8
+"""As many as there are colours. Further variables get panels of their own."""
+PANELS_MAX: Final = 12
+"""Of one plot. The tables have every point."""
+
+
+@dataclass(frozen=True, slots=True)
+class Chart:
+    """One figure of a report."""
+
+    plot: Plot
+    panel: Panel
+    finding: Finding
+    omitted: int = 0
+    """On the last panel of a plot: how many more there would be."""
+
+
+def built_in(run: Run) -> Experiment | None:
+    """None for a sweep, a user's experiment (whatever its name), and an experiment of another version."""
+    if run.plan.question:
+        return None
+    try:
+        return find(run.experiment)
+    except LaboratoryError:
+        return None
+
+
+def charts_of(run: Run) -> list[Chart]:
+    charts: list[Chart] = []
+    for plot in plots_of(run):
+        found = [
+            Chart(plot, panel, finding)
+            for panel in panels(run, plot)
+            if (finding := _finding(run, plot, panel)).sentences
+        ]
+        if len(found) > PANELS_MAX:
+            found[PANELS_MAX - 1 :] = [replace(found[PANELS_MAX - 1], omitted=len(found) - PANELS_MAX)]
+        charts += found
+    return charts
+
+
+def plots_of(run: Run) -> list[Plot]:
+    """Those that a built-in experiment declares, or else chosen from the variables and measures. Either way
+    two variables get a heat map, and faults or elections a timeline."""
+    experiment, varied = built_in(run), varied_in(run)
+    declared = [plot for plot in (experiment.plots if experiment else ()) if plot.x in ("", *names_of(run))]
+    plots = [
+        _plot(plot.kind, P99, lines=plot.lines) if plot.kind == "percentiles" else plot for plot in declared
+    ]
+    plots = plots or list(_chosen(run, varied))
+    kinds = {plot.kind for plot in plots}
+    if declared and len(varied) == 2 and "heatmap" not in kinds:
+        plots.append(replace(plots[0], kind="heatmap", x=varied[0], lines=(varied[1],), ideal=""))
+    return plots if "timeline" in kinds else [*plots, Plot("timeline")]
+
+
+def _chosen(run: Run, varied: Sequence[str]) -> Iterator[Plot]:
+    """Own measures come first. They and throughput are plotted over each variable, latencies over the
+    first variable."""
+    samples = [sample for point in run.points for sample in point.samples]
+    own = figures_of(samples)
+    measures = [name for name in (*own, *STANDARD) if values(samples, name)]
+    first = varied[0] if varied else ""
+    for name in measures:
+        for x in (varied[:1] if name in (P50, P99) else varied) or [first]:
+            yield _plot("scaling", name, x, _as_lines(run, [other for other in varied if other != x]))
+        if len(varied) > 1 and name in (THROUGHPUT, P50, *own):
+            yield _plot("heatmap", name, first, (varied[1],))
+    if len(run.points) <= LINES_MAX:
+        yield _plot("percentiles", P99, lines=tuple(varied))
+
+
+def _plot(kind: str, measure: str, x: str = "", lines: tuple[str, ...] = ()) -> Plot:
+    return Plot(kind, x=x, lines=lines, y=measure, y_label=title_of(measure))
+
+
+def _as_lines(run: Run, names: Sequence[str]) -> tuple[str, ...]:
+    lines: list[str] = []
+    for name in names:
+        if math.prod(len(values_of(run, one)) for one in (*lines, name)) <= LINES_MAX:
+            lines.append(name)
+    return tuple(lines)
+
+
+def _finding(run: Run, plot: Plot, panel: Panel) -> Finding:
+    """Without sentences if the panel has nothing to draw."""
+    samples = [sample for mark in panel.marks for sample in mark.samples]
+    if plot.kind == "timeline":
+        return timelines.finding(panel) if any(map(timelines.has_events, samples)) else Finding([])
+    if plot.kind == "percentiles" and not any(sample.histogram for sample in samples):
+        return Finding([])
+    if plot.kind in ("heatmap", "tradeoff") or (plot.kind == "percentiles" and len(plot.lines) > 1):
+        return findings.extreme(panel, plot, lowest=better_when(plot.y, run.plan) == LOWER)
+    if plot.kind == "distribution":
+        return findings.distribution(panel, plot)
+    return findings.along(panel, plot) if plot.kind == "scaling" else findings.across(panel, plot)

@@ -1,0 +1,98 @@
+"""The measures of a run: their values, their names in a sentence, and whether more is better."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from etcray_bench.report.intervals import HIGHER, LOWER
+from etcray_bench.report.wording import number
+from etcray_bench.results.records import Plan, Sample
+
+THROUGHPUT: Final = "requests_per_second"
+P50: Final = "latency_ms_p50"
+P99: Final = "latency_ms_p99"
+STANDARD: Final = (THROUGHPUT, P50, P99)
+MACHINE: Final = "machine."
+"""Figures with this prefix describe the conditions of a sample; they are not measures."""
+
+_NAMES: Final = {
+    THROUGHPUT: ("throughput", "requests per second"),
+    P50: ("median latency", "ms"),
+    P99: ("p99 latency", "ms"),
+    "pause_ms": ("the longest pause", "ms"),
+    "value_mib_per_second": ("the data rate", "MiB per second"),
+    "member_resident_mib": ("the largest member's memory", "MiB"),
+    "member_anon_mib": ("a member's own memory", "MiB"),
+    "recovery_seconds": ("recovery time", "s"),
+    "ready_seconds": ("start-up time", "s"),
+    "restart_seconds": ("restart time", "s"),
+    "cpu_us": ("CPU time", "us"),
+    "latency_us": ("wall time", "us"),
+    "lag_ms_p50": ("median lag", "ms"),
+    "lag_ms_p99": ("p99 lag", "ms"),
+    "share_while_slow": ("the share of throughput left during the fault", ""),
+    "away_seconds": ("the time without a history", "s"),
+    "answer_ms": ("query time", "ms"),
+    "bytes_per_watcher": ("memory per watcher", "bytes"),
+}
+_COSTS: Final = frozenset(
+    ("latency", "pause", "ms", "us", "seconds", "resident", "mib", "bytes", "failed", "failures", "errors")
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Quantity:
+    """How a sentence speaks of a measure."""
+
+    subject: str
+    unit: str = ""
+
+    @classmethod
+    def of(cls, name: str) -> Quantity:
+        return cls(*_NAMES.get(name, (f"the measure {name}", "")))
+
+    def amount(self, value: float) -> str:
+        return f"{number(value)} {self.unit}".rstrip()
+
+
+def title_of(name: str) -> str:
+    """For an axis or a table."""
+    if name not in _NAMES:
+        return name
+    subject, unit = _NAMES[name]
+    return unit if name == THROUGHPUT else f"{subject.removeprefix('the ')}, {unit}".removesuffix(", ")
+
+
+def better_when(name: str, plan: Plan) -> str:
+    """As the experiment declares. Otherwise HIGHER for a rate, LOWER for a time, a size or failures, and
+    empty if the name does not say."""
+    if name in (*plan.higher_is_better, *plan.lower_is_better):
+        return HIGHER if name in plan.higher_is_better else LOWER
+    words = set(name.split("_"))
+    if "per_second" in name and not words & {"failed", "failures", "errors"}:
+        return HIGHER
+    return LOWER if words & _COSTS else ""
+
+
+def measure(sample: Sample, name: str) -> float | None:
+    """None if the sample has no finite value of that name."""
+    if name in sample.figures:
+        value: float | None = sample.figures[name]
+    elif name == THROUGHPUT:
+        value = sample.requests_per_second if sample.requests or sample.failures or sample.series else None
+    else:
+        value = sample.latency_ms.get(name.removeprefix("latency_ms_"))
+    return value if value is not None and math.isfinite(value) else None
+
+
+def values(samples: Iterable[Sample], name: str) -> tuple[float, ...]:
+    return tuple(value for sample in samples if (value := measure(sample, name)) is not None)
+
+
+def figures_of(samples: Iterable[Sample]) -> list[str]:
+    """The names of the experiment's own measures."""
+    names = dict.fromkeys(name for sample in samples for name in sample.figures)
+    return [name for name in names if not name.startswith(MACHINE) and name not in STANDARD]
