@@ -85,6 +85,7 @@ def go_on(*endpoints: str) -> None:
         pair = client.get("/count")
         assert endpoints or (pair is not None and pair.text == str(count)), f"{pair}, not {count}"
         count, longest = count + 1, max(longest, time.monotonic() - began)
+        time.sleep(0.01 if endpoints else 0)  # the hosts share this machine's processors
     print(json.dumps({"count": count, "longest": longest}))
 
 

@@ -1,5 +1,4 @@
-"""A Ray cluster of several hosts: whatever runs on one uses the cluster by a gateway of that host, and nobody
-has an error when another host is cut off."""
+"""A Ray cluster of several hosts: TLS, firewalls, and the loss of the head. See also `test_churn`."""
 
 from __future__ import annotations
 
@@ -12,33 +11,25 @@ from typing import Any
 
 import pytest
 
+from tests.cluster.churn import PROGRAMS, leader
 from tests.cluster.host_programs import Observer
 from tests.cluster.hosts import Hosts
 from tests.cluster.writers import wait_for
-from tests.examples.blocks import example
 
 pytestmark = pytest.mark.cluster
-
-PROGRAMS = ("python", "-m", "tests.cluster.host_programs")
 
 
 @pytest.fixture
 def hosts() -> Iterator[Hosts]:
-    machine = Hosts(4)
+    machine = Hosts(3)
     yield machine
     machine.end()
 
 
-def observer_on(hosts: Hosts) -> Observer:
-    program = hosts.start(1, *PROGRAMS, "tell")
+def observer_on(hosts: Hosts, number: int = 1) -> Observer:
+    program = hosts.start(number, *PROGRAMS, "tell")
     hosts.running.append(program)
     return Observer(program)
-
-
-def member_on(told: dict[str, Any], number: int) -> str:
-    """The name of the member that lives there."""
-    (name,) = (member["name"] for member in told["members"] if member["node"] == Hosts.address(number))
-    return str(name)
 
 
 def say_enough(program: subprocess.Popen[str]) -> dict[str, Any]:
@@ -46,85 +37,6 @@ def say_enough(program: subprocess.Popen[str]) -> dict[str, Any]:
     assert program.returncode == 0, err
     told: dict[str, Any] = json.loads(out.splitlines()[-1])
     return told
-
-
-@pytest.mark.sample(1)
-@pytest.mark.parametrize("transport", ["ray", "direct"])
-def test_every_host_has_an_endpoint_and_one_that_is_cut_off_costs_nobody_an_error(hosts, transport):
-    ray = hosts.start_ray(1, 2, 3)
-    where = ("--address", ray, "--name", "jobs", "--data-dir", str(hosts.directory / "data"))
-    hosts.run(1, "etcray", "up", *where, "--replace-after", "5", "--transport", transport, "--detach")
-    observer = observer_on(hosts)
-    assert observer.status()["endpoints"] == [f"10.99.0.{number}:2379" for number in (1, 2, 3)]
-
-    # 1. A host that comes later has an endpoint, too; a task on each host uses its own.
-    hosts.start_ray(4)
-    wait_for(lambda: len(observer.serving()) == 4, "a fourth gateway")
-    answers = json.loads(hosts.run(4, *PROGRAMS, "everywhere").splitlines()[-1])
-    assert answers == {f"10.99.0.{number}": [f"10.99.0.{number}:2379", "a task"] for number in (1, 2, 3, 4)}
-    program = example("ray-cluster.md", "@ray.remote")
-    assert len(json.loads(hosts.run(4, "python", "-c", program).splitlines()[-1])) == 3
-    assert hosts.run(4, "etcray", "get", "--print-value-only", "/from/10.99.0.1").strip() == "a task"
-
-    # 2. The leader's host is cut off: no error for a client by way of its own host, nor for one that was
-    # configured with the lost endpoint first.
-    hosts.run(1, "etcray", "move-leader", "--name", "jobs", member_on(observer.status(), 3))
-    programs = [
-        hosts.start(2, *PROGRAMS, "go_on"),
-        hosts.start(4, *PROGRAMS, "go_on", "10.99.0.3:2379", "10.99.0.1:2379"),
-    ]
-    for program in programs:
-        assert program.stdout is not None
-        assert program.stdout.readline() == "begun\n"
-    hosts.unplug(3)
-    left = {f"10.99.0.{number}:2379" for number in (1, 2, 4)}
-    wait_for(lambda: observer.serving() == left, "three gateways")
-
-    # 3. Its member is replaced by one on the host that had none.
-    def voters() -> list[str]:
-        members = observer.status()["members"]
-        return sorted(one["node"] for one in members if one["phase"] == "serving" and not one["learner"])
-
-    wait_for(lambda: voters() == [Hosts.address(number) for number in (1, 2, 4)], "a member elsewhere")
-    before, after = (say_enough(program) for program in programs)
-    assert before["count"] > 10
-    assert after["count"] > 10
-
-
-def test_a_host_that_is_told_to_end_has_given_everything_away_by_then(hosts: Hosts) -> None:
-    ray = hosts.start_ray(1, 2, 3, 4)
-    where = ("--address", ray, "--name", "jobs", "--data-dir", str(hosts.directory / "data"))
-    wishes = ("--replicas", "1", "--leader-on", Hosts.address(3))
-    hosts.run(1, "etcray", "up", *where, *wishes, "--detach")
-
-    # 1. The host without a voter has a replica, which answers reads there.
-    observer = observer_on(hosts)
-
-    def replicas() -> list[str]:
-        members = observer.status()["members"]
-        return [member["node"] for member in members if member["replica"] and member["ready"]]
-
-    wait_for(lambda: replicas() == [Hosts.address(4)], "a replica")
-
-    # 2. The leader's host is preempted: by the time at which it ends nobody needs it, and nobody notices.
-    told = observer.status()
-    assert member_on(told, 3) in [member["name"] for member in told["members"] if member["role"] == "leader"]
-    program = hosts.start(2, *PROGRAMS, "go_on")
-    assert program.stdout is not None
-    assert program.stdout.readline() == "begun\n"
-    (node,) = {member["ray_node"] for member in told["members"] if member["node"] == Hosts.address(3)}
-    why = ("--reason", "DRAIN_NODE_REASON_PREEMPTION", "--reason-message", "needed elsewhere")
-    in_time = ("--deadline-remaining-seconds", "60")
-    hosts.run(1, "ray", "drain-node", "--address", ray, "--node-id", node, *why, *in_time)
-
-    def is_left() -> bool:
-        voters = [member for member in observer.status()["members"] if not member["learner"]]
-        return len(voters) == 3 and all(member["node"] != Hosts.address(3) for member in voters)
-
-    wait_for(is_left, "three voters elsewhere")
-    hosts.kill(3)
-    wait_for(lambda: len(observer.serving()) == 3, "three gateways")
-    assert say_enough(program)["count"] > 10
 
 
 def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts) -> None:
@@ -200,9 +112,18 @@ def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(ho
     told = say_enough(program)
     assert told["count"] > 50
 
-    # 3. A new Ray on the hosts that are left finds two of three disks: that is a majority.
+    # 3. The other hosts return with new addresses and names. A new Ray finds two of three disks, a majority.
     for number in (2, 3):
-        hosts.end_programs(number)
+        hosts.restart(number)
     ray = hosts.start_ray(2, 3, head=2)
-    hosts.run(2, "etcray", "up", "--address", ray, *where, "--detach")
-    assert hosts.run(3, "etcray", "get", "--print-value-only", "/count").strip() == str(told["count"] - 1)
+    endpoint = f"{hosts.addresses[2]}:2379"
+    changed = ("--transport", "direct", "--listen", endpoint, "--leader-on", hosts.addresses[3])
+    hosts.run(2, "etcray", "up", "--address", ray, *where, *changed, "--detach")
+    count = hosts.run(3, "etcray", "get", "--endpoints", endpoint, "--print-value-only", "/count")
+    assert count.strip() == str(told["count"] - 1)
+
+    # 4. `--leader-on` takes leadership back, also where only one machine has a gateway.
+    observer = observer_on(hosts, 2)
+    names = {member["node"]: member["name"] for member in observer.status()["members"]}
+    hosts.run(2, "etcray", "move-leader", "--name", "jobs", names[hosts.addresses[2]])
+    wait_for(lambda: leader(observer.status()).get("node") == hosts.addresses[3], "the leader of --leader-on")

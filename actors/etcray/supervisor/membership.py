@@ -102,6 +102,8 @@ class MembershipKeeper:
         """By member name; kept while its node is away."""
         self._unfit_until: dict[str, float] = {}
         """By Ray node."""
+        self._joined_at: dict[str, float] = {}
+        """When each live Ray node was first seen."""
         self._missing: frozenset[str] = frozenset()
         self._store_at = 0.0
         self._random = random.Random()
@@ -202,6 +204,7 @@ class MembershipKeeper:
         zones = {node["NodeID"]: str(node.get("Labels", {}).get(label, "")) for node in self._machines.living}
         members = members_of(self._keeper.watched)
         self._zones = {one.name: zones.get(one.placed_on, self._zones.get(one.name, "")) for one in members}
+        self._joined_at = {node: self._joined_at.get(node, now) for node in zones}
         self._unfit_until = {node: until for node, until in self._unfit_until.items() if until > now}
         for member in members:
             member.is_drained |= member.placed_on in self._machines.ending
@@ -219,21 +222,24 @@ class MembershipKeeper:
         self._missing = missing
 
     def _nodes(self) -> tuple[Node, ...] | None:
-        """A node that has just joined may bring a missing member's disk: it counts once that is known."""
-        spec, now = self._spec_store.spec, self._keeper.clock()
+        spec, members = self._spec_store.spec, members_of(self._keeper.watched)
         if any(member.pin is None for member in spec.members):
             return None
-        missing = [one for one in members_of(self._keeper.watched) if one.gone_since is not None]
         label = spec.placement.zone_label
         return tuple(
-            Node(
-                node["NodeID"],
-                str(node.get("Labels", {}).get(label, "")),
-                node["NodeID"] not in self._unfit_until,
-            )
+            Node(node_id, str(node.get("Labels", {}).get(label, "")), node_id not in self._unfit_until)
             for node in suited(self._machines.staying, spec.placement.members_on)
-            if all(one.search is None or one.search.has_covered(node["NodeID"], now) for one in missing)
+            if (node_id := node["NodeID"]) in self._joined_at
+            if not any(self._may_bring_back(node_id, member) for member in members)
         )
+
+    def _may_bring_back(self, node: str, member: WatchedMember) -> bool:
+        """Whether a node may have the disk of a member that is missing, or that has not answered since its
+        drain: a restarted pod often joins before Ray has noticed that the old one is dead."""
+        if member.gone_since is not None and member.search is not None:
+            return not member.search.has_covered(node, self._keeper.clock())
+        last_answer = self._keeper.supervision.charges[member.name].last_answer
+        return member.is_drained and last_answer < self._joined_at[node]
 
     def _facts(self) -> Facts | None:
         """None as long as no member has told the list."""
