@@ -92,6 +92,8 @@ class DiskSearch:
 
     def __init__(self, directory: str, own_node: str, now: float) -> None:
         self.since: Final = now
+        self.repeats = True
+        """False: each node is asked only once."""
         self._directory = directory
         self._own_node = own_node
         self._probes: dict[str, _Probe] = {}
@@ -135,7 +137,7 @@ class DiskSearch:
         if probe is None:
             return True
         pause = min(max(probe.asked_at - probe.first_asked_at, REPEAT_SECONDS_MIN), REPEAT_SECONDS_MAX)
-        return probe.task is None and now >= probe.asked_at + pause
+        return self.repeats and probe.task is None and now >= probe.asked_at + pause
 
     def _ask(self, node: str, probe: _Probe, now: float) -> None:
         probe.asked_at = now
