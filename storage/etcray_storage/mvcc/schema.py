@@ -68,8 +68,6 @@ WITHOUT_VALUES: Final = f"SELECT main, sub, key, create_revision, version, lease
 EVENTS: Final = f"{REVISIONS} main BETWEEN ? AND ?"
 """Narrowed to keys by `events_of`."""
 
-VERIFY: Final = f"{REVISIONS} main >= ?"
-
 REVISIONS_ARROW: Final = pa.schema(
     [
         ("main", pa.int64()),

@@ -19,10 +19,12 @@ from typing import Final, Protocol
 from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.limits import VERIFY_STEP_BYTES, VERIFY_STEP_ROWS
+from etcray_storage.mvcc.layout import revision_after
 from etcray_storage.mvcc.rows import RevisionRow
-from etcray_storage.mvcc.schema import VERIFY, current_items, read_meta
+from etcray_storage.mvcc.schema import EVENTS, current_items, read_meta
 
 _BATCH_ROWS: Final = 64
+_NO_END: Final = 2**63 - 1
 
 FindDifference = Callable[[Sequence[RevisionRow]], RevisionRow | None]
 """Compares rows with memory: `StateMachine.find_difference`, under the lock that it needs."""
@@ -71,7 +73,9 @@ class Verifier:
         """How many rows there were to check."""
         rows = 0
         size = 0
-        for batch in engine.query_batches(VERIFY, [self._last[0]], _BATCH_ROWS):
+        first = self._last[0]
+        last = revision_after(engine, first + 1, VERIFY_STEP_BYTES)  # or DuckDB would read 2,048 values
+        for batch in engine.query_batches(EVENTS, [first, last or _NO_END], _BATCH_ROWS):
             fresh = list(map(RevisionRow._make, batch))
             if not rows:  # the step begins with rows of the revision at which the last one ended
                 fresh = [row for row in fresh if row[:2] > self._last]
