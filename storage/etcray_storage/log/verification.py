@@ -89,8 +89,9 @@ class Verifier:
         return rows_max, bytes_max
 
     def _read(self, file: Journal | Segment, end: int) -> Iterator[Row]:
+        count = min(_BATCH_ROWS, 1 + VERIFY_STEP_BYTES * end // (1 + file.bytes))  # fewer of large rows
         while self._row < end:
-            last = min(self._row + _BATCH_ROWS, end) - 1
+            last = min(self._row + count, end) - 1
             rows = [row for _, row in file.rows_between(self._row, last)]
             yield from rows
             if not rows:
