@@ -3,6 +3,7 @@
     etcray bench put --clients 64                       # one load on any server that speaks etcd's API
     etcray experiment list                              # the available experiments
     etcray experiment run clients --quick               # run one
+    etcray experiment sweep members=1,3 clients=1,64    # vary any options
     etcray experiment versus-etcd                       # compare a real etcd with etcray
     etcray experiment report etcray-results.duckdb      # an HTML page with plots
     etcray experiment compare before.duckdb after.duckdb
@@ -23,9 +24,10 @@ Method
 
 Out of scope
 ------------
-Experiments with TLS, and slow watchers. On one machine three members share the cores and the disk, so figures
-show relative cost, not what three machines would achieve.
+Slow watchers. On one machine three members share the cores and the disk, so figures show relative cost, not
+what three machines would achieve.
 
+    lab            the public API for your own experiments
     load           the load generator
     etcd           a real etcd on this machine
     log_cost       CPU time of the log per entry

@@ -11,10 +11,8 @@ import pytest
 
 from etcray_bench.etcd import find_etcd
 from etcray_bench.experiments.experiment import Experiment, Settings
-from etcray_bench.experiments.faults import SlowMember
-from etcray_bench.experiments.progress import Progress
 from etcray_bench.experiments.registry import experiments
-from etcray_bench.experiments.sweep import Clusters, measure_batch
+from etcray_bench.experiments.sweep import Clusters, measure_once
 from etcray_bench.results.records import Point, Value
 from tests.etcd_tools import etcd_program
 
@@ -74,13 +72,14 @@ def run(experiment: Experiment, clusters: Clusters) -> list[Point]:
     points = experiment.points(SMALL[experiment.name], quick=True)
     if clusters.settings.etcd is None:
         points = [point for point in points if point.get("system") != "etcd"]
-    with Progress() as progress:
-        return measure_batch(experiment, points, settings_of(experiment, clusters), clusters, progress)
+    clusters.want(frozenset(map(experiment.spec, points)))
+    settings = settings_of(experiment, clusters)
+    return [measure_once(experiment, point, settings, clusters, lambda doing: None) for point in points]
 
 
 def settings_of(experiment: Experiment, clusters: Clusters) -> Settings:
     """What happens in thirds of the time needs more of it, also on a busy machine."""
-    seconds = 3.0 if isinstance(experiment, SlowMember) else clusters.settings.seconds
+    seconds = 3.0 if experiment.name.startswith("slow-") else clusters.settings.seconds
     return replace(clusters.settings, seconds=seconds)
 
 
@@ -98,8 +97,10 @@ def test_an_experiment_measures(name: str, clusters: Clusters) -> None:
         assert point.error == "", f"{point.name}: {point.error}"
         (sample,) = point.samples
         assert sample.failures == 0 or name in ("failover", "overload"), sample.first_failure
-        if sample.figures:
-            assert any(value > 0 for value in sample.figures.values()), sample.figures
+        figures = [value for figure, value in sample.figures.items() if not figure.startswith("machine.")]
+        events = [event.name for event in sample.events if event.name != "election"]
+        if figures:
+            assert any(value > 0 for value in figures), sample.figures
         else:
             assert sample.requests > 0
             assert sample.latency_ms["max"] >= sample.latency_ms["p50"] > 0
@@ -110,7 +111,7 @@ def test_an_experiment_measures(name: str, clusters: Clusters) -> None:
             assert sum(use.cpu_seconds for use in sample.roles.values()) > 0
         if name == "failover":
             assert sample.figures["pause_ms"] > 0
-            assert [event.name for event in sample.events] == ["SIGKILL"]
+            assert events == ["kill"]
         if name.startswith("slow-"):
-            assert [event.name for event in sample.events] == ["slow", "healed"]
+            assert events == [name.replace("-", " "), "healed"]
             assert sample.figures["before_per_second"] > 0

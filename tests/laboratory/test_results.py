@@ -61,13 +61,30 @@ def test_a_run_that_was_not_finished_is_gone_on_with(path: Path) -> None:
     again = ResultsWriter.begin(path, asked, ENVIRONMENT)
     assert again.is_resumed
     assert again.run_id == first.run_id
-    assert again.done == {'{"clients":1}'}
+    assert again.done.keys() == {'{"clients":1}'}
     again.add_points([point({"clients": 8}, [sample(200)])])
     again.finish()
     (run,) = read_runs(path)
     assert [each.variables["clients"] for each in run.points] == [1, 8]
 
     assert not ResultsWriter.begin(path, asked, ENVIRONMENT).is_resumed, "a finished run is over"
+
+
+def test_repetitions_are_stored_one_by_one_and_resumed(path: Path) -> None:
+    asked, one, other = plan("clients", {"clients": (1, 8)}), {"clients": 1}, {"clients": 8}
+    first = ResultsWriter.begin(path, asked, ENVIRONMENT)
+    first.add_points([point(one, [sample(100)]), point(other, [sample(800)])])
+    first.add_points([point(other, [], "it broke"), point(one, [sample(101)])])
+
+    again = ResultsWriter.begin(path, asked, ENVIRONMENT)
+    assert [again.lacks(one, repetition) for repetition in range(3)] == [False, False, True]
+    assert not again.lacks(other, 1)
+    again.add_points([point(one, [sample(102)])])
+    (run,) = read_runs(path)
+    assert list(run.points) == [
+        point(one, [sample(100), sample(101), sample(102)]),
+        point(other, [sample(800)], "it broke"),
+    ]
 
 
 @pytest.mark.parametrize("difference", ["plan", "source", "wish"])

@@ -44,12 +44,12 @@ def test_members_and_generators_are_spread_and_usage_is_read_on_every_node(
             assert sample.roles[role].cpu_seconds > 0, sample.roles
             assert sample.roles[role].resident_bytes > 2**20, sample.roles
 
-        (places,) = (event.detail.split("; ") for event in sample.events)
+        (places,) = (event.detail.split("; ") for event in sample.events if event.name == "places")
         assert len(places) == len(NAMES)
         assert all("generator" in place and ("leader" in place or "follower" in place) for place in places)
 
         before = system.member_processes()
-        system.kill_leader()
+        system.kill("leader")
         system.await_whole()
         after = system.member_processes()
         assert len(set(before) - set(after)) == 1, "one member has another process"

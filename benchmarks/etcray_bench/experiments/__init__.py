@@ -2,34 +2,33 @@
 
     etcray experiment list
     etcray experiment run clients --quick
-    etcray experiment run members --set members=1,3 --set clients=64 --results mine.duckdb
+    etcray experiment run members --set members=1,3 --set value_bytes=4096 --results mine.duckdb
+    etcray experiment sweep members=1,3,5 workload=put,ycsb-a
+    etcray experiment run mine.py
     etcray experiment report mine.duckdb -o mine.html
-    etcray experiment versus-etcd --markdown
 
-An experiment declares a question, its variables, and how to measure one point. `sweep` starts the clusters,
-repeats the measurements and stores them; `etcray_bench.report` plots them.
+An experiment declares a question, its variables, and how to measure one point. The built-in ones use the
+public API, `etcray_bench.lab`; a new one goes into a module that `registry` lists.
 
 How a sweep runs
 ----------------
-- The points are all combinations of the variables' values. Variables that need a different cluster vary
-  slowest, so that points with equal `SystemSpec`s share a cluster.
-- The values of an `in_turns` variable (a transport, a system) are compared with each other, so they are
-  interleaved: all their clusters run, and each repetition visits all of them. Interference from the machine
-  then affects them equally.
-- Each point (or interleaved group) is written to the results file when it is complete. An interrupted sweep
-  resumes when the same command is run again; nothing is measured twice.
-- A failed point is stored with its error, its clusters are stopped, and the sweep continues.
-- The store is verified after each load.
+- The points are all combinations of the variables' values. All are checked before a cluster starts.
+- Points are interleaved: each round measures every point once, so interference from the machine affects them
+  alike. Points with equal `SystemSpec`s share a cluster within a round, and only one cluster runs at a time.
+- The clusters of an `in_turns` variable (a transport, a system) run side by side instead.
+- Each repetition is written to the results file when it is complete. An interrupted sweep resumes when the
+  same command is run again; nothing is measured twice.
+- A failed point is stored with its error, its cluster is stopped, and the sweep continues.
+- The store is verified after each built-in workload.
 
-Adding an experiment
---------------------
-Write a subclass of `Experiment`. Most need only `variables` and `plots`, and belong in `loads`. One that
-measures something other than a load overrides `measure`, and gets its own module, listed in `registry`.
-
-    experiment    the base class
-    sweep         points, repetitions, resuming
-    progress      progress output
-    measuring     one load on one system, as a sample
-    registry      all experiments by name
-    loads         experiments that need only a load; the others have a module each
+    experiment    the class: variables, points, and one repetition
+    variables     the options that can be varied; checking: reading and checking the chosen values
+    trial         what an experiment's own functions get
+    schedule      faults, and injecting them
+    shipping      pickling a user's workload; files: loading a user's file
+    measuring     one load on one system, as a sample, with elections and the machines' load
+    sweep         the order of points, and their clusters
+    runner        one run: its plan and its results file
+    commands, running, progress    the command line
+    registry      the built-in experiments by name; all other modules define them
 """

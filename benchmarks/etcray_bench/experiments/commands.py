@@ -62,36 +62,74 @@ def list_experiments() -> None:
     running.show_list()
 
 
+@experiment_app.command(name="variables")
+def list_variables() -> None:
+    """List the options of the cluster and the load that `sweep` and `run --set` can vary."""
+    from etcray_bench.experiments import running
+
+    running.show_variables()
+
+
+Address = Annotated[
+    str | None,
+    typer.Option(
+        "--address",
+        help="Address of a running Ray cluster, or auto. Members, gateways and generators are spread "
+        "over its nodes.",
+        show_default=False,
+    ),
+]
+
+
 @experiment_app.command()
 def run(
-    name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
+    name: Annotated[
+        str,
+        typer.Argument(
+            metavar="NAME",
+            help="A built-in experiment, or your own: FILE.py or FILE.py:NAME.",
+            show_default=False,
+        ),
+    ],
     set_: Annotated[
         list[str] | None,
         typer.Option(
-            "--set", metavar="VARIABLE=VALUE,...", help="Override the values of a variable; may be repeated."
+            "--set",
+            metavar="VARIABLE=VALUE,...",
+            help="Values of a variable, or of any option of the cluster or the load; may be repeated.",
         ),
     ] = None,
-    address: Annotated[
-        str | None,
-        typer.Option(
-            "--address",
-            help="Address of a running Ray cluster, or auto. Members, gateways and generators are spread "
-            "over its nodes.",
-            show_default=False,
-        ),
-    ] = None,
+    address: Address = None,
     *,
     wishes: Wishes,
 ) -> None:
     """Run an experiment on real clusters. Repeat the command to resume an interrupted run."""
     from etcray_bench.experiments import running
 
-    running.run(
-        name,
-        set_ or [],
-        wishes,
-        address or "",
-    )
+    running.run(name, set_ or [], wishes, address or "")
+
+
+@experiment_app.command()
+def sweep(
+    variables: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="VARIABLE=VALUE,...",
+            help="Options of the cluster or the load, such as members=1,3,5 workload=put,ycsb-a.",
+            show_default=False,
+        ),
+    ],
+    name: Annotated[
+        str, typer.Option(help="Name of the run. Reports show the latest run of each name.")
+    ] = "sweep",
+    address: Address = None,
+    *,
+    wishes: Wishes,
+) -> None:
+    """Measure all combinations of these values. Repeat the command to resume an interrupted run."""
+    from etcray_bench.experiments import running
+
+    running.sweep(variables, name, wishes, address or "")
 
 
 Given = Annotated[

@@ -2,57 +2,74 @@
 
 from __future__ import annotations
 
-from abc import ABC
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import KW_ONLY, dataclass, field, fields
+import inspect
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import KW_ONLY, dataclass, replace
 from itertools import product
-from pathlib import Path
-from typing import Any, ClassVar, Final
+from math import prod
+from time import perf_counter
+from typing import Any, Final, TypeAlias, TypeVar
 
 from etcray_bench.errors import LaboratoryError
+from etcray_bench.experiments import variables as table
 from etcray_bench.experiments.measuring import measure_load
+from etcray_bench.experiments.schedule import Fault, Schedule
+from etcray_bench.experiments.shipping import pickled
+from etcray_bench.experiments.trial import Settings as Settings
+from etcray_bench.experiments.trial import Teller as Teller
+from etcray_bench.experiments.trial import Trial
+from etcray_bench.load import own
+from etcray_bench.network import Network, network_of
 from etcray_bench.report.tables import Table
-from etcray_bench.results.records import Point, Sample, Value
+from etcray_bench.results.frames import COLUMNS
+from etcray_bench.results.records import Point, Sample, Value, canonical
+from etcray_bench.results.store import now
+from etcray_bench.systems import throttling
 from etcray_bench.systems.spec import SystemSpec
 from etcray_bench.systems.system import System
 
+T = TypeVar("T")
+
 PointValues = Mapping[str, Value]
 """A value for each variable."""
+ByPoint: TypeAlias = T | Callable[[Any], T]
+"""A constant, or a function of the point."""
+Measures = Mapping[str, Callable[[Trial], float]] | Callable[[Trial], Mapping[str, float]]
+Workload = str | own.Function | Mapping[str, own.Function] | None
 
-Teller = Callable[[str], None]
-"""Hears in a few words what is being done."""
+POINTS_MAX: Final = 10_000
 
 
 @dataclass(frozen=True, slots=True)
 class Variable:
-    """Something that is varied. One that is named as a field of `SystemSpec` needs another cluster for each
-    value."""
+    """Something that is varied. If it has the name of an option (see `variables`), it sets that option."""
 
     name: str
     values: tuple[Value, ...]
     quick: tuple[Value, ...] = ()
     """Fewer; empty: the same."""
     in_turns: bool = False
-    """Its values are compared with each other: their clusters run side by side, and are measured in turns."""
+    """The clusters of its values run side by side, so that they can be measured right after each other."""
     others: bool = False
-    """Values that are not listed may be chosen, too. Numbers always may."""
+    """Words that are not listed may be chosen, too. Numbers always may."""
+    sets: str | None = None
+    """The option that it sets instead; empty: none."""
 
-    def parse(self, text: str) -> tuple[Value, ...]:
-        """`1,3,5` as values. Raises LaboratoryError."""
-        return tuple(self._parse_one(part.strip()) for part in text.split(",") if part.strip())
-
-    def _parse_one(self, text: str) -> Value:
-        kind = type(self.values[0])
-        if kind is bool and text in ("yes", "no"):
+    def parse(self, text: str) -> Value:
+        """For one that sets no option. Raises LaboratoryError."""
+        for value in self.values:
+            if text in (str(value), shown(value)):
+                return value
+        kinds = {type(value) for value in self.values}
+        if kinds == {bool} and text in ("yes", "no"):
             return text == "yes"
         try:
-            if kind in (int, float):
-                number: int | float = kind(text.replace("_", ""))
-                if number >= 0:
-                    return number
+            if kinds <= {int, float} and (number := (float if float in kinds else int)(text)) >= 0:
+                return number
         except ValueError:
             pass
-        if kind is str and (self.others or text in self.values):
+        if str in kinds and self.others:
             return text
         known = ", ".join(shown(value) for value in self.values)
         raise LaboratoryError(f"{self.name} cannot be {text!r}; the values of this experiment are {known}")
@@ -65,11 +82,7 @@ def shown(value: Value) -> str:
     return f"{value:,}" if isinstance(value, int) else str(value)
 
 
-LABELS: Final = {
-    "requests_per_second": "requests per second",
-    "latency_ms_p50": "p50, ms",
-    "latency_ms_p99": "p99, ms",
-}
+LABELS: Final = {"latency_ms_p50": "p50, ms", "latency_ms_p99": "p99, ms"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +90,7 @@ class Plot:
     """How samples are drawn; `report.plots` has a function for each kind."""
 
     kind: str
-    """scaling, tradeoff, percentiles, timeline, distribution, bars or ratios."""
+    """scaling, tradeoff, percentiles, timeline, distribution, bars, ratios or heatmap."""
     _: KW_ONLY
     x: str = ""
     """The variable on the horizontal axis."""
@@ -87,86 +100,215 @@ class Plot:
     y: str = "requests_per_second"
     """A measure: that, latency_ms_p50, ..., or the name of a figure."""
     y_label: str = ""
-    """Empty: the usual one of such a measure."""
+    """Empty: made from `y`."""
     ideal: str = ""
-    """linear: proportional to x. flat: no dearer for more of it. Drawn from the first point."""
+    """linear: proportional to x. flat: independent of x. Drawn from the first point."""
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "y_label", self.y_label or LABELS[self.y])
+        object.__setattr__(self, "y_label", self.y_label or LABELS.get(self.y, self.y.replace("_", " ")))
 
     @property
     def x_label(self) -> str:
         return self.x.replace("_", " ")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Settings:
-    """How much is measured, and where."""
+class Experiment:
+    """A question, the variables to sweep, and what to measure at each point.
 
-    seconds: float
-    warmup_seconds: float
-    repetitions: int
-    quick: bool = False
-    address: str = ""
-    """Of a running Ray; empty: each cluster has one of its own."""
-    given: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """By system: the endpoints of a cluster that runs already, and is used in place of a new one."""
-    etcd: Path | None = None
-    """The program to be compared with."""
-    directory: Path = field(default_factory=Path)
-    """For data of clusters; each gets one below it."""
+    The keyword arguments are the attributes below; a subclass may set them in its body instead, and override
+    methods. `variables` maps names to a value or a list of values, and `points` lists the combinations
+    instead. `quick` has other values for quick runs. `in_turns` and `sets` are as in `Variable`. Raises
+    LaboratoryError."""
 
-
-_OF_SYSTEMS: Final = {one.name for one in fields(SystemSpec)}
-_OF_LOADS: Final = ("workload", "clients", "value_bytes")
-
-
-class Experiment(ABC):
-    """Subclasses declare; the methods are what they may override."""
-
-    name: ClassVar[str]
-    question: ClassVar[str]
-    """One sentence, with its question mark."""
-    variables: ClassVar[tuple[Variable, ...]]
-    """Those that need other clusters first."""
-    plots: ClassVar[tuple[Plot, ...]]
-    repetitions: ClassVar[int] = 3
-    quick_repetitions: ClassVar[int] = 1
-    seconds: ClassVar[float] = 5.0
-    quick_seconds: ClassVar[float] = 2.0
-    measures_alone: ClassVar[bool] = False
-    """It starts what it measures by itself; there is no cluster around it."""
-    command: ClassVar[str] = ""
-    """If it has a command of its own in place of `run`."""
-    caption: ClassVar[str] = ""
+    name: str = ""
+    question: str = ""
+    variables: tuple[Variable, ...] = ()
+    options: ByPoint[Mapping[str, Value]] = {}  # noqa: RUF012
+    """Options that are not varied. A variable overrides them."""
+    workload: Workload = "put"
+    """A built-in one by name, a function (see `load.own`), functions by name, or None for no load."""
+    setup: Callable[[Trial], Any] | None = None
+    """Runs before each repetition. In a generator function, the part after `yield` runs after the load."""
+    faults: ByPoint[Sequence[Fault]] = ()
+    network: ByPoint[Network | None] = None
+    measures: Measures = {}  # noqa: RUF012
+    """Computed after each repetition: functions by name, or one function that returns numbers by name."""
+    higher_is_better: Sequence[str] = ()
+    lower_is_better: Sequence[str] = ()
+    """Names of measures, for reports."""
+    repetitions: int | None = None
+    """None: 5, and 3 for a built-in experiment."""
+    quick_repetitions: int = 1
+    seconds: float = 5.0
+    quick_seconds: float = 2.0
+    seconds_min: float = 0.0
+    """A shorter measurement is extended to this."""
+    interleaved: bool = True
+    """False: all repetitions on one cluster come before the next cluster, which saves restarts."""
+    caption: str = ""
     """What a reader of the plots must know besides."""
+    plots: Sequence[Plot] = ()
+    """Of built-in experiments. Reports choose the plots of all others from the results."""
+    measures_alone: bool = False
+    """It starts what it measures by itself, in `measure_alone`."""
+    command: str = ""
+    """If it has a command of its own in place of `run`."""
+    is_built_in: bool = False
+    _listed: Sequence[PointValues] = ()
+
+    def __init__(
+        self,
+        name: str = "",
+        question: str = "",
+        *,
+        variables: Mapping[str, Value | Iterable[Value]] | None = None,
+        points: Sequence[PointValues] = (),
+        quick: Mapping[str, Value | Iterable[Value]] | None = None,
+        in_turns: str = "",
+        sets: Mapping[str, str] | None = None,
+        **attributes: Any,
+    ) -> None:
+        self.name, self.question = name or self.name, question or self.question
+        if unknown := [one for one in attributes if one not in Experiment.__annotations__ or one[0] == "_"]:
+            raise LaboratoryError(f"Experiment has no argument {unknown[0]!r}")
+        vars(self).update(attributes)
+        if not self.name or not isinstance(self.name, str):
+            raise LaboratoryError("an experiment needs a name")
+        if points and (variables or any(point.keys() != points[0].keys() for point in points)):
+            raise LaboratoryError("give either variables, or points that all have the same names")
+        self._listed = [{one: values_of(one, value)[0] for one, value in point.items()} for point in points]
+        given = {one: [point[one] for point in points] for one in points[0]} if points else variables or {}
+        if isinstance(self.workload, Mapping) and not points:
+            given = {"workload": list(self.workload), **given}
+        quick, sets = quick or {}, sets or {}
+        if unknown := [one for one in (*quick, *sets, in_turns) if one and one not in given]:
+            raise LaboratoryError(f"{self.name} has no variable {unknown[0]!r}")
+        for one, values in given.items():
+            fewer = values_of(one, quick[one]) if one in quick else ()
+            self.variables += (
+                Variable(one, values_of(one, values), fewer, one == in_turns, sets=sets.get(one)),
+            )
+
+    # --- points -----------------------------------------------------------------------------------
 
     def points(self, chosen: Mapping[str, Sequence[Value]], *, quick: bool) -> list[dict[str, Value]]:
-        """All combinations; `chosen` has the values of some variables."""
-        lists = [chosen.get(v.name) or ((quick and v.quick) or v.values) for v in self.variables]
-        names = [variable.name for variable in self.variables]
-        combinations = (dict(zip(names, values, strict=True)) for values in product(*lists))
-        return [point for point in combinations if self.makes_sense(point)]
+        """All combinations. `chosen` replaces the values of variables, or adds variables."""
+        lists = {one.name: one.quick for one in self.variables if quick and one.quick}
+        if not self._listed:
+            lists = {one.name: lists.get(one.name, one.values) for one in self.variables}
+        lists |= {name: tuple(values) for name, values in chosen.items()}
+        if prod(map(len, lists.values())) * max(1, len(self._listed)) > POINTS_MAX:
+            raise LaboratoryError(f"{self.name} has more than {POINTS_MAX:,} points")
+        combinations = (
+            {**base, **dict(zip(lists, values, strict=True))}
+            for base in self._listed or [{}]
+            for values in product(*lists.values())
+        )
+        return list({canonical(point): point for point in combinations if self.makes_sense(point)}.values())
 
     def makes_sense(self, point: PointValues) -> bool:
         """False for combinations that would say nothing new."""
         return True
 
     def repetitions_of(self, point: PointValues, settings: Settings) -> int:
-        """How often this point is repeated."""
         return settings.repetitions
 
+    def option_of(self, variable: str) -> str:
+        """The option that a variable sets; empty if it sets none."""
+        sets = next((one.sets for one in self.variables if one.name == variable), None)
+        option = variable if sets is None else sets
+        return option if option in table.SETTINGS and not self.measures_alone else ""
+
+    def options_at(self, point: PointValues) -> dict[str, Value]:
+        """All options in force at a point; the others have their defaults. Raises LaboratoryError."""
+        options: dict[str, Value] = {}
+        if self.workload is not None and not self.measures_alone:
+            options["workload"] = self.workload if isinstance(self.workload, str) else next(iter(self._own()))
+        for fault in self.faults_at(point):
+            options |= fault.options
+        options |= self.options(point) if callable(self.options) else self.options
+        options |= {option: value for name, value in point.items() if (option := self.option_of(name))}
+        if unknown := [name for name in options if name not in table.SETTINGS]:
+            raise LaboratoryError(f"there is no option {unknown[0]!r}: {table.unknown(unknown[0])}")
+        options = {name: table.parse(name, value) for name, value in options.items()}
+        if (network := self._network(point, options)) is not None:
+            tolerant = {"tolerate_failures": True} if network.partitions else {}
+            options = {**tolerant, **options, "can_be_slowed": True}
+        return options
+
     def spec(self, point: PointValues) -> SystemSpec:
-        """The cluster that the point needs."""
-        return SystemSpec(**{name: value for name, value in point.items() if name in _OF_SYSTEMS})  # type: ignore[arg-type]
+        return table.spec_of(self.options_at(point))
 
     def load(self, point: PointValues) -> dict[str, Any]:
         """The fields of its `Load`, besides what the settings say."""
-        return {"workload": "put", **{name: value for name, value in point.items() if name in _OF_LOADS}}
+        fields = table.load_of(self.options_at(point))
+        if self.function_at(point) is None:
+            return fields
+        return {name: value for name, value in fields.items() if name in (*own.OPTIONS, "tolerate_failures")}
+
+    def faults_at(self, point: PointValues) -> list[Fault]:
+        faults = self.faults(point) if callable(self.faults) else self.faults
+        if not isinstance(faults, Sequence) or not all(isinstance(fault, Fault) for fault in faults):
+            raise LaboratoryError('faults must be a list such as [kill("leader", at=2)]')
+        return list(faults)
+
+    def network_at(self, point: PointValues) -> Network | None:
+        return self._network(point, self.options_at(point))
+
+    def _network(self, point: PointValues, options: PointValues) -> Network | None:
+        """A function gets the network's variables, and decides what they mean."""
+        if callable(self.network):
+            return self.network(point)
+        if self.network is not None and (both := table.of_kind(options, table.NETWORK)):
+            raise LaboratoryError(f"to vary {', '.join(both)}, make `network` a function of the point")
+        return self.network or network_of(options)
+
+    def function_at(self, point: PointValues) -> own.Function | None:
+        """The workload, unless it is built in."""
+        return self._own().get(str(self.options_at(point).get("workload")))
+
+    def _own(self) -> Mapping[str, own.Function]:
+        if callable(self.workload):
+            return {getattr(self.workload, "__name__", "workload"): self.workload}
+        return self.workload if isinstance(self.workload, Mapping) else {}
+
+    def settings_at(self, point: PointValues, settings: Settings) -> Settings:
+        """With the point's own durations."""
+        options = self.options_at(point)
+        return replace(
+            settings,
+            seconds=max(self.seconds_min, float(options.get("seconds", settings.seconds))),
+            warmup_seconds=float(options.get("warmup_seconds", settings.warmup_seconds)),
+        )
+
+    # --- measuring --------------------------------------------------------------------------------
 
     def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
-        """One repetition. Raises what it likes; the point has then failed."""
-        return self.run_load(system, point, settings, tell)
+        """One repetition: setup, load and measures. Any exception fails the point."""
+        trial = Trial(system, {**self.options_at(point), **point}, self.settings_at(point, settings), tell)
+        started_at, begun = now(), perf_counter()
+        with ExitStack() as stack:
+            stack.callback(trial.close)
+            if self.function_at(point) is not None:
+                system.clear()
+            with ExitStack() as setup:
+                if inspect.isgeneratorfunction(self.setup):
+                    setup.enter_context(contextmanager(self.setup)(trial))
+                elif self.setup is not None:
+                    _call("the setup", self.setup, trial)
+                if self.workload is not None:
+                    trial.measured = self._load(trial, point)
+                    trial.figures |= trial.measured.figures
+            self._compute_measures(trial)
+        figures = {name: _figure(name, value, point) for name, value in trial.figures.items()}
+        if trial.measured is not None:
+            return replace(trial.measured, figures=figures)
+        seconds = perf_counter() - begun
+        system.look()
+        roles = system.usage()
+        return Sample(
+            system=system.name, started_at=started_at, seconds=seconds, roles=roles, figures=figures
+        )
 
     def run_load(
         self,
@@ -174,31 +316,86 @@ class Experiment(ABC):
         point: PointValues,
         settings: Settings,
         tell: Teller,
-        on_edge: Callable[[], None] = lambda: None,
+        on_edge: Callable[[], object] = lambda: None,
     ) -> Sample:
-        """The point's load, once; see `measure_load`."""
-        return measure_load(
-            system,
-            self.load(point),
-            seconds=settings.seconds,
-            warmup_seconds=settings.warmup_seconds,
-            tell=tell,
-            on_edge=on_edge,
-        )
+        """The point's load with its faults, once, for a `measure` of a subclass."""
+        values, settings = {**self.options_at(point), **point}, self.settings_at(point, settings)
+        trial = Trial(system, values, settings, tell, at_edges=[on_edge])
+        try:
+            return self._load(trial, point)
+        finally:
+            trial.close()
+
+    def _load(self, trial: Trial, point: PointValues) -> Sample:
+        system, function, network = trial.system, self.function_at(point), self.network_at(point)
+        faults, partitions = self.faults_at(point), network.events() if network is not None else ()
+        waiting = list(partitions)
+
+        def on_edge() -> None:
+            if waiting:
+                system.begin_schedule()
+                schedule.events += [
+                    replace(one, at_seconds=perf_counter() + one.at_seconds) for one in waiting
+                ]
+                waiting.clear()
+            for call in (*trial.at_edges, schedule.edge):
+                call()
+
+        if faults:
+            system.await_whole()
+        with Schedule(faults, trial) as schedule:
+            sample = measure_load(
+                system,
+                {**self.load(point), "seconds": trial.seconds},
+                seconds=trial.seconds,
+                warmup_seconds=trial.settings.warmup_seconds,
+                tell=trial.tell,
+                on_edge=on_edge,
+                own=None if function is None else (pickled(function), dict(trial.point)),
+                events=schedule.events,
+                limits=lambda: throttling.limited(system.processes(), self.options_at(point)),
+            )
+        if faults or partitions:
+            trial.tell("waiting for the cluster to recover")
+            system.begin_healing()
+            system.await_whole()
+        return sample
+
+    def _compute_measures(self, trial: Trial) -> None:
+        if callable(self.measures):
+            trial.figures |= _call("the measures", self.measures, trial)
+            return
+        for name, function in self.measures.items():
+            trial.figures[name] = _call(f"the measure {name}", function, trial)
 
     def measure_alone(self, point: PointValues, settings: Settings, tell: Teller) -> Sample:
         """In place of `measure`, if it `measures_alone`."""
         raise NotImplementedError(f"{self.name} needs a cluster")
 
     def summary(self, points: Sequence[Point]) -> Table | None:
-        """A table that is printed when the run has ended."""
+        """A table to print at the end, instead of the usual one."""
         return None
 
-    @classmethod
-    def variable(cls, name: str) -> Variable:
-        """Raises LaboratoryError if there is none of that name."""
-        for variable in cls.variables:
-            if variable.name == name:
-                return variable
-        known = ", ".join(variable.name for variable in cls.variables)
-        raise LaboratoryError(f"{cls.name} has no variable {name!r}; it has {known}")
+
+def values_of(name: str, given: Any) -> tuple[Value, ...]:
+    """NumPy's numbers become Python's."""
+    many = given if isinstance(given, Iterable) and not isinstance(given, str | bytes) else [given]
+    values = [value.item() if hasattr(value, "item") else value for value in many]
+    if not values or not all(isinstance(value, Value) for value in values):
+        raise LaboratoryError(f"the variable {name} needs numbers, strings or bools as values, not {given!r}")
+    return tuple(dict.fromkeys(values))
+
+
+def _call(what: str, function: Callable[[Trial], T], trial: Trial) -> T:
+    try:
+        return function(trial)
+    except Exception as error:
+        raise LaboratoryError(f"{what} raised {own.describe_error(error)}") from error
+
+
+def _figure(name: str, value: Any, point: PointValues) -> float:
+    if name in point or name in COLUMNS:
+        raise LaboratoryError(f"the measure {name!r} has the name of a variable or a built-in measure")
+    if not hasattr(value, "__float__") or not abs(float(value)) < float("inf"):
+        raise LaboratoryError(f"the measure {name} must be a finite number, not {value!r}")
+    return float(value)

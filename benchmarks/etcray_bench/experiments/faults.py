@@ -1,205 +1,85 @@
-"""Something goes wrong under load: the leader's process is killed, or one member is slow for a while."""
+"""Faults under load: the leader's process is killed, or one member is slow for a while."""
 
-from __future__ import annotations
+from typing import Final
 
-import threading
-import time
-from collections.abc import Callable, Sequence
-from dataclasses import replace
-from typing import ClassVar, Final
+from etcray_bench.lab import Experiment, LaboratoryError, Plot, Trial, kill, slow_disk, slow_peer
+from etcray_bench.results.records import ELECTION, PLACES
 
-from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
-from etcray_bench.experiments.measuring import measure_load
-from etcray_bench.results.records import Event, Sample
-from etcray_bench.systems.spec import SystemSpec
-from etcray_bench.systems.system import System, SystemFailedError
-
-Deed = Callable[[], float | None]
-"""Does something to a cluster; returns when, by time.perf_counter(), if that was not right now."""
-
-FAILOVER_SECONDS_MIN: Final = 6.0
-"""A cluster needs some seconds to serve again."""
-PUT_SECONDS_MAX: Final = 1.0
-"""Then a writer asks again. A server that is merely paused for less is waited for."""
-CLEAR_SECONDS_MAX: Final = 0.3
-"""At either end of each third this much is in no figure: it belongs to both."""
+MARGIN_SECONDS_MAX: Final = 0.3
+"""So much time around the start and the end of a fault is in no rate."""
 
 
-class Fault:
-    """One deed after each third of the measured time, in a thread."""
-
-    def __init__(self, seconds: float, deeds: Sequence[Deed]) -> None:
-        self._seconds = seconds
-        self._left = list(deeds)
-        self._ended = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="fault")
-        self._edge_at = 0.0
-        self._error: Exception | None = None
-        self.times: list[float] = []
-        """When each was done, in seconds of the measured time."""
-
-    def edge(self) -> None:
-        """The measured time begins, or ends."""
-        if not self._edge_at:
-            self._edge_at = time.perf_counter()
-            self._thread.start()
-
-    def _run(self) -> None:
-        try:
-            while self._left:
-                due = self._edge_at + self._seconds * (len(self.times) + 1) / 3
-                if self._ended.wait(max(0.0, due - time.perf_counter())):
-                    return
-                self.times.append((self._left.pop(0)() or time.perf_counter()) - self._edge_at)
-        except Exception as error:
-            self._error = error
-
-    def end(self) -> None:
-        """Also what was begun, if the load did not live to see its end. Raises what went wrong."""
-        self._ended.set()
-        if self._edge_at:
-            self._thread.join()
-            for deed in self._left if self.times else ():
-                deed()
-        if self._error is not None:
-            raise self._error
+def _fault_times(trial: Trial) -> list[float]:
+    return [event.at_seconds for event in trial.sample.events if event.name not in (ELECTION, PLACES)]
 
 
-class Failover(Experiment):
-    name = "failover"
-    question = "How long do writes pause after the leader's process is killed with SIGKILL?"
-    variables = (
-        Variable("system", ("etcray", "etcd"), in_turns=True),
-        Variable("writers", (8,), quick=(4,)),
-    )
-    plots = (
+def _failed_puts(trial: Trial) -> float:
+    if not trial.rate(killed := _fault_times(trial)[0], trial.seconds):
+        raise LaboratoryError(f"no write was answered for {trial.seconds - killed:.0f} s")
+    return trial.sample.failures
+
+
+FAILOVER = Experiment(
+    "failover",
+    "How long do writes pause after the leader's process is killed with SIGKILL?",
+    variables={"system": ["etcray", "etcd"], "writers": 8},
+    quick={"writers": 4},
+    in_turns="system",
+    sets={"writers": "clients"},
+    options={"request_seconds_max": 1.0},
+    faults=[kill("leader", at="33.3%")],
+    measures={"failed_puts": _failed_puts},
+    repetitions=50,
+    quick_repetitions=2,
+    seconds_min=6.0,
+    plots=[
         Plot("timeline", lines=("system",)),
         Plot("distribution", lines=("system",), y="pause_ms", y_label="write pause, ms"),
-    )
-    repetitions = 50
-    quick_repetitions = 2
-    caption = "Each repetition is one kill; the pause is the longest interval without an acknowledged write."
-
-    def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
-        return measure_failover(system, settings, tell, writers=int(point["writers"]))
+    ],
+    caption="Each repetition is one kill; the pause is the longest interval without an acknowledged write.",
+)
 
 
-def measure_failover(system: System, settings: Settings, tell: Teller, *, writers: int = 8) -> Sample:
-    """One kill. Returns when the killed member is back."""
-    system.await_whole()
-    seconds = max(settings.seconds, FAILOVER_SECONDS_MIN)
-    fault = Fault(seconds, [system.kill_leader])
-    load = {"clients": writers, "tolerate_failures": True, "request_seconds_max": PUT_SECONDS_MAX}
-    try:
-        sample = measure_load(
-            system,
-            load,
-            seconds=seconds,
-            warmup_seconds=settings.warmup_seconds,
-            tell=tell,
-            on_edge=fault.edge,
-        )
-    finally:
-        fault.end()
-        system.begin_healing()
-        tell("waiting for the killed member")
-        system.await_whole()
-    (killed,) = fault.times
-    if not any(each.requests for each in sample.series if each.at_seconds > killed):
-        raise SystemFailedError(f"no write was answered for {seconds - killed:.0f} s")
-    return replace(
-        sample,
-        events=(Event(at_seconds=killed, name="SIGKILL", detail="the leader's process"),),
-        figures={"pause_ms": sample.figures["pause_ms"], "failed_puts": sample.failures},
-    )
+def _rates_around(trial: Trial) -> dict[str, float]:
+    (begun, ended), margin = _fault_times(trial), min(MARGIN_SECONDS_MAX, trial.seconds / 12)
+    before, during = trial.rate(margin, begun - margin), trial.rate(begun + margin, ended - margin)
+    return {
+        "before_per_second": before,
+        "while_slow_per_second": during,
+        "after_per_second": trial.rate(ended + margin, trial.seconds - margin),
+        "share_while_slow": during / before if before else 0.0,
+    }
 
 
-class SlowMember(Experiment):
-    """The middle third of the measured time is with the fault."""
+_SHARE: Final = "throughput during the fault, relative to before"
+_SLOW_PLOTS: Final = [
+    Plot("timeline", lines=("role", "delay_ms")),
+    Plot(
+        "scaling", x="delay_ms", lines=("role", "clients"), y="share_while_slow", y_label=_SHARE, ideal="flat"
+    ),
+]
 
-    what: ClassVar[str]
-    seconds = 12.0
-    quick_seconds = 3.0
-    plots = (
-        Plot("timeline", lines=("role", "delay_ms")),
-        Plot(
-            "scaling",
-            x="delay_ms",
-            lines=("role", "clients"),
-            y="share_while_slow",
-            y_label="throughput during the fault, relative to before",
-            ideal="flat",
-        ),
-    )
+SLOW_DISK = Experiment(
+    "slow-disk",
+    "What happens to puts while the disk of the leader, or of one follower, is slow?",
+    variables={"role": ["leader", "follower"], "delay_ms": [0.0, 5.0, 20.0, 100.0], "clients": 64},
+    quick={"role": "follower", "delay_ms": 20.0, "clients": 16},
+    faults=lambda point: [slow_disk(point["role"], point["delay_ms"], at="33.3%", until="66.7%")],
+    measures=_rates_around,
+    seconds=12.0,
+    quick_seconds=3.0,
+    plots=_SLOW_PLOTS,
+    caption="One slow member, leader or follower, need not matter: the other two form a quorum.",
+)
 
-    def spec(self, point: PointValues) -> SystemSpec:
-        return SystemSpec(can_be_slowed=True)
-
-    def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
-        delay, role = float(point["delay_ms"]), str(point["role"])
-        deeds = [lambda: self._slow(system, role, delay), lambda: self._slow(system, role, 0.0)]
-        fault = Fault(settings.seconds, deeds)
-        try:
-            sample = self.run_load(system, point, settings, tell, on_edge=fault.edge)
-        finally:
-            fault.end()
-        begun, ended = fault.times
-        clear = min(CLEAR_SECONDS_MAX, settings.seconds / 12)
-        before = rate_between(sample, clear, begun - clear)
-        during = rate_between(sample, begun + clear, ended - clear)
-        return replace(
-            sample,
-            events=(
-                Event(at_seconds=begun, name="slow", detail=f"{self.what} of the {role} +{delay:g} ms"),
-                Event(at_seconds=ended, name="healed"),
-            ),
-            figures={
-                "before_per_second": before,
-                "while_slow_per_second": during,
-                "after_per_second": rate_between(sample, ended + clear, settings.seconds - clear),
-                "share_while_slow": during / before if before else 0.0,
-            },
-        )
-
-    def _slow(self, system: System, role: str, delay_ms: float) -> None:
-        raise NotImplementedError(f"{self.name} slows nothing")
-
-
-class SlowDisk(SlowMember):
-    name = "slow-disk"
-    what = "disk"
-    question = "What happens to puts while the disk of the leader, or of one follower, is slow?"
-    variables = (
-        Variable("role", ("leader", "follower"), quick=("follower",)),
-        Variable("delay_ms", (0.0, 5.0, 20.0, 100.0), quick=(20.0,)),
-        Variable("clients", (64,), quick=(16,)),
-    )
-    caption = "One slow member, leader or follower, need not matter: the other two form a quorum."
-
-    def _slow(self, system: System, role: str, delay_ms: float) -> None:
-        system.slow(role, disk_ms=delay_ms, peer_ms=0.0)
-
-
-class SlowPeer(SlowMember):
-    name = "slow-peer"
-    what = "answers"
-    question = "What happens to puts while one follower responds slowly?"
-    variables = (
-        Variable("role", ("follower",)),
-        Variable("delay_ms", (0.0, 5.0, 20.0, 100.0), quick=(20.0,)),
-        Variable("clients", (64,), quick=(16,)),
-    )
-
-    def _slow(self, system: System, role: str, delay_ms: float) -> None:
-        system.slow(role, disk_ms=0.0, peer_ms=delay_ms)
-
-
-def rate_between(sample: Sample, begin: float, end: float) -> float:
-    """Requests per second, from the slices that lie within."""
-    inside = [
-        each
-        for each in sample.series
-        if begin <= each.at_seconds and each.at_seconds + each.slice_seconds <= end
-    ]
-    seconds = sum(each.slice_seconds for each in inside)
-    return sum(each.requests for each in inside) / seconds if seconds else 0.0
+SLOW_PEER = Experiment(
+    "slow-peer",
+    "What happens to puts while one follower responds slowly?",
+    variables={"role": "follower", "delay_ms": [0.0, 5.0, 20.0, 100.0], "clients": 64},
+    quick={"delay_ms": 20.0, "clients": 16},
+    faults=lambda point: [slow_peer(point["role"], point["delay_ms"], at="33.3%", until="66.7%")],
+    measures=_rates_around,
+    seconds=12.0,
+    quick_seconds=3.0,
+    plots=_SLOW_PLOTS,
+)

@@ -2,27 +2,21 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import signal
 import threading
 import time
-from collections import Counter
-from collections.abc import Generator, Sequence
-from contextlib import contextmanager
-from dataclasses import replace
-from typing import Any, Final
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import cycle, takewhile
+from typing import Final
 
 from etcray.client import Client, EtcrayError, Put
 from etcray.support.processes import wait_until_gone
 from etcray_bench.experiments.changes import TIMEOUT_SECONDS, Changes
-from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
+from etcray_bench.experiments.probes import percentile
+from etcray_bench.lab import Experiment, LaboratoryError, Plot, Trial
 from etcray_bench.load import CheckFailedError
-from etcray_bench.results.records import Sample
-from etcray_bench.results.store import now
 from etcray_bench.systems.etcray_system import EtcraySystem
-from etcray_bench.systems.spec import SystemSpec
-from etcray_bench.systems.system import System, SystemFailedError
 
 PUTS_AT_ONCE: Final = 125
 LOOK_SECONDS: Final = 0.05
@@ -47,186 +41,130 @@ def count_rows(client: Client) -> int:
     return counted
 
 
-class HistoryQueries(Experiment):
-    name = "history-queries"
-    question = "How much do SQL queries slow down writes?"
-    variables = (
-        Variable("queries", tuple(QUERIES), quick=("none", "ordinary"), in_turns=True),
-        Variable("changes", (1_000_000,), quick=(2_000,)),
-        Variable("clients", (64,), quick=(16,)),
-    )
-    plots = (
-        Plot("bars", x="clients", lines=("queries",)),
-        Plot("percentiles", lines=("queries",)),
-    )
-
-    def spec(self, point: PointValues) -> SystemSpec:
-        return SystemSpec(purpose=Changes(int(point["changes"])).purpose)
-
-    def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
-        with Client(list(system.endpoints), timeout=TIMEOUT_SECONDS) as client:
-            Changes(int(point["changes"])).load(client)
-            count_rows(client)
-        with asking(system.endpoints, QUERIES[str(point["queries"])]) as outcomes:
-            sample = super().measure(system, point, settings, tell)
-        return replace(sample, figures={f"queries_{name}": count for name, count in outcomes.items()})
+def _fill(trial: Trial) -> int:
+    """Returns the rows of the history."""
+    with trial.system.client(TIMEOUT_SECONDS) as client:
+        Changes(trial.point["changes"]).load(client)
+        return count_rows(client)
 
 
-@contextmanager
-def asking(endpoints: Sequence[str], queries: Sequence[str]) -> Generator[Counter[str]]:
-    """Ask them in turns, without a pause, until the end of the block; counts the outcomes."""
+def _querying(trial: Trial) -> Iterator[None]:
+    """Sends the point's queries in turn during the load, and counts the outcomes."""
+    _fill(trial)
     ended = threading.Event()
-    outcomes: Counter[str] = Counter()
 
     def ask() -> None:
-        with Client(list(endpoints)) as client:
-            while not ended.is_set():
-                for query in queries:
-                    if ended.is_set():
-                        return
-                    try:
-                        client.sql(query, stale=True, timeout=3.0)
-                        outcomes["answered"] += 1
-                    except EtcrayError:
-                        outcomes["refused"] += 1
+        for query in takewhile(lambda _: not ended.is_set(), cycle(QUERIES[trial.point["queries"]])):
+            outcome = "queries_refused"
+            with suppress(EtcrayError):
+                trial.client.sql(query, stale=True, timeout=3.0)
+                outcome = "queries_answered"
+            trial.figures[outcome] = trial.figures.get(outcome, 0) + 1
 
     thread = threading.Thread(target=ask, name="queries")
-    if queries:
-        thread.start()
+    thread.start()
     try:
-        yield outcomes
+        yield
     finally:
         ended.set()
-        if queries:
-            thread.join()
+        thread.join()
 
 
-class HistoryLag(Experiment):
-    name = "history-lag"
-    question = "How far does the history lag the commits, at a steady rate of puts?"
-    variables = (Variable("puts_per_second", (1_000, 5_000), quick=(1_000,)),)
-    plots = (
-        Plot("scaling", x="puts_per_second", y="lag_ms_p50", y_label="p50 lag, ms"),
-        Plot("scaling", x="puts_per_second", y="lag_ms_p99", y_label="p99 lag, ms"),
-    )
-    caption = (
-        "The age of the oldest commit that a query with --stale does not see. Puts are sent in bursts of 125."
-    )
-
-    def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
-        with Client(list(system.endpoints), timeout=TIMEOUT_SECONDS) as client:
-            client.put("lag/first", "put")
-            count_rows(client)  # whatever it still had to read is not lag
-        tell("writing and querying")
-        started_at = now()
-        rate, lags = measure_lag(system.endpoints, int(point["puts_per_second"]), settings.seconds)
-        ranked = sorted(lags)
-        return Sample(
-            system=system.name,
-            started_at=started_at,
-            seconds=settings.seconds,
-            figures={
-                "lag_ms_p50": ranked[len(ranked) // 2],
-                "lag_ms_p99": ranked[min(len(ranked) - 1, int(len(ranked) * 0.99))],
-                "written_per_second": rate,
-                "looks": len(ranked),
-            },
-        )
+HISTORY_QUERIES = Experiment(
+    "history-queries",
+    "How much do SQL queries slow down writes?",
+    variables={"queries": list(QUERIES), "changes": 1_000_000, "clients": 64},
+    quick={"queries": ["none", "ordinary"], "changes": 2_000, "clients": 16},
+    in_turns="queries",
+    options=lambda point: {"purpose": Changes(point["changes"]).purpose},
+    setup=_querying,
+    plots=[Plot("bars", x="clients", lines=("queries",)), Plot("percentiles", lines=("queries",))],
+)
 
 
-def measure_lag(endpoints: Sequence[str], puts_per_second: int, seconds: float) -> tuple[float, list[float]]:
-    """The rate that came about, and the lags in milliseconds."""
+def _lag(trial: Trial) -> dict[str, float]:
+    trial.client.put("lag/first", "put")
+    count_rows(trial.client)  # whatever it still had to read is not lag
     committed: list[tuple[int, float]] = []
-    ended = threading.Event()
+    ended, lags = threading.Event(), []
 
     def write() -> None:
-        with Client(list(endpoints), timeout=30.0) as client:
-            begun, number = time.perf_counter(), 0
+        with trial.system.client() as client:
             while not ended.is_set():
-                keys = range(number * PUTS_AT_ONCE, (number + 1) * PUTS_AT_ONCE)
+                keys = range(len(committed) * PUTS_AT_ONCE, (len(committed) + 1) * PUTS_AT_ONCE)
                 puts = [Put(f"lag/{key % 5_000}", "x" * 100) for key in keys]
-                revision = client.txn().then(*puts).commit().revision
-                committed.append((revision, time.perf_counter()))
-                number += 1
-                due = begun + number * PUTS_AT_ONCE / puts_per_second
-                ended.wait(max(0.0, due - time.perf_counter()))
+                committed.append((client.txn().then(*puts).commit().revision, time.perf_counter()))
+                ended.wait(max(0.0, begun + keys.stop / trial.point["puts_per_second"] - time.perf_counter()))
 
-    lags = []
     writer = threading.Thread(target=write, name="writer")
     begun = time.perf_counter()
     writer.start()
     try:
-        with Client(list(endpoints)) as client:
-            while time.perf_counter() < begun + seconds:
-                asked = time.perf_counter()
-                seen = client.sql("SELECT 1", stale=True).revision
-                missing = [at for revision, at in list(committed) if revision > seen and at < asked]
-                lags.append((asked - min(missing)) * 1e3 if missing else 0.0)
-                time.sleep(LOOK_SECONDS)
+        while (asked := time.perf_counter()) < begun + trial.seconds:
+            seen = trial.client.sql("SELECT 1", stale=True).revision
+            missing = [at for revision, at in list(committed) if revision > seen and at < asked]
+            lags.append((asked - min(missing)) * 1e3 if missing else 0.0)
+            time.sleep(LOOK_SECONDS)
     finally:
         ended.set()
         writer.join()
-    return len(committed) * PUTS_AT_ONCE / (time.perf_counter() - begun), lags
+    return {
+        "lag_ms_p50": percentile(lags, 0.5),
+        "lag_ms_p99": percentile(lags, 0.99),
+        "written_per_second": len(committed) * PUTS_AT_ONCE / (time.perf_counter() - begun),
+        "looks": len(lags),
+    }
 
 
-class HistoryRebuild(Experiment):
-    name = "history-rebuild"
-    question = "How long is the history unavailable after its process is killed, with and without its files?"
-    variables = (
-        Variable("changes", (1_000_000,), quick=(2_000,)),
-        Variable("files", ("kept", "lost"), in_turns=True),
-    )
-    plots = (
-        Plot("bars", x="changes", lines=("files",), y="away_seconds", y_label="seconds without a history"),
-    )
-    caption = "Time until a query returns all revisions. Lost files are rebuilt from the members."
-
-    def spec(self, point: PointValues) -> SystemSpec:
-        return SystemSpec(purpose=Changes(int(point["changes"])).purpose)
-
-    def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
-        assert isinstance(system, EtcraySystem), "only etcray has a history"
-        started_at = now()
-        with Client(list(system.endpoints), timeout=TIMEOUT_SECONDS) as client:
-            tell("writing")
-            Changes(int(point["changes"])).load(client)
-            held = count_rows(client)
-            history = system.status()["history"]
-            size = float(history["size_bytes"])
-            tell("waiting for the history to restart")
-            away = lose(client, history, held, files_too=point["files"] == "lost")
-        return Sample(
-            system=system.name,
-            started_at=started_at,
-            seconds=away,
-            figures={
-                "away_seconds": away,
-                "rows_per_second": held / away,
-                "history_bytes_per_change": size / held,
-            },
-        )
+HISTORY_LAG = Experiment(
+    "history-lag",
+    "How far does the history lag the commits, at a steady rate of puts?",
+    variables={"puts_per_second": [1_000, 5_000]},
+    quick={"puts_per_second": 1_000},
+    workload=None,
+    measures=_lag,
+    plots=[
+        Plot("scaling", x="puts_per_second", y=f"lag_ms_{p}", y_label=f"{p} lag, ms") for p in ("p50", "p99")
+    ],
+    caption="The age of the oldest commit that a query with --stale does not see. Puts come 125 at a time.",
+)
 
 
-def lose(client: Client, history: dict[str, Any], held: int, *, files_too: bool) -> float:
-    """Kill it; seconds until a fresh query has all of its rows again.
-
-    The status is not asked: for a moment it still tells of the process that was killed. Once that process is
-    gone, whoever answers a query is its successor, and a fresh answer means that it has read everything."""
-    if files_too:
+def _rebuild(trial: Trial) -> dict[str, float]:
+    """The status lists the killed process for a moment, so queries tell when its successor has everything."""
+    if not isinstance(trial.system, EtcraySystem) or trial.settings.address:
+        raise LaboratoryError("this experiment needs an etcray on this machine")
+    held, history = _fill(trial), trial.system.status()["history"]
+    if trial.point["files"] == "lost":
         shutil.rmtree(str(history["directory"]), ignore_errors=True)
-    process = int(history["process_id"])
-    os.kill(process, signal.SIGKILL)
-    begun = time.perf_counter()
-    wait_until_gone([process], GONE_SECONDS_MAX)
-    while True:
+    trial.system.kill("history")
+    begun, found = time.perf_counter(), None
+    wait_until_gone([history["process_id"]], GONE_SECONDS_MAX)
+    while found is None:
         try:
-            found = count_rows(client)
-            break
+            found = count_rows(trial.client)
         except EtcrayError as error:
             if time.perf_counter() - begun > TIMEOUT_SECONDS:
-                raise SystemFailedError(f"the history did not restart: {error}") from error
+                raise LaboratoryError(f"the history did not restart: {error}") from error
             time.sleep(RETRY_SECONDS)
     away = time.perf_counter() - begun
     if found != held:
         raise CheckFailedError(f"the history had {held} rows, and has {found} after its restart")
-    return away
+    size = history["size_bytes"]
+    return {"away_seconds": away, "rows_per_second": held / away, "history_bytes_per_change": size / held}
+
+
+HISTORY_REBUILD = Experiment(
+    "history-rebuild",
+    "How long is the history unavailable after its process is killed, with and without its files?",
+    variables={"changes": 1_000_000, "files": ["kept", "lost"]},
+    quick={"changes": 2_000},
+    in_turns="files",
+    options=lambda point: {"purpose": Changes(point["changes"]).purpose},
+    workload=None,
+    measures=_rebuild,
+    plots=[
+        Plot("bars", x="changes", lines=("files",), y="away_seconds", y_label="seconds without a history")
+    ],
+    caption="Time until a query returns all revisions. Lost files are rebuilt from the members.",
+)

@@ -3,14 +3,37 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Mapping
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any
+from functools import partial
+from itertools import cycle
+from typing import Any, Final
 
-from etcray_bench.load import Load, LoadResult, Progress, run_load
-from etcray_bench.results.records import PLACES, Event, RoleUse, Sample, Slice
+from etcray.client import Client, EtcrayError
+from etcray_bench.load import (
+    Checked,
+    Load,
+    LoadError,
+    LoadResult,
+    Part,
+    Progress,
+    conclude,
+    prepare,
+    run_part,
+)
+from etcray_bench.load.own import run_own_part
+from etcray_bench.load.result import together
+from etcray_bench.results.records import ELECTION, PLACES, Event, RoleUse, Sample, Slice
+from etcray_bench.systems import machines
 from etcray_bench.systems.system import System
+
+POLL_SECONDS: Final = 0.2
+"""How often the Raft term is read, and so how late an election may be marked."""
 
 
 def measure_load(
@@ -21,32 +44,121 @@ def measure_load(
     warmup_seconds: float,
     tell: Callable[[str], None] = lambda doing: None,
     on_edge: Callable[[], None] = lambda: None,
+    own: tuple[bytes, Mapping[str, Any]] | None = None,
+    events: Sequence[Event] = (),
+    limits: Callable[[], AbstractContextManager[object]] = nullcontext,
 ) -> Sample:
-    """Run and check it. Raises LoadError. `on_edge` is called at the first and at the last moment of the
-    measured time."""
-    load = Load(endpoints=system.endpoints, seconds=seconds, warmup_seconds=warmup_seconds, **fields)
+    """Run a load and verify it. Raises LoadError.
+
+    `on_edge` is called at the start and at the end of the measured time. `own` is a pickled workload and its
+    point. `events` is read after the load; its times are by time.perf_counter(). The load runs within
+    `limits`, and its preparation and verification do not."""
+    load = Load(
+        endpoints=system.endpoints, **{"seconds": seconds, "warmup_seconds": warmup_seconds, **fields}
+    )
     system.look()
-    edges: list[Mapping[str, RoleUse]] = []
-    indexes: list[int] = []
+    usages: list[Mapping[str, RoleUse]] = []
+    readings: list[list[machines.Reading]] = []
 
     def at_edge() -> None:
-        edges.append(system.usage())
-        indexes.append(system.log_index())
+        usages.append(system.usage())
+        readings.append(system.readings(load))
         on_edge()
+        raft.edge()
 
     def hear(progress: Progress) -> None:
-        rate = f", {progress.operations_per_second:,.0f}/s" if progress.phase == "run" else ""
-        tell(f"{progress.phase} {progress.seconds:.0f} of {progress.of_seconds:.0f} s{rate}")
+        rate = f", {progress.operations_per_second:,.0f}/s" if progress.operations_per_second else ""
+        of_seconds = f" {progress.seconds:.0f} of {progress.of_seconds:.0f} s" if progress.of_seconds else ""
+        tell(f"{progress.phase}{of_seconds}{rate}")
 
-    result = system.run_distributed(load, at_edge) or run_load(load, at_edge, hear)
-    places = system.places()
+    with RaftWatcher(system) as raft:
+        if own is None:
+            prepared = prepare(load, hear)
+            with limits():
+                parts = system.generate(
+                    load, partial(run_part, load, prepared), at_edge, hear, is_foreign=False
+                )
+            result = conclude(load, prepared, parts, hear)
+        else:
+            with limits():
+                parts = system.generate(
+                    load, partial(run_own_part, load, *own), at_edge, hear, is_foreign=True
+                )
+            result = together(load, parts, Checked(), 0)
+            if result.failed and not result.operations:
+                raise LoadError(f"every operation of the workload failed: {result.first_failure}")
+    happened = [
+        replace(event, at_seconds=max(0.0, event.at_seconds - result.started_monotonic))
+        for event in (*events, *raft.elections)
+    ]
+    happened += [Event(at_seconds=0.0, name=PLACES, detail=places)] if (places := system.places()) else []
     return replace(
         sample_of(system.name, result),
-        roles=used_between(edges),
-        log_entries=indexes[-1] - indexes[0],
-        events=(Event(at_seconds=0.0, name=PLACES, detail=places),) if places else (),
-        figures={"pause_ms": result.longest_pause_ms} if load.tolerate_failures else {},
+        roles=used_between(usages),
+        log_entries=raft.indexes[-1] - raft.indexes[0],
+        events=tuple(sorted(happened, key=lambda event: event.at_seconds)),
+        figures={**_figures_of(result, parts), **machines.conditions(*readings)},
     )
+
+
+def _figures_of(result: LoadResult, parts: Sequence[Part]) -> dict[str, float]:
+    figures: Counter[str] = Counter()
+    for part in parts:
+        figures.update(part.counts)
+    pause = {"pause_ms": result.longest_pause_ms} if result.load.tolerate_failures else {}
+    busiest = max(part.cpu_seconds / part.seconds for part in parts)
+    return {**figures, **pause, f"{machines.PREFIX}generator_share": busiest}
+
+
+class RaftWatcher:
+    """Reads the log's index at both edges of the measured time, and looks for elections between them."""
+
+    def __init__(self, system: System) -> None:
+        self._system = system
+        self._thread = threading.Thread(target=self._poll, name="elections", daemon=True)
+        self._ended = threading.Event()
+        self._term = 0
+        self.indexes: list[int] = []
+        self.elections: list[Event] = []
+        """Their times are by time.perf_counter()."""
+
+    def edge(self) -> None:
+        if self.indexes:
+            self.__exit__()
+        with self._system.client() as client:
+            self.indexes.append(self._read(client))
+        if len(self.indexes) == 1:
+            self._thread.start()
+
+    def _read(self, client: Client) -> int:
+        status = client.status()
+        if status.leader and status.raft_term > self._term:
+            if self._term:
+                detail = f"member {status.leader:x}, term {status.raft_term}"
+                self.elections.append(Event(at_seconds=time.perf_counter(), name=ELECTION, detail=detail))
+            self._term = status.raft_term
+        return status.raft_index
+
+    def _poll(self) -> None:
+        """Asks the endpoints in turn: one that is cut off does not learn of an election."""
+        with ExitStack() as stack:
+            system = self._system
+            clients = [
+                stack.enter_context(system.client(2 * POLL_SECONDS, [one])) for one in system.endpoints
+            ]
+            for client in cycle(clients):
+                if self._ended.wait(POLL_SECONDS):
+                    return
+                with suppress(EtcrayError):
+                    self._read(client)
+
+    def __enter__(self) -> RaftWatcher:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ended.set()
+        if self._thread.ident is not None:
+            self._thread.join()
 
 
 def used_between(edges: list[Mapping[str, RoleUse]]) -> dict[str, RoleUse]:
@@ -60,7 +172,7 @@ def used_between(edges: list[Mapping[str, RoleUse]]) -> dict[str, RoleUse]:
 
 
 def sample_of(system: str, result: LoadResult) -> Sample:
-    """What the generator says of a load; all but what the servers did meanwhile."""
+    """What the generators measured, without what the servers used."""
     latency, series = result.latency, result.series
     slices = tuple(
         Slice(

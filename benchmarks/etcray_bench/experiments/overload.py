@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import time
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from etcray_bench.experiments import probes
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
-from etcray_bench.experiments.measuring import measure_load
-from etcray_bench.results.records import Sample
+from etcray_bench.results.records import Sample, Value
 from etcray_bench.systems.system import System
 
 FACTOR: Final = 10
@@ -20,7 +19,7 @@ DEADLINE_SECONDS: Final = 5.0
 NORMAL_PUTS: Final = 20
 """So many puts in a row that take at most twice the p99 from before mean that the overload is over."""
 
-LOADS: Final[dict[str, dict[str, Any]]] = {
+LOADS: Final[dict[str, dict[str, Value]]] = {
     "small puts": {"workload": "put"},
     "puts of 100 kB": {"workload": "put", "value_bytes": 100_000, "keys": 200},
     "ranges of 500 kB": {"workload": "range", "value_bytes": 1_000, "keys": 2_000, "keys_per_range": 500},
@@ -42,31 +41,27 @@ class Overload(Experiment):
         f"{CLIENTS_MAX:,} requests outstanding. A separate client times small puts throughout."
     )
 
-    def load(self, point: PointValues) -> dict[str, Any]:
-        return LOADS[str(point["load"])]
+    def __init__(self) -> None:
+        super().__init__(options=lambda point: LOADS[point["load"]])
 
     def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
-        load, edges = self.load(point), list[float]()
+        settings, edges = self.settings_at(point, settings), list[float]()
         with probes.Writer(system.endpoints) as idle:
             time.sleep(settings.seconds / 4)
         normal = 2 * probes.percentile(idle.waits, 0.99)
-        served = measure_load(system, load, seconds=settings.seconds / 4, warmup_seconds=0.5, tell=tell)
-        term = _term(system)
-        too_much = {
-            **load,
+        briefly = {"seconds": settings.seconds / 4, "warmup_seconds": 0.5}
+        served = self.run_load(system, {**point, **briefly}, settings, tell)
+        too_much: dict[str, Value] = {
             "rate": FACTOR * served.requests_per_second,
-            "clients": min(CLIENTS_MAX, OUTSTANDING_BYTES_MAX // load.get("value_bytes", 1)),
+            "clients": min(CLIENTS_MAX, OUTSTANDING_BYTES_MAX // self.load(point).get("value_bytes", 1)),
             "tolerate_failures": True,
             "request_seconds_max": DEADLINE_SECONDS,
+            "warmup_seconds": 0.0,
         }
+        term = _term(system)
         with probes.Writer(system.endpoints) as writer:
-            sample = measure_load(
-                system,
-                too_much,
-                seconds=settings.seconds,
-                warmup_seconds=0.0,
-                tell=tell,
-                on_edge=lambda: edges.append(time.time()),
+            sample = self.run_load(
+                system, {**point, **too_much}, settings, tell, lambda: edges.append(time.time())
             )
             time.sleep(settings.seconds / 2)
         figures = {
@@ -74,7 +69,7 @@ class Overload(Experiment):
             "recovery_seconds": _recovery(writer, edges[-1], normal),
             "elections": _term(system) - term,
         }
-        return replace(sample, figures=figures)
+        return replace(sample, figures={**sample.figures, **figures})
 
 
 def _term(system: System) -> int:

@@ -6,11 +6,13 @@ import time
 from typing import Final, Self
 
 from rich.console import Console
+from rich.markup import escape
 from rich.progress import BarColumn, MofNCompleteColumn, TextColumn, TimeElapsedColumn
 from rich.progress import Progress as Bar
 
 from etcray_bench.experiments.experiment import PointValues, shown
 from etcray_bench.results.records import Point, Sample
+from etcray_bench.systems.machines import PREFIX
 
 LINE_SECONDS: Final = 20.0
 """Without a terminal, what is being done is a line of its own no more often than this."""
@@ -26,6 +28,7 @@ class Progress:
         self._bar = Bar(*columns, console=self._console, transient=True, disable=not has_terminal)
         self._task = self._bar.add_task("", total=None)
         self._where = ""
+        self._shown: set[str] = set()
         self._told_at = time.monotonic()
 
     def __enter__(self) -> Self:
@@ -36,32 +39,37 @@ class Progress:
         self._bar.stop()
 
     def line(self, text: str) -> None:
-        """One that stays."""
+        """A permanent line."""
         self._console.print(text, markup=False)
         self._told_at = time.monotonic()
 
-    def begin(self, points: int, had_before: int) -> None:
-        """The number of points, and how many of them need not be measured."""
-        self._bar.update(self._task, total=points, completed=had_before)
+    def once(self, text: str) -> None:
+        """A line, unless it was shown before."""
+        if text not in self._shown:
+            self._shown.add(text)
+            self.line(text)
+
+    def begin(self, steps: int) -> None:
+        self._bar.update(self._task, total=steps)
+
+    def advance(self) -> None:
+        self._bar.advance(self._task)
 
     def measuring(self, point: PointValues, repetition: int, repetitions: int) -> None:
         which = f" ({repetition + 1} of {repetitions})" if repetitions > 1 else ""
-        self._where = f"{name_of(point)}{which}: "
-        self._bar.update(self._task, description=self._where)
+        self._where = f"{name_of(point) or 'the only point'}{which}: "
+        self._bar.update(self._task, description=escape(self._where))
 
     def doing(self, what: str) -> None:
         """What happens right now."""
         if self._bar.disable and time.monotonic() - self._told_at > LINE_SECONDS:
             self.line(f"  {self._where}{what}")
-        self._bar.update(self._task, description=f"{self._where}{what}")
+        self._bar.update(self._task, description=escape(f"{self._where}{what}"))
 
-    def sampled(self, point: PointValues, sample: Sample) -> None:
-        self.line(f"{name_of(point)}: {describe(sample)}")
-
-    def point_done(self, point: Point) -> None:
-        if point.error:
-            self.line(f"{name_of(point.variables)}: FAILED, {point.error}")
-        self._bar.advance(self._task)
+    def measured(self, point: Point) -> None:
+        """With the one sample that was just measured, or its error."""
+        outcome = f"FAILED, {point.error}" if point.error else describe(point.samples[0])
+        self.line(f"{self._where}{outcome}")
 
 
 def name_of(point: PointValues) -> str:
@@ -76,7 +84,7 @@ def describe(sample: Sample) -> str:
     parts += [
         f"{share} {sample.latency_ms[share]:.2f} ms" for share in ("p50", "p99") if share in sample.latency_ms
     ]
-    parts += [f"{name} {value:,.4g}" for name, value in sample.figures.items()]
+    parts += [f"{name} {value:,.4g}" for name, value in sample.figures.items() if not name.startswith(PREFIX)]
     if sample.failures:
         parts.append(f"{sample.failures} FAILED ({sample.first_failure})")
     return ", ".join(parts)

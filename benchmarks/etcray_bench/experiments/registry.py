@@ -7,6 +7,7 @@ from typing import Final
 
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment
+from etcray_bench.experiments.files import defined_in
 
 MODULES: Final = (
     "loads",
@@ -36,9 +37,9 @@ def experiments() -> dict[str, Experiment]:
     found: dict[str, Experiment] = {}
     for module_name in MODULES:
         module = import_module(f"etcray_bench.experiments.{module_name}")
-        for thing in vars(module).values():
-            if isinstance(thing, type) and issubclass(thing, Experiment) and "name" in vars(thing):
-                found[thing.name] = thing()
+        found |= defined_in(vars(module))
+    for experiment in found.values():
+        experiment.is_built_in = True
     return found
 
 
@@ -48,5 +49,7 @@ def find(name: str) -> Experiment:
         raise LaboratoryError(f"{name} is answered: {ANSWERED[name]}")
     known = experiments()
     if name not in known:
-        raise LaboratoryError(f"there is no experiment {name!r}; there are {', '.join(known)}")
+        raise LaboratoryError(
+            f"there is no experiment {name!r}; there are {', '.join(known)}, or give a FILE.py"
+        )
     return known[name]

@@ -3,29 +3,30 @@
 from __future__ import annotations
 
 import sys
-import tempfile
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from itertools import chain
 from pathlib import Path
+from statistics import median
 from typing import Final
 
 from etcray.client.retry import parse_endpoints
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.etcd import EtcdNotFoundError, find_etcd
+from etcray_bench.experiments import files, variables
+from etcray_bench.experiments.checking import parse_settings
 from etcray_bench.experiments.commands import Wishes
-from etcray_bench.experiments.experiment import Experiment, Settings, shown
-from etcray_bench.experiments.progress import Progress
+from etcray_bench.experiments.experiment import Experiment, shown
 from etcray_bench.experiments.registry import experiments, find
-from etcray_bench.experiments.sweep import sweep
+from etcray_bench.experiments.runner import Request, carry_out
 from etcray_bench.experiments.versus_etcd import LONG_LOADS, VersusEtcd
+from etcray_bench.report import summary
 from etcray_bench.report.tables import Table, print_table
-from etcray_bench.results.environment import describe_environment
 from etcray_bench.results.reading import parse_source, read_runs, read_source
-from etcray_bench.results.records import Plan, Value, canonical
-from etcray_bench.results.store import ResultsWriter
+from etcray_bench.results.records import Run, Value
+from etcray_bench.systems import machines
 from etcray_bench.systems.spec import ETCD, ETCRAY
 
-WARMUP_SECONDS: Final = 2.0
-QUICK_WARMUP_SECONDS: Final = 0.5
+RATE: Final = "requests/s"
 EXIT_SOME_FAILED: Final = 1
 EXIT_INTERRUPTED: Final = 130
 HEAD_BYTES: Final = 512
@@ -38,135 +39,88 @@ def show_list() -> None:
         name = experiment.name
         if experiment.command:
             name += f"\n(etcray experiment {experiment.command})"
-        variables = "\n".join(
+        listed = "\n".join(
             f"{variable.name}={','.join(shown(value).replace(',', '_') for value in variable.values)}"
             for variable in experiment.variables
         )
-        rows.append((name, experiment.question, variables))
+        rows.append((name, experiment.question, listed))
     print_table(Table("", ("experiment", "question", "variables"), rows, 3))
 
 
-def parse_settings(experiment: Experiment, texts: Sequence[str]) -> dict[str, tuple[Value, ...]]:
-    """`members=1,3` and so on. Raises LaboratoryError."""
-    chosen: dict[str, tuple[Value, ...]] = {}
-    for text in texts:
-        name, mark, values = text.partition("=")
-        if not mark:
-            raise LaboratoryError(f"--set {text}: expected VARIABLE=VALUE,...")
-        chosen[name] = experiment.variable(name).parse(values)
-        if not chosen[name]:
-            raise LaboratoryError(f"--set {text}: there is no value")
-    return chosen
+def show_variables() -> None:
+    rows = [
+        (name, setting.kind, setting.default)
+        for name, setting in variables.SETTINGS.items()
+        if name not in variables.INTERNAL
+    ]
+    print_table(Table("", ("variable", "of the", "default"), rows, 3))
 
 
 def run(name: str, texts: Sequence[str], wishes: Wishes, address: str) -> None:
-    """Exits with 1 if points have failed, with 130 if it was interrupted."""
-    experiment = find(name)
+    """Exits with 1 if points have failed, and with 130 if it was interrupted."""
+    experiment = files.load(name) if files.is_file(name) else find(name)
     if experiment.command:
         raise LaboratoryError(f"{name} has a command of its own: etcray experiment {experiment.command}")
-    chosen = parse_settings(experiment, texts)
-    run_id, failed = carry_out(experiment, chosen, wishes, address)
-    (found,) = read_runs(wishes.results, run_id)
-    if (summary := experiment.summary(found.points)) is not None:
-        print_table(summary, markdown=not sys.stdout.isatty())
+    _run_and_print(experiment, parse_settings(experiment, texts), wishes, address)
+
+
+def sweep(texts: Sequence[str], name: str, wishes: Wishes, address: str) -> None:
+    """Exits as `run` does."""
+    chosen = parse_settings(Experiment(name), texts)
+    if len(chosen) < len(texts):
+        raise LaboratoryError("a variable is given twice: separate its values by commas")
+    varied = [variable.replace("_", " ") for variable, values in chosen.items() if len(set(values)) > 1]
+    listed = " and ".join(filter(None, [", ".join(varied[:-1]), *varied[-1:]]))
+    question = f"How do throughput and latency depend on {listed}?" if varied else "How fast is it?"
+    experiment = Experiment(name, question, variables=chosen)
+    _run_and_print(experiment, {}, wishes, address)
+
+
+def _run_and_print(
+    experiment: Experiment, chosen: Mapping[str, Sequence[Value]], wishes: Wishes, address: str
+) -> None:
+    found = _carry_out(experiment, chosen, Request(**asdict(wishes), address=address))
+    if (table := experiment.summary(found.points) or _medians(found)).rows:
+        print_table(table, markdown=not sys.stdout.isatty())
+    print(summary.text_of(found))
     print(f"etcray experiment report {wishes.results} writes a report", file=sys.stderr)
-    if failed:
+    if any(point.error for point in found.points):
         sys.exit(EXIT_SOME_FAILED)
 
 
-def carry_out(
-    experiment: Experiment,
-    chosen: Mapping[str, Sequence[Value]],
-    wishes: Wishes,
-    address: str = "",
-    given: Mapping[str, tuple[str, ...]] | None = None,
-) -> tuple[int, int]:
-    """Sweep over all points; returns the number of the run, and how many points have failed. Exits if it is
-    interrupted."""
-    points = experiment.points(chosen, quick=wishes.quick)
-    if not points:
-        raise LaboratoryError(f"{experiment.name} has no points with these values")
-    plan = plan_of(experiment, points, wishes, address, given or {})
-    etcd = find_program(plan.etcd) if plan.etcd else None
-    environment = describe_environment(etcd=etcd)
-    if wishes.data_dir is not None:
-        wishes.data_dir.mkdir(parents=True, exist_ok=True)
-    writer = ResultsWriter.begin(wishes.results, plan, environment, fresh=wishes.fresh)
-    with (
-        Progress() as progress,
-        tempfile.TemporaryDirectory(prefix="etcray-experiment-", dir=wishes.data_dir) as directory,
-    ):
-        settings = Settings(
-            seconds=plan.seconds,
-            warmup_seconds=plan.warmup_seconds,
-            repetitions=plan.repetitions,
-            quick=wishes.quick,
-            address=address,
-            given=plan.given,
-            etcd=etcd,
-            directory=Path(directory),
-        )
-        number = f"run {writer.run_id} in {wishes.results}"
-        if writer.is_resumed:
-            had = sum(canonical(point) in writer.done for point in points)
-            progress.line(f"{experiment.name}: resuming {number}, which has {had} of {len(points)} points")
-        else:
-            progress.line(f"{experiment.name}: {len(points)} points, {number}")
-        if writer.left_behind is not None:
-            progress.line(f"run {writer.left_behind} was interrupted at another commit, and is not resumed")
-        try:
-            measured = sweep(experiment, points, settings, writer, progress)
-        except KeyboardInterrupt:
-            progress.line("interrupted; run the same command to resume")
-            sys.exit(EXIT_INTERRUPTED)
-    failed = sum(bool(point.error) for point in measured)
-    note = f", {failed} FAILED" if failed else ""
-    print(f"{experiment.name}: {len(measured)} points measured{note}, {number}", file=sys.stderr)
-    return writer.run_id, failed
-
-
-def needs_etcd(points: Sequence[Mapping[str, Value]]) -> bool:
-    """Whether one of the points is about it."""
-    return any(point.get("system") == "etcd" for point in points)
-
-
-def find_program(choice: str) -> Path:
-    """Raises LaboratoryError if there is no such etcd."""
+def _carry_out(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], request: Request) -> Run:
     try:
-        return find_etcd(choice)
-    except EtcdNotFoundError as error:
-        raise LaboratoryError(
-            f"no etcd to compare with: {error}. Install etcd (Debian: etcd-server) or pass --etcd PATH; "
-            "--set system=etcray leaves etcd out"
-        ) from error
+        return carry_out(experiment, chosen, request)
+    except KeyboardInterrupt:
+        sys.exit(EXIT_INTERRUPTED)
 
 
-def plan_of(
-    experiment: Experiment,
-    points: Sequence[Mapping[str, Value]],
-    wishes: Wishes,
-    address: str,
-    given: Mapping[str, tuple[str, ...]],
-) -> Plan:
-    quick = wishes.quick
-    values = {
-        variable.name: tuple(dict.fromkeys(point[variable.name] for point in points))
-        for variable in experiment.variables
-    }
-    seconds = experiment.quick_seconds if quick else experiment.seconds
-    warmup = QUICK_WARMUP_SECONDS if quick else WARMUP_SECONDS
-    repetitions = experiment.quick_repetitions if quick else experiment.repetitions
-    return Plan(
-        experiment=experiment.name,
-        values=values,
-        repetitions=wishes.repetitions or repetitions,
-        seconds=seconds if wishes.seconds is None else wishes.seconds,
-        warmup_seconds=warmup if wishes.warmup_seconds is None else wishes.warmup_seconds,
-        quick=quick,
-        address=address,
-        etcd=wishes.etcd if needs_etcd(points) and "etcd" not in given else "",
-        given=given,
+def _medians(run: Run) -> Table:
+    """Of each measure at each point, with the range of the repetitions for the throughput."""
+    points = [point for point in run.points if point.samples]
+    found: list[dict[str, list[float]]] = [{} for _ in points]
+    for point, measures in zip(points, found, strict=True):
+        for sample in point.samples:
+            rate = {RATE: sample.requests_per_second} if sample.requests else {}
+            latency = {f"{one} ms": ms for one, ms in sample.latency_ms.items() if one in ("p50", "p99")}
+            for name, value in {**rate, **latency, **sample.figures}.items():
+                measures.setdefault(name, []).append(value)
+    names = [name for name in dict.fromkeys(chain(*found)) if not name.startswith(machines.PREFIX)]
+    rows = [
+        [shown(point.variables[name]) for name in run.plan.variables]
+        + [_median(measures.get(name, []), has_range=name == RATE) for name in names]
+        for point, measures in zip(points, found, strict=True)
+    ]
+    return Table("", [*run.plan.variables, *names], rows, len(run.plan.variables))
+
+
+def _median(values: Sequence[float], *, has_range: bool) -> str:
+    if not values:
+        return ""
+    middle, low, high = (
+        f"{x:,.0f}" if abs(x) >= 100 else f"{x:.3g}" for x in (median(values), min(values), max(values))
     )
+    return f"{middle} ({low} to {high})" if has_range and len(values) > 1 else middle
 
 
 def versus_etcd(
@@ -191,13 +145,12 @@ def versus_etcd(
         raise LaboratoryError(str(error)) from error
     if given and (own := [name for name in chosen.get("load", ()) if name in LONG_LOADS]):
         raise LaboratoryError(f"{own[0]} starts its own clusters: omit the endpoints")
-    run_id, failed = carry_out(experiment, chosen, wishes, given=given)
-    (found,) = read_runs(wishes.results, run_id)
+    found = _carry_out(experiment, chosen, Request(**asdict(wishes), given=given))
     for table in versus.tables_of(found):
         print_table(table, markdown=markdown)
     if markdown:
         print("\n".join(f"- {name}: {text}" for name, text in environment_of(found).items()))
-    if failed:
+    if any(point.error for point in found.points):
         sys.exit(EXIT_SOME_FAILED)
 
 

@@ -1,15 +1,18 @@
-"""Carries out an experiment: which points, in which order, on which clusters; repeated, stored, resumed."""
+"""Runs the points of an experiment: in which order, on which clusters; repeated, stored and resumed."""
 
 from __future__ import annotations
 
+import random
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from pathlib import Path
-from typing import Self
+from typing import NamedTuple, Self
 
-from etcray_bench.experiments.experiment import Experiment, PointValues, Settings
+from etcray_bench.errors import LaboratoryError
+from etcray_bench.experiments.experiment import Experiment, PointValues, Settings, Teller
 from etcray_bench.experiments.progress import Progress
+from etcray_bench.load.access import using
 from etcray_bench.results.environment import load_average
 from etcray_bench.results.records import Point, Sample, canonical
 from etcray_bench.results.store import ResultsWriter, now
@@ -20,13 +23,38 @@ from etcray_bench.systems.spec import ETCD, SystemSpec
 from etcray_bench.systems.system import System, write_keys
 
 
-def batches_of(experiment: Experiment, points: Sequence[PointValues]) -> list[list[PointValues]]:
-    """Points that differ only in variables that are taken in turns are measured together."""
-    apart = [variable.name for variable in experiment.variables if not variable.in_turns]
-    groups: dict[str, list[PointValues]] = {}
+class Step(NamedTuple):
+    """One repetition of one point."""
+
+    point: PointValues
+    repetition: int
+    clusters: frozenset[SystemSpec]
+    """Those that may run meanwhile."""
+
+
+def steps_of(experiment: Experiment, points: Sequence[PointValues], settings: Settings) -> Iterator[Step]:
+    """Each round measures every point once, so that a slow period of the machine affects all points alike.
+
+    A round visits the clusters in a fixed order, to start each only once. After the first round, the points
+    of a cluster are shuffled, so that none always gets the fresh one. Points that differ only in variables
+    that are taken in turns stay together."""
+    together = {variable.name for variable in experiment.variables if variable.in_turns}
+    batches: dict[str, list[PointValues]] = {}
     for point in points:
-        groups.setdefault(canonical({name: point[name] for name in apart}), []).append(point)
-    return list(groups.values())
+        key = canonical({name: value for name, value in point.items() if name not in together})
+        batches.setdefault(key, []).append(point)
+    groups: dict[frozenset[SystemSpec], list[list[PointValues]]] = {}
+    for batch in batches.values():
+        groups.setdefault(frozenset(map(experiment.spec, batch)), []).append(batch)
+    rounds = range(max(experiment.repetitions_of(point, settings) for point in points))
+    visits = [(clusters, repetition) for clusters in groups for repetition in rounds]
+    for clusters, repetition in (
+        sorted(visits, key=lambda visit: visit[1]) if experiment.interleaved else visits
+    ):
+        group = groups[clusters]
+        for batch in random.Random(repetition).sample(group, len(group)) if repetition else group:
+            wanted = (point for point in batch if repetition < experiment.repetitions_of(point, settings))
+            yield from (Step(point, repetition, clusters) for point in wanted)
 
 
 def sweep(
@@ -35,80 +63,63 @@ def sweep(
     settings: Settings,
     writer: ResultsWriter,
     progress: Progress,
-) -> list[Point]:
-    """Measure the points that the run does not have yet, and finish it; returns them. Raises only what stops
-    a sweep: KeyboardInterrupt, or ResultsError."""
-    measured: list[Point] = []
-    batches = batches_of(experiment, points)
-    missing = [[point for point in batch if canonical(point) not in writer.done] for batch in batches]
-    progress.begin(len(points), len(points) - sum(map(len, missing)))
-    with Clusters(settings, progress.doing) as clusters:
-        for batch in (batch for batch in missing if batch):
-            found = measure_batch(experiment, batch, settings, clusters, progress)
-            writer.add_points(found)
-            for point in found:
-                progress.point_done(point)
-            measured += found
+) -> None:
+    """Measure the repetitions that the run does not have yet, and finish it. A point that has failed is not
+    repeated. Raises only KeyboardInterrupt or ResultsError."""
+    steps = list(steps_of(experiment, points, settings))
+    progress.begin(len(steps))
+    with Clusters(settings, progress.doing, progress.once) as clusters:
+        for point, repetition, wanted in steps:
+            if writer.lacks(point, repetition):
+                clusters.want(wanted)
+                progress.measuring(point, repetition, experiment.repetitions_of(point, settings))
+                measured = measure_once(experiment, point, settings, clusters, progress.doing)
+                writer.add_points([measured])
+                progress.measured(measured)
+            progress.advance()
     writer.finish()
-    return measured
 
 
-def measure_batch(
-    experiment: Experiment,
-    batch: Sequence[PointValues],
-    settings: Settings,
-    clusters: Clusters,
-    progress: Progress,
-) -> list[Point]:
-    """All points of it, in turns, as often as they are to be repeated. A point that fails is not repeated,
-    the others are."""
-    started_at, load = now(), load_average()
-    samples: list[list[Sample]] = [[] for _ in batch]
-    errors = [""] * len(batch)
-    if not experiment.measures_alone:
-        clusters.want([experiment.spec(point) for point in batch])
-    wanted = [experiment.repetitions_of(point, settings) for point in batch]
-    for repetition in range(max(wanted)):
-        for number, point in enumerate(batch):
-            if errors[number] or repetition >= wanted[number]:
-                continue
-            progress.measuring(point, repetition, wanted[number])
-            try:
-                if experiment.measures_alone:
-                    sample = experiment.measure_alone(point, settings, progress.doing)
-                else:
-                    system = clusters.get(experiment.spec(point))
-                    sample = experiment.measure(system, point, settings, progress.doing)
-            except Exception as error:
-                errors[number] = f"{type(error).__name__}: {error}"
-                if not experiment.measures_alone:
-                    clusters.discard(experiment.spec(point))
-                continue
-            samples[number].append(sample)
-            progress.sampled(point, sample)
-    return [
-        Point(
-            variables=point,
-            error=errors[number],
-            started_at=started_at,
-            finished_at=now(),
-            load_average=load,
-            samples=tuple(samples[number]),
-        )
-        for number, point in enumerate(batch)
-    ]
+def measure_once(
+    experiment: Experiment, point: PointValues, settings: Settings, clusters: Clusters, tell: Teller
+) -> Point:
+    """The point with one sample, or with an error; its cluster is stopped then."""
+    started_at, load, spec = now(), load_average(), experiment.spec(point)
+    samples: tuple[Sample, ...] = ()
+    problem = ""
+    try:
+        if experiment.measures_alone:
+            samples = (experiment.measure_alone(point, settings, tell),)
+        else:
+            system = clusters.get(spec)
+            if spec.can_be_slowed:
+                system.set_network(experiment.network_at(point))
+            with using(system.access):
+                samples = (experiment.measure(system, point, settings, tell),)
+    except Exception as error:
+        problem = str(error) if type(error) is LaboratoryError else f"{type(error).__name__}: {error}"
+    if problem or spec.is_restored:  # the next repetition starts from the restored data again
+        clusters.discard(spec)
+    return Point(
+        variables=point,
+        error=problem,
+        started_at=started_at,
+        finished_at=now(),
+        load_average=load,
+        samples=samples,
+    )
 
 
 class Clusters(AbstractContextManager["Clusters"]):
-    """Those that run now, by their specs. At most those of one batch do."""
+    """Those that run now, by their specs."""
 
-    def __init__(self, settings: Settings, tell: Callable[[str], None]) -> None:
+    def __init__(self, settings: Settings, tell: Teller, warn: Teller = lambda warning: None) -> None:
         self.settings = settings
-        self._tell = tell
+        self._tell, self._warn = tell, warn
         self._running: dict[SystemSpec, tuple[System, ExitStack]] = {}
 
-    def want(self, specs: Sequence[SystemSpec]) -> None:
-        """Stop those that are not among these, so that they take nothing from those that are."""
+    def want(self, specs: frozenset[SystemSpec]) -> None:
+        """Stop all others, so that they take no CPU from these."""
         for spec in [spec for spec in self._running if spec not in specs]:
             self.discard(spec)
 
@@ -117,13 +128,18 @@ class Clusters(AbstractContextManager["Clusters"]):
         if spec not in self._running:
             self._tell(f"starting {spec.name}")
             with ExitStack() as stack:
+                parent = Path(spec.data_dir).expanduser() if spec.data_dir else self.settings.directory
+                parent.mkdir(parents=True, exist_ok=True)
                 temporary = tempfile.TemporaryDirectory(
-                    prefix="experiment-", dir=self.settings.directory, ignore_cleanup_errors=True
+                    prefix="experiment-", dir=parent, ignore_cleanup_errors=True
                 )
                 system = stack.enter_context(self._start(spec, Path(stack.enter_context(temporary))))
+                for warning in system.warnings:
+                    self._warn(warning)
                 if spec.preload_keys:
                     self._tell(f"writing {spec.preload_keys:,} keys")
-                    write_keys(system.endpoints, spec.preload_keys)
+                    with using(system.access):
+                        write_keys(system.endpoints, spec.preload_keys)
                 self._running[spec] = system, stack.pop_all()
         return self._running[spec][0]
 
@@ -145,5 +161,6 @@ class Clusters(AbstractContextManager["Clusters"]):
         return self
 
     def __exit__(self, *_: object) -> None:
-        for spec in list(self._running):
-            self.discard(spec)
+        with ExitStack() as stack:  # a second Ctrl-C during one stop must not skip the others
+            for spec in list(self._running):
+                stack.callback(self.discard, spec)

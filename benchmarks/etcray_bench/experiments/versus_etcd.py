@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import time
-from typing import Any, Final
+from typing import Final
 
 from etcray_bench.errors import LaboratoryError
+from etcray_bench.experiments import faults
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
-from etcray_bench.experiments.faults import measure_failover
 from etcray_bench.experiments.versus_etcd_watch import measure_creations
-from etcray_bench.results.records import Sample
-from etcray_bench.systems.spec import ETCD, ETCRAY, TRANSPORTS, SystemSpec
+from etcray_bench.results.records import Sample, Value
+from etcray_bench.systems.spec import ETCD, ETCRAY, TRANSPORTS
 from etcray_bench.systems.system import System
 from etcray_storage.limits import FLUSH_INTERVAL_SECONDS
 
@@ -52,10 +52,11 @@ OLDER_TRANSPORTS: Final = {"calls": "ray", "streams": "direct", "unlent": "direc
 class VersusEtcd(Experiment):
     name = "versus-etcd"
     command = "versus-etcd"
+    is_built_in = True
     question = "How does etcray compare with a three-member etcd on the same machine, under the same loads?"
     variables = (
         Variable("load", LOADS, quick=("put-1", "put-64", "range-64"), others=True),
-        Variable("system", ("etcd", "etcray ray", "etcray direct"), in_turns=True, others=True),
+        Variable("system", ("etcd", "etcray ray", "etcray direct"), in_turns=True, others=True, sets=""),
     )
     plots = (
         Plot("ratios", x="load", lines=("system",)),
@@ -70,23 +71,19 @@ class VersusEtcd(Experiment):
             return KILLS
         return settings.repetitions
 
-    def spec(self, point: PointValues) -> SystemSpec:
-        keys = LARGE_STORE if str(point["load"]).endswith("-1M-keys") else 0
-        system, _, transport = str(point["system"]).partition(" ")
-        if system == ETCD:
-            return SystemSpec(system=ETCD, preload_keys=keys)
-        return SystemSpec(transport=transport or "ray", preload_keys=keys)
-
-    def load(self, point: PointValues) -> dict[str, Any]:
-        workload, clients = parse_load(str(point["load"]))
-        load = {"workload": workload, "clients": clients, "keys": SMALL_STORE}
-        if workload.startswith("watch"):
-            load |= {"workload": "watch", "watchers": WATCHERS, "watchers_per_stream": 10}
-        return load
+    def options_at(self, point: PointValues) -> dict[str, Value]:
+        name, (system, _, transport) = str(point["load"]), str(point["system"]).partition(" ")
+        options: dict[str, Value] = {"system": system, **({"transport": transport} if transport else {})}
+        if name != FAILOVER:
+            workload, clients = parse_load(name)
+            options |= {"workload": workload, "clients": clients, "keys": SMALL_STORE}
+        if name.startswith("watch"):
+            options |= {"workload": "watch", "watchers": WATCHERS, "watchers_per_stream": 10}
+        return options | ({"preload_keys": LARGE_STORE} if name.endswith("-1M-keys") else {})
 
     def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
         if point["load"] == FAILOVER:
-            return measure_failover(system, settings, tell)
+            return faults.FAILOVER.measure(system, {"writers": 8}, settings, tell)
         if point["load"] == WATCH_CREATIONS:
             return measure_creations(system, parse_load(WATCH_CREATIONS)[1], settings)
         sample = super().measure(system, point, settings, tell)

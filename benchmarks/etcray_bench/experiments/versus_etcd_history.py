@@ -2,8 +2,7 @@
 
 Both stores are given the same changes in the same transactions, and have to give the same answers. What etcd
 is asked is what its API offers for it: a range at a revision, or a watch that begins in the past, whose
-events the client counts, compares or searches. That costs mostly the client's CPU, as it would cost any
-user's; the figure says what is to be had, not who is to blame.
+events the client counts, compares or searches. Most of that time is the client's CPU time.
 """
 
 from __future__ import annotations
@@ -15,13 +14,9 @@ from typing import Any, Final, NamedTuple
 
 from etcray.client import Client, WatchEvent
 from etcray_bench.experiments.changes import NEEDLE, TIMEOUT_SECONDS, Changes
-from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
-from etcray_bench.experiments.versus_etcd_watch import SYSTEM
+from etcray_bench.lab import Experiment, Plot, Trial
 from etcray_bench.load import CheckFailedError
-from etcray_bench.results.records import Sample
-from etcray_bench.results.store import now
-from etcray_bench.systems.spec import ETCD, SystemSpec
-from etcray_bench.systems.system import System
+from etcray_bench.systems.spec import ETCD
 
 ROWS_MAX: Final = 10_000_000
 PREFIX: Final = "/service-3/"
@@ -99,50 +94,37 @@ QUESTIONS: Final = {
     "a word in all values": Question(word_sql, word_etcd),
 }
 
+_answers: Final[dict[tuple[int, str], Any]] = {}
+"""By changes and question: the first answer, which all later ones must equal."""
 
-class VersusEtcdHistory(Experiment):
-    name = "versus-etcd-history"
-    question = "How long do queries about past revisions take, in SQL and through etcd's API?"
-    variables = (
-        Variable("changes", (1_000_000,), quick=(5_000,)),
-        Variable("question", tuple(QUESTIONS)),
-        SYSTEM,
-    )
-    plots = (Plot("bars", x="question", lines=("system",), y="answer_ms", y_label="ms until the answer"),)
-    caption = (
-        "etcd's API has no aggregate queries: all but the prefix query are computed in a Python client "
-        "from a watch."
-    )
 
-    def __init__(self) -> None:
-        self._answers: dict[tuple[Any, Any], Any] = {}
+def _ask(trial: Trial) -> dict[str, float]:
+    changes, name, is_etcd = trial.point["changes"], trial.point["question"], trial.system.name == ETCD
+    with trial.system.client(TIMEOUT_SECONDS) as client:
+        trial.tell(f"writing {changes:,} changes")
+        newest = Changes(changes).load(client)
+        if not is_etcd:
+            rows(client, "SELECT 1")  # waits until the history has everything
+    with trial.system.client(TIMEOUT_SECONDS) as client:
+        begun = time.perf_counter()
+        answer = (QUESTIONS[name].of_etcd if is_etcd else QUESTIONS[name].of_history)(client, newest)
+        seconds = time.perf_counter() - begun
+        size = client.status().db_size
+    if (known := _answers.setdefault((changes, name), answer)) != answer:
+        raise CheckFailedError(f"the answers differ: {known!r:.200} and {answer!r:.200}")
+    return {"answer_ms": seconds * 1e3, "member_bytes_per_change": size / changes}
 
-    def spec(self, point: PointValues) -> SystemSpec:
-        purpose = f"queries about {Changes(int(point['changes'])).purpose}"
-        return SystemSpec(system=str(point["system"]), purpose=purpose)
 
-    def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
-        question = QUESTIONS[str(point["question"])]
-        started_at = now()
-        with Client(list(system.endpoints), timeout=TIMEOUT_SECONDS) as client:
-            tell(f"writing {point['changes']:,} changes")
-            newest = Changes(int(point["changes"])).load(client)
-            if system.name != ETCD:
-                rows(client, "SELECT 1")  # fresh, so the history has everything now
-        # Asked on a connection of its own.
-        with Client(list(system.endpoints), timeout=TIMEOUT_SECONDS) as client:
-            tell("asking")
-            begun = time.perf_counter()
-            ask = question.of_etcd if system.name == ETCD else question.of_history
-            answer = ask(client, newest)
-            seconds = time.perf_counter() - begun
-            size = client.status().db_size
-        known = self._answers.setdefault((point["changes"], point["question"]), answer)
-        if known != answer:
-            raise CheckFailedError(f"the answers differ: {known!r:.200} and {answer!r:.200}")
-        return Sample(
-            system=system.name,
-            started_at=started_at,
-            seconds=seconds,
-            figures={"answer_ms": seconds * 1e3, "member_bytes_per_change": size / int(point["changes"])},
-        )
+VERSUS_ETCD_HISTORY = Experiment(
+    "versus-etcd-history",
+    "How long do queries about past revisions take, in SQL and through etcd's API?",
+    variables={"changes": 1_000_000, "question": list(QUESTIONS), "system": ["etcd", "etcray"]},
+    quick={"changes": 5_000},
+    in_turns="system",
+    options=lambda point: {"purpose": f"queries about {Changes(point['changes']).purpose}"},
+    workload=None,
+    measures=_ask,
+    plots=[Plot("bars", x="question", lines=("system",), y="answer_ms", y_label="ms until the answer")],
+    caption="etcd's API has no aggregate queries: all but the prefix query are computed in a Python client "
+    "from a watch.",
+)

@@ -35,7 +35,8 @@ have happened.
     recorder, tally      recorded measurements; latency, histogram: their distribution
     ledger, check        the expected contents of the store, and their verification
     preparation          setup and teardown: delete, preload, revoke
-    run, processes       one whole load, in one process or several
+    run, processes       one whole load, in one process or several; loops: running the event loop
+    own                  a workload that the user wrote against the Python client
     result, show         the result, and how the command prints it
 
 Out of scope: expiring tokens, and watchers that are slow or start at a past revision.
@@ -45,8 +46,8 @@ from etcray_bench.load.check import Checked
 from etcray_bench.load.errors import CheckFailedError, ConnectError, LoadError
 from etcray_bench.load.latency import Latency
 from etcray_bench.load.options import WORKLOADS, Load
-from etcray_bench.load.result import LoadResult, OperationResult, Part, Series
-from etcray_bench.load.run import Prepared, Progress, conclude, prepare, run_load, run_part
+from etcray_bench.load.result import LoadResult, OperationResult, Part, Progress, Series
+from etcray_bench.load.run import Prepared, conclude, prepare, run_load, run_part
 
 __all__ = [
     "WORKLOADS",

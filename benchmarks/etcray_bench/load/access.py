@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import cache
 from typing import Any, Final
 
@@ -21,6 +22,7 @@ VARIABLES: Final = {
     "ca": "ETCRAY_CACERT",
     "cert": "ETCRAY_CERT",
     "key": "ETCRAY_KEY",
+    "server_cert": "ETCRAY_SERVER_CERT",
     "user": "ETCRAY_USER",
     "password": "ETCRAY_PASSWORD",
 }
@@ -32,6 +34,21 @@ def keep(options: Mapping[str, Any]) -> None:
     for name, variable in VARIABLES.items():
         if options.get(name):
             os.environ[variable] = options[name]
+
+
+@contextmanager
+def using(options: Mapping[str, Any]) -> Generator[None]:
+    """As `keep`, until the end of the block."""
+    before = {variable: os.environ.get(variable) for variable in VARIABLES.values()}
+    keep(options)
+    try:
+        yield
+    finally:
+        for variable, value in before.items():
+            if value is None:
+                os.environ.pop(variable, None)
+            else:
+                os.environ[variable] = value
 
 
 def from_environment() -> dict[str, Any]:
@@ -63,7 +80,8 @@ async def connect(endpoint: str) -> Connection:
     is_made = False
     try:
         async with asyncio.timeout(CONNECT_SECONDS_MAX):
-            tls = Tls(TlsOptions(options["ca"], options["cert"], options["key"])).context(endpoint)
+            files = TlsOptions(**{name: options[name] for name in ("ca", "cert", "key", "server_cert")})
+            tls = Tls(files).context(endpoint)
             await asyncio.get_running_loop().create_connection(lambda: connection, host, port, ssl=tls)
             is_made = True
             await connection.ready

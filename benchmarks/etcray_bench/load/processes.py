@@ -1,67 +1,94 @@
-"""Several generator processes for one load: each runs a part, this one waits, samples and reports."""
+"""Several generator processes for one load: each runs a part, and this one collects their results.
+
+They are plain subprocesses. `multiprocessing` would import the user's main script again in each of them.
+"""
 
 from __future__ import annotations
 
-import multiprocessing
-import signal
-from collections.abc import Sequence
-from multiprocessing.connection import Connection, wait
-from multiprocessing.synchronize import Barrier
-from typing import Any, cast
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+from multiprocessing.connection import Connection, Pipe, wait
+from typing import Any, Final, Protocol, cast
 
 import msgspec
 
 from etcray_bench.load.errors import LoadError
-from etcray_bench.load.options import Load
-from etcray_bench.load.result import Part
-from etcray_bench.load.run import OnEdge, OnProgress, Prepared, Progress, run_part
+from etcray_bench.load.result import Part, Progress
 
-EDGE = "edge"
+OnEdge = Callable[[], None]
+OnProgress = Callable[[Progress], None]
 
-
-def run_parts(load: Load, prepared: Prepared, on_edge: OnEdge, on_progress: OnProgress) -> list[Part]:
-    """Run all parts at the same time; raises LoadError as soon as one fails, and ends the others."""
-    # New processes have no threads of this one, and no sockets.
-    context = multiprocessing.get_context("spawn")
-    connected = context.Barrier(load.processes)
-    pipes = [context.Pipe(duplex=False) for _ in range(load.processes)]
-    processes = [
-        context.Process(target=_run, args=(load, prepared, number, connected, pipe), daemon=True)
-        for number, (_, pipe) in enumerate(pipes)
-    ]
-    try:
-        for process, (_, pipe) in zip(processes, pipes, strict=True):
-            process.start()
-            pipe.close()  # so that its end is heard
-        return _hear([heard for heard, _ in pipes], on_edge, on_progress)
-    finally:
-        for process in processes:
-            process.kill()
-            process.join()
+CONNECTED: Final = "connected"
+EDGE: Final = "edge"
+_PROGRAM: Final = "from etcray_bench.load.processes import main; main()"
 
 
-def _hear(pipes: Sequence[Connection[Any, Any]], on_edge: OnEdge, on_progress: OnProgress) -> list[Part]:
-    edges = 0
+class Job(Protocol):
+    """Runs every `parts`-th client of a load, as `run_part` does. It is pickled."""
+
+    def __call__(
+        self,
+        part: int,
+        parts: int,
+        *,
+        await_start: Callable[[], object] = ...,
+        on_edge: OnEdge = ...,
+        on_progress: OnProgress = ...,
+    ) -> Part: ...
+
+
+def run_parts(job: Job, parts: int, on_edge: OnEdge, on_progress: OnProgress) -> list[Part]:
+    """Run all parts at the same time. Raises LoadError as soon as one fails, and ends the others."""
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path or os.getcwd() for path in sys.path)}
+    pipes = []
+    with ExitStack() as stack:
+        for _ in range(parts):
+            ours, theirs = Pipe()
+            pipes.append(stack.enter_context(ours))
+            with theirs:
+                process = subprocess.Popen(
+                    [sys.executable, "-P", "-c", _PROGRAM, str(theirs.fileno())],
+                    pass_fds=[theirs.fileno()],
+                    stdin=subprocess.DEVNULL,
+                    env=environment,
+                    start_new_session=True,  # Ctrl-C is for this process, which then kills them
+                )
+            stack.enter_context(process)
+            stack.callback(process.kill)
+        try:
+            for part, pipe in enumerate(pipes):
+                pipe.send((job, part, parts))
+            return _collect(pipes, on_edge, on_progress)
+        except (EOFError, ConnectionError):
+            raise LoadError("a generator process ended before its work was done") from None
+
+
+def _collect(pipes: Sequence[Connection[Any, Any]], on_edge: OnEdge, on_progress: OnProgress) -> list[Part]:
+    connected = edges = 0
     parts: dict[int, Part] = {}
     progress: dict[int, Progress] = {}
     while len(parts) < len(pipes):
         for pipe in wait([pipe for number, pipe in enumerate(pipes) if number not in parts]):
             number = pipes.index(cast("Connection[Any, Any]", pipe))
-            try:
-                said = pipes[number].recv()
-            except EOFError:
-                raise LoadError("a generator process ended before its work was done") from None
-            if isinstance(said, Part):
-                parts[number] = said
-            elif isinstance(said, LoadError):
-                raise said
-            elif isinstance(said, Progress):
-                progress[number] = said
+            message = pipes[number].recv()
+            if isinstance(message, Part):
+                parts[number] = message
+            elif isinstance(message, LoadError):
+                raise message
+            elif isinstance(message, Progress):
+                progress[number] = message
                 if number == 0:
                     on_progress(_together(list(progress.values())))
+            elif message == CONNECTED:
+                connected += 1
+                for each in pipes if connected == len(pipes) else ():
+                    each.send(CONNECTED)
             else:
                 edges += 1
-                # The first of the beginning, and the last of the end, hold all of the measured time.
+                # The first start and the last end enclose all of the measured time.
                 if edges in (1, 2 * len(pipes)):
                     on_edge()
     return [parts[number] for number in sorted(parts)]
@@ -77,21 +104,23 @@ def _together(reports: Sequence[Progress]) -> Progress:
     )
 
 
-def _run(load: Load, prepared: Prepared, part: int, connected: Barrier, pipe: Connection[Any, Any]) -> None:
-    """In a process of its own: says when its measured time begins and ends, how it goes on, and last what it
-    has noted, or why it has failed."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # who started it ends it
-    try:
-        pipe.send(
-            run_part(
-                load,
-                prepared,
-                part,
-                load.processes,
-                await_start=connected.wait,
-                on_edge=lambda: pipe.send(EDGE),
-                on_progress=pipe.send,
+def main() -> None:
+    """A generator process. It sends the edges of its measured time, its progress, and last its part or its
+    error. It then stays until it is killed or its parent ends, so that its CPU time can still be read."""
+    pipe: Connection[Any, Any] = Connection(int(sys.argv[1]))
+
+    def await_start() -> None:
+        pipe.send(CONNECTED)
+        pipe.recv()
+
+    with suppress(EOFError, ConnectionError):
+        job, part, parts = pipe.recv()
+        try:
+            outcome = job(
+                part, parts, await_start=await_start, on_edge=lambda: pipe.send(EDGE), on_progress=pipe.send
             )
-        )
-    except LoadError as error:
-        pipe.send(error)
+        except LoadError as error:
+            outcome = error
+        sys.stdout.flush()  # what a workload printed
+        pipe.send(outcome)
+        pipe.recv()

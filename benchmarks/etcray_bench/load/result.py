@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -12,10 +12,29 @@ from etcray_bench.load.check import Checked
 from etcray_bench.load.latency import Latency
 from etcray_bench.load.ledger import Change, LedgerState
 from etcray_bench.load.options import Load
-from etcray_bench.load.recorder import SLOT_SECONDS
-from etcray_bench.load.tally import Counts
+from etcray_bench.load.recorder import SLOT_SECONDS, Recorder
+from etcray_bench.load.tally import Counts, counts_by_name
 
 Key = TypeVar("Key")
+
+PROGRESS_SECONDS: Final = 0.25
+
+
+class Progress(msgspec.Struct, frozen=True, kw_only=True):
+    """How far it is."""
+
+    phase: str
+    """preload, warm-up, run, drain or check."""
+    seconds: float = 0.0
+    """Since the phase began."""
+    of_seconds: float = 0.0
+    operations: int = 0
+    """So far, of all phases; in the preload: keys."""
+    operations_per_second: float = 0.0
+    p99_ms: float = 0.0
+    """Since the last report."""
+    failures: int = 0
+    """So far."""
 
 
 class OperationResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -127,6 +146,31 @@ class Part(NamedTuple):
     """That its watchers got, altogether."""
     changes: list[Change]
     """Those events, once."""
+    counts: Mapping[str, float] = {}
+    """The counters of a user's workload."""
+
+
+def part_of(recorder: Recorder, started_at: float, cpu_seconds: float, ledger: LedgerState) -> Part:
+    """After the measured time has ended."""
+    return Part(
+        seconds=recorder.until - recorder.since,
+        started_at=started_at,
+        started_monotonic=recorder.since,
+        cpu_seconds=cpu_seconds,
+        requests=recorder.requests,
+        latencies=counts_by_name(recorder.latencies),
+        services=counts_by_name(recorder.services),
+        completions=recorder.completions,
+        worst_seconds=recorder.worst,
+        failed=recorder.failed,
+        failures=dict(recorder.failures),
+        unstarted=recorder.unstarted,
+        longest_pause=recorder.longest_pause,
+        connections_lost=0,
+        ledger=ledger,
+        events=0,
+        changes=[],
+    )
 
 
 def together(load: Load, parts: Sequence[Part], checked: Checked, conflicts: int) -> LoadResult:

@@ -10,10 +10,9 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Sequence
-from typing import Final
+from functools import partial
 
 import msgspec
-import uvloop
 
 from etcray.client import Client
 from etcray_bench.load.access import from_environment
@@ -22,35 +21,13 @@ from etcray_bench.load.driver import DRAIN_SECONDS_MAX, Driver
 from etcray_bench.load.errors import LoadError
 from etcray_bench.load.keys import KeySpace, Values
 from etcray_bench.load.ledger import Ledger, LedgerState
+from etcray_bench.load.loops import run_loop
 from etcray_bench.load.options import Load
 from etcray_bench.load.preparation import empty_and_preload, revoke_all
-from etcray_bench.load.result import LoadResult, Part, together
-from etcray_bench.load.tally import counts_by_name
+from etcray_bench.load.processes import OnEdge, OnProgress, run_parts
+from etcray_bench.load.result import PROGRESS_SECONDS, LoadResult, Part, Progress, part_of, together
 from etcray_bench.load.watching import Watchers, check_changes
 from etcray_bench.load.workloads import make_workload
-
-PROGRESS_SECONDS: Final = 0.25
-
-
-class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """How far it is."""
-
-    phase: str
-    """preload, warm-up, run, drain or check."""
-    seconds: float = 0.0
-    """Since the phase began."""
-    of_seconds: float = 0.0
-    operations: int = 0
-    """So far, of all phases; in the preload: keys."""
-    operations_per_second: float = 0.0
-    p99_ms: float = 0.0
-    """Since the last report."""
-    failures: int = 0
-    """So far."""
-
-
-OnEdge = Callable[[], None]
-OnProgress = Callable[[Progress], None]
 
 
 class Prepared(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,7 +49,7 @@ def prepare(load: Load, on_progress: OnProgress = lambda progress: None) -> Prep
             Progress(phase="preload", seconds=seconds, operations=keys, operations_per_second=keys / seconds)
         )
 
-    revision = uvloop.run(empty_and_preload(load, ledger, on_keys))
+    revision = run_loop(empty_and_preload(load, ledger, on_keys))
     return Prepared(ledger=ledger.state(), revision=revision)
 
 
@@ -92,7 +69,7 @@ def run_part(
     async def run() -> Part:
         return await PartRun(load, prepared, part, parts, on_progress).run(await_start, on_edge)
 
-    return uvloop.run(run())
+    return run_loop(run())
 
 
 class PartRun:
@@ -125,8 +102,7 @@ class PartRun:
             started_at, started, cpu_started = time.time(), time.perf_counter(), time.process_time()
             driver.recorder.begin(started, load.seconds)
             await self._hold("run", load.seconds)
-            ended = time.perf_counter()
-            driver.recorder.end(ended)
+            driver.recorder.end(time.perf_counter())
             cpu_seconds = time.process_time() - cpu_started
             on_edge()
             driver.stop()
@@ -139,23 +115,8 @@ class PartRun:
             driver.close()
             if watchers is not None:
                 watchers.close()
-        recorder = driver.recorder
-        return Part(
-            seconds=ended - started,
-            started_at=started_at,
-            started_monotonic=started,
-            cpu_seconds=cpu_seconds,
-            requests=recorder.requests,
-            latencies=counts_by_name(recorder.latencies),
-            services=counts_by_name(recorder.services),
-            completions=recorder.completions,
-            worst_seconds=recorder.worst,
-            failed=recorder.failed,
-            failures=dict(recorder.failures),
-            unstarted=recorder.unstarted,
-            longest_pause=recorder.longest_pause,
+        return part_of(driver.recorder, started_at, cpu_seconds, self._ledger.state())._replace(
             connections_lost=driver.connections_lost,
-            ledger=self._ledger.state(),
             events=0 if watchers is None else watchers.events,
             changes=[] if watchers is None else watchers.changes,
         )
@@ -205,7 +166,7 @@ def conclude(
     if load.workload == "kubernetes":
         check_changes(ledger, parts[0].changes)
     checked = msgspec.structs.replace(checked, events=sum(part.events for part in parts))
-    uvloop.run(revoke_all(load, ledger))
+    run_loop(revoke_all(load, ledger))
     return together(load, parts, checked, ledger.conflicts)
 
 
@@ -228,7 +189,5 @@ def run_load(
     if load.processes == 1:
         parts = [run_part(load, prepared, on_edge=on_edge, on_progress=on_progress)]
     else:
-        from etcray_bench.load.processes import run_parts
-
-        parts = run_parts(load, prepared, on_edge, on_progress)
+        parts = run_parts(partial(run_part, load, prepared), load.processes, on_edge, on_progress)
     return conclude(load, prepared, parts, on_progress)

@@ -22,8 +22,8 @@ from etcray_bench.load.access import from_environment
 from etcray_bench.load.errors import LoadError
 from etcray_bench.load.latency import Latency
 from etcray_bench.load.options import WORKLOADS, Load
-from etcray_bench.load.result import LoadResult, OperationResult
-from etcray_bench.load.run import Progress, run_load
+from etcray_bench.load.result import LoadResult, OperationResult, Progress
+from etcray_bench.load.run import run_load
 from etcray_bench.results.environment import cpu_model, version_of
 
 PERCENTILES: Final = (10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 99.0, 99.9, 99.99, 100.0)

@@ -15,12 +15,11 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-import uvloop
-
 from etcray.client import Client
 from etcray_bench.load.access import connect_all
 from etcray_bench.load.connection import Connection, OpenStream
 from etcray_bench.load.errors import CheckFailedError
+from etcray_bench.load.loops import run_loop
 from etcray_bench.load.messages import WATCH, watch
 from etcray_bench.load.watching import CREATE_SECONDS_MAX, has_events, split
 from etcray_storage.proto import rpc_pb2
@@ -107,7 +106,7 @@ def run_idle(
                 connection.close()
         return IdleResult(before, after, watchers / elapsed, checked)
 
-    return uvloop.run(run())
+    return run_loop(run())
 
 
 def _dealt_out(keys: list[bytes], count: int) -> list[IdleStream]:

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 import duckdb
 import msgspec
 
+from etcray_bench.results.predictions import predictions_of
 from etcray_bench.results.records import Environment, Plan, Point, Run, Sample
 from etcray_bench.results.store import ResultsError, opened
 
@@ -95,6 +96,7 @@ def _run(connection: duckdb.DuckDBPyConnection, row: dict[str, Any]) -> Run:
             )
             for point in points
         ),
+        predictions=predictions_of(connection, row["run_id"]),
     )
 
 

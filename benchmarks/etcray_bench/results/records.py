@@ -117,6 +117,8 @@ class Plan:
     """Their names, in the order in which they were declared."""
     options: Mapping[str, Variables] = field(default_factory=dict)
     """By canonical point: the options of the cluster and the load that do not have their defaults."""
+    networks: Mapping[str, str] = field(default_factory=dict)
+    """By canonical point: its encoded network, if it has one."""
     question: str = ""
     """Empty for a built-in experiment."""
     caption: str = ""

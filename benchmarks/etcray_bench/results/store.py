@@ -6,19 +6,24 @@ import json
 import time
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import duckdb
 
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.results.records import Environment, Plan, Point, Sample, canonical
+from etcray_bench.results.records import Environment, Plan, Point, Sample, Variables, canonical
 from etcray_bench.results.schema import SCHEMA_VERSION, TABLES
 
 LOCK_SECONDS_MAX: Final = 15.0
 """Another process may have the file open for as long."""
+
+STORED: Final = """
+SELECT variables::VARCHAR, point_id, count(repetition), error != ''
+FROM points LEFT JOIN samples USING (run_id, point_id) WHERE run_id = ? GROUP BY ALL
+"""
 
 
 class ResultsError(LaboratoryError):
@@ -77,22 +82,28 @@ def _check_version(connection: duckdb.DuckDBPyConnection, path: Path, writing: b
         )
 
 
+class Stored(NamedTuple):
+    point_id: int
+    samples: int = 0
+    has_failed: bool = False
+
+
 @dataclass
 class ResultsWriter:
     """One run in one file. Made by `begin`."""
 
     path: Path
     run_id: int
-    done: set[str]
-    """The canonical variables of points that the run has already, whether they failed or not."""
     is_resumed: bool
     left_behind: int | None = None
-    """A run of the same plan that was not finished, and is not gone on with: the source has changed."""
+    """A run of the same plan that was not finished, and is not resumed: the source has changed."""
+    done: dict[str, Stored] = field(default_factory=dict)
+    """By canonical variables: the points that the run has begun."""
 
     @classmethod
     def begin(cls, path: Path, plan: Plan, environment: Environment, *, fresh: bool = False) -> ResultsWriter:
-        """Go on with the newest run of this plan and this source that was not finished; else, or if it is to
-        be `fresh`, begin one."""
+        """Resume the newest unfinished run of this plan and commit. If there is none, or with `fresh`, begin
+        a new one."""
         with opened(path, writing=True) as connection:
             if not fresh:
                 found = connection.execute(
@@ -101,11 +112,9 @@ class ResultsWriter:
                     [plan.encode(), environment.commit],
                 ).fetchone()
                 if found is not None:
-                    rows = connection.execute(
-                        "SELECT variables::VARCHAR FROM points WHERE run_id = ?", [found[0]]
-                    ).fetchall()
-                    done = {canonical(json.loads(row[0])) for row in rows}
-                    return cls(path, int(found[0]), done, is_resumed=True)
+                    rows = connection.execute(STORED, [found[0]]).fetchall()
+                    done = {canonical(json.loads(row[0])): Stored(*row[1:]) for row in rows}
+                    return cls(path, int(found[0]), is_resumed=True, done=done)
                 older = connection.execute(
                     "SELECT max(run_id) FROM runs WHERE plan = ? AND finished_at IS NULL", [plan.encode()]
                 ).fetchone()
@@ -114,31 +123,45 @@ class ResultsWriter:
             _insert_run(connection, run_id, plan, environment)
             connection.commit()
         left_behind = None if fresh or older is None else older[0]
-        return cls(path, run_id, set(), is_resumed=False, left_behind=left_behind)
+        return cls(path, run_id, is_resumed=False, left_behind=left_behind)
+
+    def lacks(self, variables: Variables, repetition: int) -> bool:
+        """Whether this repetition, counted from 0, is still to be measured."""
+        stored = self.done.get(canonical(variables))
+        return stored is None or (not stored.has_failed and stored.samples <= repetition)
 
     def add_points(self, points: Iterable[Point]) -> None:
-        """All or none of them."""
-        points = list(points)
+        """All or none of them. The samples of a point that the run has already are appended to it."""
+        done = dict(self.done)
         with opened(self.path, writing=True) as connection:
             connection.begin()
-            (first,) = _one(
-                connection, f"SELECT coalesce(max(point_id), -1) + 1 FROM points WHERE run_id = {self.run_id}"
-            )
-            for number, point in enumerate(points, start=int(first)):
-                self._insert_point(connection, number, point)
+            for point in points:
+                key = canonical(point.variables)
+                done[key] = self._add_point(connection, done.get(key), point)
             connection.commit()
-        self.done.update(canonical(point.variables) for point in points)
+        self.done = done
 
     def finish(self) -> None:
         with opened(self.path, writing=True) as connection:
             connection.execute("UPDATE runs SET finished_at = ? WHERE run_id = ?", [now(), self.run_id])
 
-    def _insert_point(self, connection: duckdb.DuckDBPyConnection, point_id: int, point: Point) -> None:
-        ids = {"run_id": self.run_id, "point_id": point_id}
-        row = {**ids, **_fields(point), "variables": canonical(point.variables)}
-        _insert(connection, "points", [row])
-        for repetition, sample in enumerate(point.samples):
-            _insert_sample(connection, {**ids, "repetition": repetition}, sample)
+    def _add_point(
+        self, connection: duckdb.DuckDBPyConnection, stored: Stored | None, point: Point
+    ) -> Stored:
+        if stored is None:
+            query = f"SELECT coalesce(max(point_id), -1) + 1 FROM points WHERE run_id = {self.run_id}"
+            stored = Stored(*_one(connection, query))
+            row = {**_fields(point), "variables": canonical(point.variables)}
+            _insert(connection, "points", [{"run_id": self.run_id, "point_id": stored.point_id, **row}])
+        else:
+            connection.execute(
+                "UPDATE points SET error = ?, finished_at = ? WHERE run_id = ? AND point_id = ?",
+                [point.error, point.finished_at, self.run_id, stored.point_id],
+            )
+        for repetition, sample in enumerate(point.samples, stored.samples):
+            ids = {"run_id": self.run_id, "point_id": stored.point_id, "repetition": repetition}
+            _insert_sample(connection, ids, sample)
+        return Stored(stored.point_id, stored.samples + len(point.samples), bool(point.error))
 
 
 def _insert_run(

@@ -3,7 +3,7 @@
     with EtcraySystem(SystemSpec(members=5), directory) as system:
         system.endpoints                   client endpoints
         system.usage()                     current CPU seconds and memory by role
-        system.kill_leader()               returns the time of the kill, by the monotonic clock
+        system.kill("leader")
 
 A `SystemSpec` has everything that distinguishes one cluster from another. Points with equal specs share a
 cluster, so parameters of the load (clients, value sizes) are not part of it.
@@ -22,19 +22,21 @@ etcd runs as plain processes that are killed at the end, or by the kernel if the
 
 Several nodes
 -------------
-With the address of a running Ray cluster, members and gateways are spread over its nodes as by
-`Cluster.launch`. Each load is driven by one generator per node (a Ray task), CPU time and memory are read on
-each process's node, and gateways listen on the nodes' addresses.
+With the address of a running Ray cluster, members, gateways and load generators are spread over its nodes,
+and gateways listen on the nodes' addresses. CPU time and memory are read on each process's node. Each cluster
+has a random name and free ports, so several users can experiment in one Ray at once.
 
 Faults
 ------
-In a cluster with `can_be_slowed`, a member's disk or its responses to peers can be delayed at run time.
-Such members (`slowed`) are the product's members with one added sleep each. Other clusters run unmodified.
+Any process can be killed or paused. In a cluster with `can_be_slowed`, disks and the network can be slowed at
+run time; its actors (`slowed`) are the product's with a wrapper. Other clusters run unmodified.
 
-    spec      the cluster's parameters
-    system    the common interface
-    etcd_system, etcray_system, given_system
-    host      the process that hosts etcray
-    hosted    the protocol to that process, both ends
-    slowed    members that can be slowed
+    spec        the cluster's parameters
+    system      the common interface; etcd_system, etcray_system and given_system implement it
+    host        the process that hosts etcray
+    hosted      the protocol to that process, both ends
+    agents      load generators and observers on the nodes of a joined Ray
+    machines    how busy the machines were
+    slowed      actors that can be slowed
+    throttling  CPU quotas and pinning
 """

@@ -2,15 +2,27 @@
 
 from __future__ import annotations
 
-import signal
 import subprocess
-import time
 from pathlib import Path
+from signal import Signals
 
 from etcray.client import Client, EtcrayError
+from etcray.launching.option_table import OPTIONS
 from etcray_bench.etcd import EtcdCluster
 from etcray_bench.systems.spec import SystemSpec
-from etcray_bench.systems.system import System, SystemFailedError, answers
+from etcray_bench.systems.system import Process, System, SystemFailedError, answers
+
+
+def flags_of(spec: SystemSpec) -> dict[str, str]:
+    """The spec's options as etcd reads them: sizes in bytes, and durations with a unit."""
+    flags = {}
+    for name, value in spec.options:
+        row = OPTIONS[name.replace("_", "-")]
+        read = row.read(value)
+        flags[f"--{row.name}"] = (
+            f"{read}s" if isinstance(read, float) else "-1" if read == "off" else str(read)
+        )
+    return flags
 
 
 class EtcdSystem(System):
@@ -25,9 +37,13 @@ class EtcdSystem(System):
             ["sh", "-c", "read end; kill -KILL 0"], stdin=subprocess.PIPE, process_group=0
         )
         self._cluster = EtcdCluster(
-            directory, members=spec.members, binary=binary, process_group=self._guard.pid
+            directory,
+            members=spec.members,
+            binary=binary,
+            process_group=self._guard.pid,
+            options=flags_of(spec),
         )
-        self._killed: int | None = None
+        self._killed: set[int] = set()
         try:
             self._cluster.start()
         except BaseException as error:
@@ -39,7 +55,7 @@ class EtcdSystem(System):
 
     def look(self) -> None:
         leader = self._leader()
-        processes = self._cluster.process_ids
+        processes = [Process(one) for one in self._cluster.process_ids]
         self._roles = {
             "leader": [processes[leader]],
             "followers": [process for number, process in enumerate(processes) if number != leader],
@@ -48,6 +64,8 @@ class EtcdSystem(System):
     def _leader(self) -> int:
         """The number of the member that leads, by its own word."""
         for number, endpoint in enumerate(self._cluster.endpoints):
+            if number in self._killed:
+                continue
             try:
                 with Client(endpoint, timeout=2.0) as client:
                     status = client.status()
@@ -57,17 +75,22 @@ class EtcdSystem(System):
                 return number
         raise SystemFailedError("no etcd member reports that it is the leader")
 
-    def kill_leader(self) -> float:
-        number = self._leader()
-        at = time.perf_counter()
-        self._cluster.signal(number, signal.SIGKILL)
-        self._killed = number
-        return at
+    def find(self, role: str) -> Process:
+        leader, processes = self._leader(), self._cluster.process_ids
+        followers = [number for number in range(len(processes)) if number not in (leader, *self._killed)]
+        for number in {"leader": [leader], "follower": followers}.get(role, []):
+            return Process(processes[number])
+        raise SystemFailedError(f"etcd has no {role} now")
+
+    def signal(self, process: Process, which: Signals) -> None:
+        number = self._cluster.process_ids.index(process.id)
+        self._cluster.signal(number, which)
+        if which == Signals.SIGKILL:
+            self._killed.add(number)
 
     def begin_healing(self) -> None:
-        if self._killed is not None:
-            self._cluster.restart(self._killed)
-            self._killed = None
+        while self._killed:
+            self._cluster.restart(self._killed.pop())
 
     def is_whole(self) -> bool:
         return all(answers(endpoint) for endpoint in self._cluster.endpoints)

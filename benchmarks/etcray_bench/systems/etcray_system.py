@@ -1,46 +1,60 @@
-"""An etcray in a process of its own, see `host`."""
+"""An etcray cluster in a process of its own; see `host`."""
 
 from __future__ import annotations
 
-import base64
-import json
 import os
-import pickle
-import signal
+import secrets
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import asdict
 from pathlib import Path
+from signal import Signals
 from typing import Any, Final
 
-from etcray_bench.load import Load, LoadResult, Part, conclude, prepare
-from etcray_bench.results.records import RoleUse
-from etcray_bench.systems.hosted import HostedProcess
-from etcray_bench.systems.spec import SystemSpec
-from etcray_bench.systems.system import System, SystemFailedError
+import msgspec
 
-STOP_SECONDS_MAX: Final = 60.0
-LAUNCH_DELAY_SECONDS: Final = 3.0
-"""Generators are told so long before to begin: they have to connect first."""
+from etcray_bench.load import Load, LoadError, Part, Progress
+from etcray_bench.load.processes import Job, OnEdge, OnProgress
+from etcray_bench.network import Network
+from etcray_bench.results.records import RoleUse
+from etcray_bench.systems.hosted import HostedProcess, packed, unpacked
+from etcray_bench.systems.machines import Reading, read_machine
+from etcray_bench.systems.spec import SystemSpec
+from etcray_bench.systems.system import WORKING_ROLES, Process, System, SystemFailedError
+
+STOP_SECONDS_MAX: Final = 180.0
+"""Longer than `Cluster.stop` can take: killing the host would leave its actors in a joined Ray."""
+PROGRESS_SECONDS: Final = 1.0
 
 
 class EtcraySystem(System):
-    """Raises SystemFailedError if it does not start."""
+    """With an `address`, it runs in that Ray cluster. Raises SystemFailedError if it does not start."""
 
     def __init__(self, spec: SystemSpec, directory: Path, address: str = "") -> None:
         super().__init__(spec)
+        self.cluster_name = f"lab-{secrets.token_hex(4)}"
+        """Random, so that several experiments can share a Ray cluster."""
         self._address = address
         self._status: dict[str, Any] = {}
-        self._killed = 0
-        """The process that was killed last. The status tells of it until the supervisor has noticed."""
+        self._killed: set[Process] = set()
+        """The status lists them until the supervisor has noticed."""
+        self._generators: list[str] = []
+        """The names of the nodes that ran the last load."""
         directory.mkdir(parents=True, exist_ok=True)
-        arguments = [json.dumps({**asdict(spec), "data_dir": str(directory / "data"), "address": address})]
-        environment = {"ETCRAY_RUN_DIR": str(directory / "run")}
+        where = {
+            "name": self.cluster_name,
+            "data_dir": str(directory.absolute() / "data"),
+            "address": address,
+        }
+        arguments = [msgspec.json.encode(each).decode() for each in (asdict(spec), where)]
+        environment = {"ETCRAY_RUN_DIR": str(directory.absolute() / "run")}
         self._host = HostedProcess(
             "etcray_bench.systems.host", arguments, environment, directory / "host.log"
         )
         try:
-            self.endpoints = tuple(self._host.hear()["endpoints"])
+            started = self._host.hear()
+            self.endpoints = tuple(started["endpoints"])
+            self.access, self.warnings = started["access"], started["warnings"]
             self.look()
         except BaseException:
             self.stop()
@@ -55,23 +69,13 @@ class EtcraySystem(System):
         found: dict[str, Any] = self.ask("status")["status"]
         return found
 
-    # --- observed ---------------------------------------------------------------------------------
+    # --- observing --------------------------------------------------------------------------------
 
     def look(self) -> None:
         heard = self.ask("status")
-        status = self._status = heard["status"]
-        members = status["members"]
-        leader = [m["process_id"] for m in members if m["role"] == "leader"]
-        gateways = [gateway["process_id"] for gateway in status["gateways"]]
-        roles = {
-            "leader": leader,
-            "followers": [m["process_id"] for m in members if m["process_id"] not in leader],
-            "gateway": [one for one in gateways if all(one != m["process_id"] for m in members)],
-            "history": [status["history"]["process_id"]] if status["history"] else [],
-            "supervisor": [status["supervisor"]["process_id"]],
-            "ray": heard["ray"],
-        }
-        self._roles = {role: [p for p in processes if p] for role, processes in roles.items() if processes}
+        self._status = heard["status"]
+        roles = {**_roles_in(self._status), "ray": [Process(one) for one in heard["ray"]]}
+        self._roles = {role: processes for role, processes in roles.items() if processes}
 
     def usage(self) -> Mapping[str, RoleUse]:
         if not self._address:
@@ -79,50 +83,12 @@ class EtcraySystem(System):
         found = self.ask("usage", roles=self._roles)["usage"]
         return {role: RoleUse(**use) for role, use in found.items()}
 
-    # --- hurt -------------------------------------------------------------------------------------
-
-    def kill_leader(self) -> float:
-        leaders = [m for m in self.status()["members"] if m["role"] == "leader" and m["process_id"]]
-        if not leaders:
-            raise SystemFailedError("there is no leader to kill")
-        victim = max(leaders, key=lambda member: member["term"])
-        self._killed = victim["process_id"]
-        at = time.perf_counter()
-        if self._address:
-            self.ask("kill", process_id=victim["process_id"], node=victim["ray_node"])
-        else:
-            os.kill(victim["process_id"], signal.SIGKILL)
-        return at
-
-    def begin_healing(self) -> None:
-        """The supervisor does."""
-
-    def is_whole(self) -> bool:
-        status = self.status()
-        members = status["members"]
-        leaders = {member["leader"] for member in members}
-        newest = [m["silent_seconds"] < 1.0 and m["process_id"] != self._killed for m in members]
-        serving = all(member["phase"] == "serving" and member["ready"] for member in members)
-        return bool(status["ready"]) and serving and all(newest) and len(leaders) == 1 and 0 not in leaders
-
-    def slow(self, role: str, *, disk_ms: float, peer_ms: float) -> None:
-        self.ask("slow", role=role, disk_ms=disk_ms, peer_ms=peer_ms)
-
-    # --- loaded -----------------------------------------------------------------------------------
-
-    def run_distributed(self, load: Load, on_edge: Callable[[], None]) -> LoadResult | None:
+    def readings(self, load: Load) -> list[Reading]:
         if not self._address:
-            return None
-        prepared = prepare(load)
-        self.ask("warm")
-        start_at = time.time() + LAUNCH_DELAY_SECONDS
-        message = base64.b64encode(pickle.dumps((load, prepared, start_at))).decode()
-        self.ask("generate", load=message)
-        for at in (start_at + load.warmup_seconds, start_at + load.warmup_seconds + load.seconds):
-            time.sleep(max(0.0, at - time.time()))
-            on_edge()
-        parts: list[Part] = pickle.loads(base64.b64decode(self.ask("collect")["parts"]))
-        return conclude(load, prepared, parts)
+            return super().readings(load)
+        workers = [one for role in WORKING_ROLES for one in self._roles.get(role, ())]
+        found = self.ask("readings", workers=workers, others=self._roles["supervisor"])["readings"]
+        return [*(Reading(**one) for one in found), read_machine([os.getpid(), self._host.process.pid], 0)]
 
     def places(self) -> str:
         if not self._address:
@@ -131,13 +97,94 @@ class EtcraySystem(System):
         parts = [(one["role"], one["node"]) for one in status["members"]]
         parts += [("gateway", one["node"]) for one in status["gateways"]]
         parts += [("history", status["history"]["node"])] if status["history"] else []
-        parts += [("generator", node) for node in self.ask("nodes")["names"]]
-        nodes = dict.fromkeys(node for _, node in parts)
+        parts += [("generator", node) for node in self._generators]
+        nodes = sorted({node for _, node in parts})
         return "; ".join(f"{node}: {', '.join(role for role, at in parts if at == node)}" for node in nodes)
 
-    # --- ended ------------------------------------------------------------------------------------
+    # --- faults -----------------------------------------------------------------------------------
+
+    def find(self, role: str) -> Process:
+        found = _roles_in(self.status()).get("followers" if role == "follower" else role, [])
+        for process in found:
+            if process not in self._killed:
+                return process
+        raise SystemFailedError(f"the cluster has no {role} now")
+
+    def signal(self, process: Process, which: Signals) -> None:
+        if which == Signals.SIGKILL:
+            self._killed.add(process)
+        self.ask("signal", process=process, which=which)
+
+    def is_whole(self) -> bool:
+        status = self.status()
+        members = status["members"]
+        leaders = {member["leader"] for member in members}
+        return (
+            status["serving"]
+            and all(one["phase"] == "serving" for one in (*members, *status["gateways"]))
+            and all(member["ready"] and member["silent_seconds"] < 1.0 for member in members)
+            and all(self._killed.isdisjoint(processes) for processes in _roles_in(status).values())
+            and len(leaders) == 1
+            and 0 not in leaders
+        )
+
+    def slow(self, role: str, *, disk_ms: float, peer_ms: float) -> None:
+        self.ask("slow", role=role, disk_ms=disk_ms, peer_ms=peer_ms)
+
+    def set_network(self, network: Network | None) -> None:
+        self.ask("network", network="" if network is None else network.encode())
+
+    def begin_schedule(self) -> None:
+        self.ask("begin_schedule")
+
+    def counts(self) -> dict[str, float]:
+        return self.ask("counts")
+
+    # --- load -------------------------------------------------------------------------------------
+
+    def generate(
+        self, load: Load, job: Job, on_edge: OnEdge, on_progress: OnProgress, *, is_foreign: bool
+    ) -> list[Part]:
+        """In a joined Ray, the edges are timed here from the generators' start, so the nodes' clocks need not
+        agree."""
+        if not self._address:
+            return super().generate(load, job, on_edge, on_progress, is_foreign=is_foreign)
+        most = 1 if load.workload == "watch" else load.clients
+        started = self.ask("generate", job=packed(job), least=load.processes, most=most, access=self.access)
+        self._generators, begun = started["nodes"], time.perf_counter()
+        for phase, seconds in (("warm-up", load.warmup_seconds), ("run", load.seconds)):
+            while (left := begun + seconds - time.perf_counter()) > 0:
+                on_progress(Progress(phase=phase, seconds=seconds - left, of_seconds=seconds))
+                time.sleep(min(left, PROGRESS_SECONDS))
+            begun += seconds
+            on_edge()
+        outcomes: list[Part | LoadError] = unpacked(self.ask("collect")["outcomes"])
+        for error in outcomes:
+            if isinstance(error, LoadError):
+                raise error
+        parts = [part for part in outcomes if isinstance(part, Part)]
+        return [part._replace(started_monotonic=begun - load.seconds) for part in parts]
+
+    # --- the end ----------------------------------------------------------------------------------
 
     def stop(self) -> None:
         if not self._host.end_input(STOP_SECONDS_MAX):
-            os.killpg(self._host.process.pid, signal.SIGKILL)  # Ray's processes die with it
+            os.killpg(self._host.process.pid, Signals.SIGKILL)  # the processes of its own Ray die with it
         self._host.close()
+
+
+def _roles_in(status: Mapping[str, Any]) -> dict[str, list[Process]]:
+    """Of two members that claim to lead, the one with the higher term does. Learners come last."""
+    members = sorted(status["members"], key=lambda member: member["learner"])
+    leaders = sorted((one for one in members if one["role"] == "leader"), key=lambda one: one["term"])[-1:]
+    roles = {
+        "leader": leaders,
+        "followers": [one for one in members if one not in leaders],
+        "gateway": status["gateways"],
+        "history": [status["history"]] if status["history"] else [],
+        "supervisor": [status["supervisor"]],
+    }
+    return {
+        role: [Process(one["process_id"], one["ray_node"]) for one in actors if one["process_id"]]
+        for role, actors in roles.items()
+    }

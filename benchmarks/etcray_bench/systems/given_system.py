@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from signal import Signals
 
+from etcray_bench.load import Load
+from etcray_bench.systems.machines import Reading
 from etcray_bench.systems.spec import SystemSpec
-from etcray_bench.systems.system import System, SystemFailedError, answers
+from etcray_bench.systems.system import Process, System, SystemFailedError, answers
 
 
 class GivenSystem(System):
@@ -20,11 +23,15 @@ class GivenSystem(System):
     def look(self) -> None:
         """Its processes are not known."""
 
-    def kill_leader(self) -> float:
+    def readings(self, load: Load) -> list[Reading]:
+        """None: its processes could not be told from other programs."""
+        return []
+
+    def find(self, role: str) -> Process:
         raise SystemFailedError(f"the {self.name} at {self.endpoints[0]} was not started here")
 
-    def begin_healing(self) -> None:
-        """Nothing was killed."""
+    def signal(self, process: Process, which: Signals) -> None:
+        raise SystemFailedError(f"the {self.name} at {self.endpoints[0]} was not started here")
 
     def is_whole(self) -> bool:
         return all(answers(endpoint) for endpoint in self.endpoints)

@@ -1,64 +1,68 @@
-"""The process in which an etcray of the laboratory is launched.
+"""The process that launches one of the laboratory's etcray clusters.
 
-    python -m etcray_bench.systems.host SPEC
+    python -m etcray_bench.systems.host SPEC WHERE
 
-SPEC is a `SystemSpec` as JSON, with `data_dir` and `address`. It says {"endpoints": ...} once the cluster
-serves, then answers one JSON line on standard input with one on standard output. At the end of its input it
-stops the cluster: whoever started it needs to do nothing else, and cannot fail to.
+SPEC is a `SystemSpec` as JSON; WHERE has `name`, `data_dir` and `address`. The process prints
+{"endpoints": ...} once the cluster serves. It then answers each JSON line on standard input, such as
+{"do": "status"}, with the result of that `do_` method of `Host`.
 
-    {"do": "status"}                                     the status, and the processes of its own Ray
-    {"do": "usage", "roles": {role: processes}}          CPU and memory, read on the node of each process
-    {"do": "kill", "process_id": n, "node": id}          SIGKILL, on that node
-    {"do": "slow", "role": leader or follower, "disk_ms": n, "peer_ms": n}
-    {"do": "nodes"}                                      the names of all nodes
-    {"do": "warm"}                                       have a generator and a usage reader ready on each
-    {"do": "generate", "load": pickled}                  start a load generator on each node
-    {"do": "collect"}                                    wait for them, and give what they have measured
+When its input ends, it stops the cluster and removes its data from all nodes. Every long wait here watches
+for that, so an interrupted experiment leaves nothing behind.
 """
 
 from __future__ import annotations
 
-import base64
 import json
-import os
-import pickle
+import select
 import signal
 import sys
-import tempfile
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
-from typing import Any, Final, TextIO
+from contextlib import ExitStack
+from dataclasses import asdict, replace
+from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import msgspec
 
 from etcray import Cluster
 from etcray.launching import ray_connection
-from etcray.launching.launch import Factories, gateway_class, history_class, living_nodes, member_class
-from etcray.launching.options import LaunchOptions
-from etcray.protocol.spec import RAY_NAMESPACE, member_actor_name
-from etcray.protocol.status import ActorReport, SupervisorReport
+from etcray.launching.client_tls import files_for_own_clients
+from etcray.launching.gateways import free_ports
+from etcray.launching.launch import FACTORIES, Factories
+from etcray.launching.option_table import LaunchOptions, options_from
+from etcray.protocol.spec import GatewaySpec
+from etcray.protocol.status import ClusterStatus
 from etcray.runtime import ray_runtime
-from etcray.supervisor.placement import pin_of
-from etcray_bench.load import Load, Part, Prepared, run_part
-from etcray_bench.processes import use_of
-from etcray_bench.results.records import RoleUse
-from etcray_bench.systems.hosted import answer_lines, own_stdout, say, say_error
+from etcray.supervisor.gateway_plan import compose_gateway
+from etcray.supervisor.placement import ANY, pin_of, suited
+from etcray_bench.systems import agents
+from etcray_bench.systems.hosted import answer_lines, own_stdout, packed, say, say_error
+from etcray_bench.systems.spec import SystemSpec
+from etcray_bench.systems.system import Process, SystemFailedError
 
-NAME: Final = "laboratory"
+if TYPE_CHECKING:
+    from etcray_bench.systems.slowed import Control
+
 READY_SECONDS: Final = 120.0
-WARM_SECONDS_MAX: Final = 120.0
+CALL_SECONDS_MAX: Final = 120.0
 COLLECT_SECONDS_MAX: Final = 600.0
+REMOVE_SECONDS_MAX: Final = 30.0
+POLL_SECONDS: Final = 0.2
 
 
 class Host:
     """Answers for one cluster."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
-        self._generators: list[Any] = []
-        self._readers: dict[str, Any] = {}
-        """An actor for each node. A task would wait for a worker while the generator has one."""
+    def __init__(self, cluster: Cluster, spec: SystemSpec, *, is_joined: bool) -> None:
+        self._cluster, self._spec, self._is_joined = cluster, spec, is_joined
+        self._observers: dict[str, Any] = {}
+        """By node."""
+        self._generators: dict[tuple[int, str], Any] = {}
+        """By part and node. They are kept for the next load."""
+        self._generating: dict[Process, Any] = {}
+        """Those of the current load."""
+        self._paused: set[Process] = set()
+        self._control: Control | None = None
 
     def answer(self, command: Mapping[str, Any]) -> dict[str, Any]:
         arguments = {name: value for name, value in command.items() if name != "do"}
@@ -66,102 +70,141 @@ class Host:
         return found
 
     def do_status(self) -> dict[str, Any]:
+        """With the processes of its own Ray."""
         return {"status": msgspec.to_builtins(self._cluster.status()), "ray": own_ray_processes()}
 
-    def do_usage(self, roles: Mapping[str, Sequence[int]]) -> dict[str, Any]:
-        """A process id means nothing without its node, so each node is asked only for its own."""
-        status = self._cluster.status()
-        actors: list[ActorReport | SupervisorReport]
-        actors = [*status.members, *status.gateways, status.supervisor]
-        actors += [status.history] if status.history is not None else []
-        tasks = {}
-        for role, processes in roles.items():
-            for node in {actor.ray_node for actor in actors if actor.process_id in processes}:
-                own = [a.process_id for a in actors if a.ray_node == node and a.process_id in processes]
-                tasks[role, node] = self._reader(node).use_of.remote(own)
-        import ray
-
+    def do_usage(self, roles: Mapping[str, Sequence[tuple[int, str]]]) -> dict[str, Any]:
+        """CPU time and memory, read on the node of each process."""
+        calls = [
+            (role, self._observer(node).use_of.remote([process_id]))
+            for role, processes in roles.items()
+            for process_id, node in processes
+        ]
         usage: dict[str, dict[str, float]] = {}
-        for (role, _), reference in tasks.items():
-            total = usage.setdefault(role, {"processes": 0, "cpu_seconds": 0.0, "resident_bytes": 0})
-            for name, value in asdict(ray.get(reference)).items():
-                total[name] += value
+        for (role, _), use in zip(calls, get([call for _, call in calls]), strict=True):
+            total = usage.get(role, {})
+            usage[role] = {name: total.get(name, 0) + value for name, value in asdict(use).items()}
         return {"usage": usage}
 
-    def _reader(self, node: str) -> Any:
-        if node not in self._readers:
-            self._readers[node] = ray_runtime.actor_on(node, UsageReader)
-        return self._readers[node]
+    def do_readings(
+        self, workers: Sequence[tuple[int, str]], others: Sequence[tuple[int, str]]
+    ) -> dict[str, Any]:
+        """One for each node that has any of these processes, or a generator."""
+        groups = ([*workers, *self._generating], others)
+        calls = [
+            self._observer(node).read.remote(*([one for one, at in group if at == node] for group in groups))
+            for node in sorted({node for group in groups for _, node in group})
+        ]
+        return {"readings": [asdict(reading) for reading in get(calls)]}
 
-    def do_kill(self, process_id: int, node: str) -> dict[str, Any]:
-        import ray
+    def _observer(self, node: str) -> Any:
+        if node not in self._observers:
+            self._observers[node] = ray_runtime.actor_on(node, agents.Observer)
+        return self._observers[node]
 
-        ray.get(ray_runtime.run_on(node, kill, process_id))
+    def do_signal(self, process: tuple[int, str], which: int) -> dict[str, Any]:
+        target = Process(*process)
+        (self._paused.add if which == signal.SIGSTOP else self._paused.discard)(target)
+        if self._is_joined:
+            ray_runtime.answer_of(self._observer(target.node).signal.remote(target.id, which))
+        else:
+            agents.send_signal(target.id, which)
         return {}
 
     def do_slow(self, role: str, disk_ms: float, peer_ms: float) -> dict[str, Any]:
-        """The leader, or the first of the others."""
-        import ray
+        return {"member": self._slowing().slow(role, disk_ms, peer_ms)}
 
-        members = self._cluster.status().members
-        member = next(each for each in members if (each.role == "leader") == (role == "leader"))
-        handle = ray.get_actor(member_actor_name(NAME, member.name), namespace=RAY_NAMESPACE)
-        ray.get(handle.slow.remote(disk_ms, peer_ms))
-        return {"member": member.name}
-
-    def do_nodes(self) -> dict[str, Any]:
-        return {"names": [pin_of(node).name for node in ray_runtime.living_nodes()]}
-
-    def do_warm(self) -> dict[str, Any]:
-        """On each node Ray has started a worker that has imported the generator, and the reader of usage."""
-        import ray
-
-        nodes = [str(node["NodeID"]) for node in ray_runtime.living_nodes()]
-        ready = [ray_runtime.run_on(node, import_generator) for node in nodes]
-        ready += [self._reader(node).use_of.remote([]) for node in nodes]
-        ray.get(ready, timeout=WARM_SECONDS_MAX)
+    def do_network(self, network: str) -> dict[str, Any]:
+        self._slowing().set_network(network)
         return {}
 
-    def do_generate(self, load: str) -> dict[str, Any]:
-        """One generator for each node: the load's clients are dealt out to them."""
-        what, prepared, start_at = pickle.loads(base64.b64decode(load))
-        nodes = [str(node["NodeID"]) for node in ray_runtime.living_nodes()]
-        self._generators = [
-            ray_runtime.run_on(node, generate, what, prepared, number, len(nodes), start_at)
-            for number, node in enumerate(nodes)
-        ]
+    def do_begin_schedule(self) -> dict[str, Any]:
+        self._slowing().begin_schedule()
         return {}
+
+    def do_counts(self) -> dict[str, Any]:
+        return self._slowing().counts()
+
+    def _slowing(self) -> Control:
+        if not self._spec.can_be_slowed:
+            raise SystemFailedError("the cluster was not started with the option can_be_slowed")
+        if self._control is None:
+            from etcray_bench.systems.slowed import Control
+
+            self._control = Control(self._cluster)
+        return self._control
+
+    def do_generate(self, job: str, least: int, most: int, access: Mapping[str, str]) -> dict[str, Any]:
+        """Start a load: a generator on each node, but no more than `most`; or `least`, if that is above 1."""
+        able = nodes_for("generators_on", self._spec.generators_on)
+        nodes = [able[part % len(able)] for part in range(least if least > 1 else min(most, len(able)))]
+        keys = [(part, str(node["NodeID"])) for part, node in enumerate(nodes)]
+        for key in set(keys) - set(self._generators):
+            self._generators[key] = ray_runtime.actor_on(key[1], agents.Generator)
+        used = {actor.ray_node for actor in self._cluster.status().actors} | {node for _, node in keys}
+        get([self._observer(node).use_of.remote([]) for node in used if node])  # started before the load
+        ids = get([self._generators[key].connect.remote(job, key[0], len(keys), access) for key in keys])
+        self._generating = {
+            Process(one, key[1]): self._generators[key] for one, key in zip(ids, keys, strict=True)
+        }
+        get([generator.begin.remote() for generator in self._generating.values()])
+        return {"nodes": [pin_of(node).name for node in nodes]}
 
     def do_collect(self) -> dict[str, Any]:
-        import ray
+        """Wait for the generators; returns each one's part or error."""
+        calls = [generator.collect.remote() for generator in self._generating.values()]
+        return {"outcomes": packed(get(calls, COLLECT_SECONDS_MAX))}
 
-        parts = ray.get(self._generators, timeout=COLLECT_SECONDS_MAX)
-        return {"parts": base64.b64encode(pickle.dumps(parts)).decode()}
-
-
-class UsageReader:
-    """A Ray actor."""
-
-    def use_of(self, processes: Sequence[int]) -> RoleUse:
-        return use_of(processes)
-
-
-def kill(process_id: int) -> None:
-    """Runs in a Ray task."""
-    os.kill(process_id, signal.SIGKILL)
+    def close(self) -> None:
+        """Before the cluster stops."""
+        for process in list(self._paused):
+            self.do_signal(process, signal.SIGCONT)
+        for actor in (*self._generators.values(), *self._observers.values()):
+            ray_runtime.end_actor(actor)
+        if self._control is not None:
+            self._control.close()
 
 
-def import_generator() -> None:
-    """Runs in a Ray task: unpickling it imports this module, and with it the generator."""
+def check_input(*_: object) -> None:
+    """Exits if the experiment has ended."""
+    poll = select.poll()
+    poll.register(sys.stdin, select.POLLHUP)
+    if poll.poll(0):
+        sys.exit()
 
 
-def generate(load: Load, prepared: Prepared, part: int, parts: int, start_at: float) -> Part:
-    """Runs in a Ray task."""
+def get(references: list[Any], seconds_max: float = CALL_SECONDS_MAX) -> list[Any]:
+    """As `ray.get`, with `check_input`."""
+    import ray
 
-    def await_start() -> None:
-        time.sleep(max(0.0, start_at - time.time()))
+    deadline = time.monotonic() + seconds_max
+    while references and ray.wait(references, num_returns=len(references), timeout=POLL_SECONDS)[1]:
+        check_input()
+        if time.monotonic() > deadline:
+            raise SystemFailedError(f"a Ray node has not answered for {seconds_max:.0f} s")
+    return list(ray.get(references))
 
-    return run_part(load, prepared, part, parts, await_start=await_start)
+
+def nodes_for(variable: str, words: str) -> list[dict[str, Any]]:
+    """The nodes that match, this one first. Raises SystemFailedError if there are none."""
+    found = suited(
+        ray_runtime.nodes_from_here(), [word for word in words.split(",") if word not in ("", ANY)]
+    )
+    if not found:
+        raise SystemFailedError(f"{variable}: no live Ray node matches {words}")
+    return found
+
+
+def spread_gateways(spec: SystemSpec) -> tuple[GatewaySpec, ...]:
+    """On the nodes in turn, each on a port that is free there. `etcray up` starts at most one per machine."""
+    able = nodes_for("gateways_on", str(spec.keywords.get("gateways_on", "")))[: spec.gateways]
+    pins = [pin_of(node) for node in able]
+    asked = [(node["NodeID"], free_ports, spec.gateways, node["NodeManagerAddress"]) for node in able]
+    ports = get([ray_runtime.run_on(*call) for call in asked])
+    places = [(index, index % len(able)) for index in range(spec.gateways)]
+    return tuple(
+        compose_gateway(index, pins[at].address, ports[at][index], pins[at], ()) for index, at in places
+    )
 
 
 def own_ray_processes() -> list[int]:
@@ -174,61 +217,58 @@ def own_ray_processes() -> list[int]:
     return [info.process.pid for found in node.all_processes.values() for info in found]
 
 
-def factories_of(spec: Mapping[str, Any]) -> Factories:
-    if spec["can_be_slowed"]:
-        from etcray_bench.systems.slowed import slowed_member_class
+def factories_of(spec: SystemSpec) -> Factories:
+    if spec.can_be_slowed:
+        from etcray_bench.systems import slowed
 
-        return slowed_member_class, gateway_class, history_class
-    return member_class, gateway_class, history_class
-
-
-def options_of(spec: Mapping[str, Any]) -> LaunchOptions:
-    """On several nodes gateways listen where these can be reached; elsewhere on the loopback interface."""
-    address = spec["address"]
-    host = "127.0.0.1"
-    if address:
-        ray_connection.join(address)
-        host = living_nodes()[0].address
-    return LaunchOptions(
-        name=NAME,
-        nodes=spec["members"],
-        gateways=spec["gateways"],
-        data_dir=spec["data_dir"],
-        listen=f"{host}:0",
-        address=address or None,
-        history=spec["history"],
-        transport=spec["transport"],
-        durability=spec["durability"],
-        tune=dict(spec["tune"]),
-    )
+        return slowed.FACTORIES
+    return FACTORIES
 
 
-def serve(spec: Mapping[str, Any], answers: TextIO) -> None:
-    try:
-        cluster = Cluster.launch_with(options_of(spec), factories=factories_of(spec))
-    except Exception as error:
-        say_error(answers, error)
-        return
-    with cluster:
+def options_of(spec: SystemSpec, name: str, data_dir: str, address: str) -> LaunchOptions:
+    """Gateways listen on loopback, or in a joined Ray on their nodes' addresses."""
+    where = {"name": name, "data_dir": data_dir, "address": address or None, "listen": "127.0.0.1:0"}
+    options = options_from(spec.keywords | where)
+    return replace(options, placed_gateways=spread_gateways(spec)) if address else options
+
+
+def remove_data(data_dir: str, name: str) -> None:
+    nodes = [str(node["NodeID"]) for node in ray_runtime.living_nodes()]
+    tasks = [ray_runtime.run_on(node, agents.remove_data, data_dir, name) for node in nodes]
+    ray_runtime.wait_for(tasks, REMOVE_SECONDS_MAX)
+
+
+def serve(spec: SystemSpec, where: Mapping[str, str], answers: TextIO) -> None:
+    steps: list[str] = []
+    with ExitStack() as stack:
         try:
-            cluster.wait_ready(READY_SECONDS)
-            for number in range(spec["learners"]):
-                cluster.add_member(f"learner{number + 1}", learner=True)
-            say(answers, {"endpoints": list(cluster.endpoints)})
+            if where["address"]:
+                stack.callback(ray_connection.leave, ray_connection.join(where["address"]))
+                stack.callback(remove_data, where["data_dir"], where["name"])
+            options, factories = options_of(spec, **where), factories_of(spec)
+            cluster = stack.enter_context(
+                Cluster.launch_with(options, tell=steps.append, factories=factories)
+            )
+            status: ClusterStatus = cluster.wait_ready(READY_SECONDS, watch=check_input)
+            for number in range(spec.learners):
+                cluster.add_member(f"learner{number + 1}", learner=True, tell=check_input)
+            host = Host(cluster, spec, is_joined=bool(where["address"]))
+            stack.callback(host.close)
         except Exception as error:
             say_error(answers, error)
             return
-        answer_lines(answers, Host(cluster).answer)
+        scheme = "" if status.client_tls is None else "https://"
+        started = {
+            "endpoints": [scheme + gateway.address for gateway in status.gateways],
+            "access": files_for_own_clients(status),
+            "warnings": [step for step in steps if step.startswith("warning: ")],
+        }
+        say(answers, started)
+        answer_lines(answers, host.answer)
 
 
 def main() -> None:
-    answers = own_stdout()
-    # Ray's socket paths must be short, so they cannot be below any directory that a user chooses.
-    with tempfile.TemporaryDirectory(
-        prefix="etcray-lab-", dir="/tmp", ignore_cleanup_errors=True
-    ) as directory:
-        os.environ["ETCRAY_RAY_DIR"] = directory
-        serve(json.loads(sys.argv[1]), answers)
+    serve(msgspec.json.decode(sys.argv[1], type=SystemSpec), json.loads(sys.argv[2]), own_stdout())
 
 
 if __name__ == "__main__":

@@ -6,8 +6,10 @@ one ends with its input: nobody can forget to stop it, however its parent ends.
 
 from __future__ import annotations
 
+import base64
 import json
 import os
+import pickle
 import subprocess
 import sys
 import threading
@@ -75,9 +77,10 @@ class HostedProcess:
 
     def end_input(self, seconds_max: float) -> bool:
         """Let it end by itself. False if it takes longer."""
-        assert self.process.stdin is not None
-        with suppress(OSError):
-            self.process.stdin.close()
+        for pipe in (self.process.stdin, self.process.stdout):  # it may be blocked in writing a long answer
+            assert pipe is not None
+            with suppress(OSError):
+                pipe.close()
         try:
             self.process.wait(seconds_max)
         except subprocess.TimeoutExpired:
@@ -91,6 +94,15 @@ class HostedProcess:
             assert pipe is not None
             with suppress(OSError):  # what was not said yet has nobody to hear it
                 pipe.close()
+
+
+def packed(thing: object) -> str:
+    """For what JSON cannot carry."""
+    return base64.b64encode(pickle.dumps(thing)).decode()
+
+
+def unpacked(text: str) -> Any:
+    return pickle.loads(base64.b64decode(text))
 
 
 def own_stdout() -> TextIO:

@@ -1,9 +1,11 @@
-"""Everything that makes one cluster differ from another."""
+"""The parameters of a cluster."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
+
+from etcray_bench.results.records import Value
 
 ETCRAY: Final = "etcray"
 ETCD: Final = "etcd"
@@ -15,35 +17,48 @@ class SystemSpec:
     """Points of a sweep with equal specs share one cluster."""
 
     system: str = ETCRAY
-    """Or etcd; then only `members` and the preloaded keys mean something."""
+    """Or etcd, which takes only `members`, `preload_keys` and the `options` that etcd has too."""
     members: int = 3
     gateways: int = 1
     learners: int = 0
-    """Besides the members, added one after the other once these serve."""
+    """Added one at a time once the members serve."""
     history: bool = True
     transport: str = "ray"
     durability: str = "synced"
-    """Or written."""
     tune: tuple[tuple[str, int], ...] = ()
-    """Names and values of `etcray.protocol.spec.Tuning`."""
+    """Names and values of `etcray.protocol.tuning.Tuning`."""
+    options: tuple[tuple[str, Value], ...] = ()
+    """Any other parameters of `Cluster.launch`."""
+    generators_on: str = ""
+    """The Ray nodes for load generators, as for --members-on; empty: all."""
+    data_dir: str = ""
+    """The cluster gets a temporary directory in it; empty: in that of the run."""
     can_be_slowed: bool = False
     purpose: str = ""
-    """Clusters of different purposes are different ones, for stores that nobody else may have written to."""
+    """Specs that differ in it get separate clusters, for data that no other point may change."""
     preload_keys: int = 0
-    """That are there before any load, and stay."""
+    """Written before any load, and kept."""
+
+    @property
+    def keywords(self) -> dict[str, Any]:
+        """For `Cluster.launch`."""
+        own = {name: getattr(self, name) for name in ("gateways", "history", "transport", "durability")}
+        return {"nodes": self.members, **own, "tune": dict(self.tune), **dict(self.options)}
+
+    @property
+    def is_restored(self) -> bool:
+        return any(name in ("from_snapshot", "from_backup") for name, _ in self.options)
 
     @property
     def name(self) -> str:
-        """For people: what differs from the defaults."""
-        if self.system == ETCD:
-            parts = [ETCD, f"{self.members} members"]
-        else:
-            parts = [ETCRAY, f"{self.members} member{'s' * (self.members > 1)}"]
+        """The system, and what differs from the defaults."""
+        parts = [self.system, f"{self.members} member{'s' * (self.members > 1)}"]
+        if self.system != ETCD:
             parts += [f"{self.gateways} gateways"] if self.gateways > 1 else []
             parts += [f"{self.learners} learners"] if self.learners else []
             parts += [] if self.history else ["no history"]
             parts += [self.transport] if self.transport != "ray" else []
             parts += [self.durability] if self.durability != "synced" else []
-            parts += [f"{name} {value}" for name, value in self.tune]
+        parts += [f"{name} {value}" for name, value in (*self.tune, *self.options)]
         parts += [f"{self.preload_keys:,} keys"] if self.preload_keys else []
         return ", ".join(parts)

@@ -2,22 +2,40 @@
 
 from __future__ import annotations
 
+import os
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final, Self
+from collections.abc import Mapping, Sequence
+from signal import Signals
+from typing import Any, Final, NamedTuple, Self
 
 from etcray.client import Client, EtcrayError
-from etcray_bench.load import Load, LoadResult, prepare
+from etcray.support.processes import descendants
+from etcray_bench.load import Load, Part, prepare
+from etcray_bench.load.access import from_environment
+from etcray_bench.load.processes import Job, OnEdge, OnProgress, run_parts
+from etcray_bench.network import Network
 from etcray_bench.processes import private_bytes, use_of
 from etcray_bench.results.records import RoleUse
+from etcray_bench.systems.machines import Reading, read_machine
 from etcray_bench.systems.spec import SystemSpec
 
 HEAL_SECONDS_MAX: Final = 60.0
+PRELOADED: Final = "store/"
+"""The prefix of a spec's `preload_keys`."""
+WORKING_ROLES: Final = ("leader", "followers", "gateway", "history")
 
 
 class SystemFailedError(Exception):
     """A cluster did not start, or did not recover. The sweep goes on with the next point."""
+
+
+class Process(NamedTuple):
+    """A process id means nothing without its machine."""
+
+    id: int
+    node: str = ""
+    """Its Ray node, if it has one."""
 
 
 class System(ABC):
@@ -26,69 +44,83 @@ class System(ABC):
     def __init__(self, spec: SystemSpec) -> None:
         self.spec = spec
         self.endpoints: tuple[str, ...] = ()
-        self._roles: dict[str, list[int]] = {}
-        """Their processes, since the last `look`."""
+        self.access: Mapping[str, str] = {}
+        """The TLS arguments that a `Client` needs."""
+        self.warnings: Sequence[str] = ()
+        """From its start."""
+        self._roles: dict[str, list[Process]] = {}
+        """As of the last `look`."""
 
     @property
     def name(self) -> str:
         """etcd or etcray."""
         return self.spec.system
 
-    # --- observed ---------------------------------------------------------------------------------
+    def client(self, timeout: float = HEAL_SECONDS_MAX, endpoints: Sequence[str] = ()) -> Client:
+        """A new one, for the caller to close."""
+        options: dict[str, Any] = {**from_environment(), **self.access}
+        return Client(list(endpoints or self.endpoints), timeout, **options)
+
+    def clear(self) -> None:
+        """Delete all keys but those that the cluster was started with."""
+        if not self.spec.is_restored:
+            with self.client() as client:
+                client.delete(b"\0", PRELOADED + "00000000")
+                client.delete(f"{PRELOADED}{self.spec.preload_keys:08}", from_key=True)
+
+    # --- observing --------------------------------------------------------------------------------
 
     @abstractmethod
     def look(self) -> None:
-        """Find out who does what now: roles change when a leader does."""
+        """Find out which process has which role now."""
+
+    def processes(self) -> dict[str, list[int]]:
+        """Process ids by role, as of the last `look`."""
+        return {role: [one.id for one in processes] for role, processes in self._roles.items()}
 
     def usage(self) -> Mapping[str, RoleUse]:
         """By role: CPU seconds since the processes began, and memory now. The roles are those of the last
-        `look`, so that two calls speak of the same processes."""
-        return {role: use_of(processes) for role, processes in self._roles.items()}
+        `look`, so that two calls cover the same processes."""
+        return {role: use_of(processes) for role, processes in self.processes().items()}
+
+    def readings(self, load: Load) -> list[Reading]:
+        """Of the machines that run the cluster and the generators of this load."""
+        workers = load.processes + sum(len(self._roles.get(role, ())) for role in WORKING_ROLES)
+        return [read_machine([os.getpid(), *descendants(os.getpid())], workers)]
 
     def private_bytes(self) -> Mapping[str, int]:
         """By role: the memory that its processes share with no other. Only where they run on this machine."""
-        return {role: sum(map(private_bytes, processes)) for role, processes in self._roles.items()}
+        return {role: sum(map(private_bytes, processes)) for role, processes in self.processes().items()}
 
     def member_processes(self) -> Sequence[int]:
         """Of all members, now."""
         self.look()
-        return [process for role in ("leader", "followers") for process in self._roles.get(role, ())]
-
-    def log_index(self) -> int:
-        """How many entries the log has had; the difference over a load counts its batches."""
-        with Client(list(self.endpoints)) as client:
-            return client.status().raft_index
-
-    # --- hurt -------------------------------------------------------------------------------------
-
-    @abstractmethod
-    def kill_leader(self) -> float:
-        """SIGKILL to the process of the member that leads; returns when, by time.perf_counter()."""
-
-    @abstractmethod
-    def begin_healing(self) -> None:
-        """After `kill_leader`: see to it that the member comes back, without waiting for that."""
-
-    @abstractmethod
-    def is_whole(self) -> bool:
-        """Every member is there, and they have one leader."""
-
-    def slow(self, role: str, *, disk_ms: float, peer_ms: float) -> None:
-        """From now on, each sync of the leader's (or of one follower's) log, or each answer to a peer,
-        takes so much longer. Only with `can_be_slowed`."""
-        raise SystemFailedError(f"{self.name} cannot be slowed")
-
-    # --- loaded -----------------------------------------------------------------------------------
+        return [one.id for role in ("leader", "followers") for one in self._roles.get(role, ())]
 
     def places(self) -> str:
         """What runs on which node, in words; empty if everything is on this machine."""
         return ""
 
-    def run_distributed(self, load: Load, on_edge: Callable[[], None]) -> LoadResult | None:
-        """Drive the load from all nodes, if the cluster is on several. None: drive it from this process."""
-        return None
+    # --- faults -----------------------------------------------------------------------------------
 
-    # --- begun and ended --------------------------------------------------------------------------
+    @abstractmethod
+    def find(self, role: str) -> Process:
+        """The process that has the role now: leader, follower, gateway or history; of several, the first.
+        Raises SystemFailedError."""
+
+    @abstractmethod
+    def signal(self, process: Process, which: Signals) -> None:
+        """Send SIGKILL, SIGSTOP or SIGCONT."""
+
+    def kill(self, role: str) -> None:
+        self.signal(self.find(role), Signals.SIGKILL)
+
+    def begin_healing(self) -> None:  # noqa: B027
+        """Restart killed members, if the system does not do that itself. Does not wait for them."""
+
+    @abstractmethod
+    def is_whole(self) -> bool:
+        """Every member is there, and they have one leader."""
 
     def await_whole(self, seconds_max: float = HEAL_SECONDS_MAX) -> None:
         """Raises SystemFailedError if that takes too long."""
@@ -97,6 +129,36 @@ class System(ABC):
             if time.monotonic() > deadline:
                 raise SystemFailedError(f"{self.name} had not recovered after {seconds_max:.0f} s")
             time.sleep(0.1)
+
+    def slow(self, role: str, *, disk_ms: float, peer_ms: float) -> None:
+        """From now on, each sync of the leader's (or of one follower's) log, or each answer to a peer,
+        takes so much longer. Only with `can_be_slowed`."""
+        raise SystemFailedError(f"{self.name} cannot be slowed")
+
+    def set_network(self, network: Network | None) -> None:
+        """Emulate it from now on, and move the leader to its site. Only with `can_be_slowed`."""
+        raise SystemFailedError(f"{self.name} has no emulated network")
+
+    def begin_schedule(self) -> None:
+        """The times of the network's partitions count from now."""
+        raise SystemFailedError(f"{self.name} has no emulated network")
+
+    def counts(self) -> dict[str, float]:
+        """See `slowed.Control.counts`. Only with `can_be_slowed`."""
+        raise SystemFailedError(f"{self.name} does not count its work")
+
+    # --- load -------------------------------------------------------------------------------------
+
+    def generate(
+        self, load: Load, job: Job, on_edge: OnEdge, on_progress: OnProgress, *, is_foreign: bool
+    ) -> list[Part]:
+        """Run all parts of a load. A user's code (`is_foreign`) never runs in this process, where it could
+        not be stopped. Raises LoadError."""
+        if load.processes == 1 and not is_foreign:
+            return [job(0, 1, on_edge=on_edge, on_progress=on_progress)]
+        return run_parts(job, load.processes, on_edge, on_progress)
+
+    # --- the end ----------------------------------------------------------------------------------
 
     @abstractmethod
     def stop(self) -> None:
@@ -110,8 +172,8 @@ class System(ABC):
 
 
 def write_keys(endpoints: Sequence[str], count: int) -> None:
-    """Which are there before any load, and stay: loads use another prefix. Values have 256 bytes."""
-    prepare(Load(endpoints=tuple(endpoints), workload="range", keys=count, prefix="store/"))
+    """Keys that stay, because loads use another prefix. Values have 256 bytes."""
+    prepare(Load(endpoints=tuple(endpoints), workload="range", keys=count, prefix=PRELOADED))
 
 
 def answers(endpoint: str) -> bool:
