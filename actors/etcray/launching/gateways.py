@@ -136,6 +136,8 @@ def notes(spec: ClusterSpec) -> Iterator[str]:
     """Warnings to print at the start."""
     if spec.client_api.listen_sql and not spec.has_history:
         yield "warning: queries to --listen-sql will fail, because this cluster runs with --no-history"
+    if spec.client_api.gateway_idle_seconds and spec.gateway_plan is None:
+        yield "warning: --gateway-idle-timeout has no effect without a gateway per machine of a joined Ray"
     for url, is_usable in _client_urls(spec.client_api.advertise_client_urls):
         if not is_usable:
             instead = ", ".join(client_urls(spec.gateways))

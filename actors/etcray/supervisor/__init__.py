@@ -26,6 +26,8 @@ Modules
     minimum_state  pure: what a member's directory must hold, so that a clone cannot vote twice
     machines    Ray's nodes: which are alive, and which are draining
     gateways    one on each machine of a joined Ray cluster, including new machines
+    idle_machines  pure: which machines go without a gateway, so that Ray can scale them away
+    autoscaling observes how Ray's nodes are used, and requests nodes for members from the autoscaler
     placement   matches nodes against pins and options; `gateway_plan` hosts and ports for gateways
     reconciler  pure: from the observed state (`facts`) to the next step
     spread      pure: where a new member goes, which one moves, which failure would cost the quorum
@@ -33,7 +35,7 @@ Modules
     membership  builds the observed state, and carries out the steps
     settings    changes of quotas, compaction, retention and backups at run time
     spec_store  stores the cluster's spec and its copies; `book` runs inside members for that
-    report      what `etcray status` shows
+    report      what `etcray status` shows; `ray_metrics` exports the main metrics through Ray
 
 Responsibilities
 ----------------

@@ -12,11 +12,13 @@ import msgspec
 from etcray.protocol.goals import Forecast, decode_goal, encode_forecast
 from etcray.protocol.spec import cluster_directory, decode_spec, encode_spec
 from etcray.protocol.status import ClusterStatus, encode_status
+from etcray.supervisor.autoscaling import Autoscaling
 from etcray.supervisor.forecast import foresee
 from etcray.supervisor.gateways import GatewayKeeper
 from etcray.supervisor.keeper import Keeper, News
 from etcray.supervisor.machines import Machines
 from etcray.supervisor.membership import MembershipKeeper, Wish
+from etcray.supervisor.ray_metrics import RayMetrics
 from etcray.supervisor.report import make_report
 from etcray.supervisor.settings import Request, SettingsKeeper, settings_in
 from etcray.supervisor.spec_store import SpecStore
@@ -43,6 +45,8 @@ class Supervisor:
         gateway_class: ActorFactory,
         history_class: ActorFactory,
     ) -> None:
+        from ray.util import metrics
+
         os.umask(0o077)  # what this process writes is for its owner
         self._spec_store = SpecStore(decode_spec(spec))
         self._spec_store.find_newest()
@@ -63,7 +67,9 @@ class Supervisor:
         )
         machines = Machines()
         self._membership = MembershipKeeper(self._keeper, self._spec_store, machines)
-        self._gateways = GatewayKeeper(self._keeper, self._spec_store, machines)
+        self._gateways = GatewayKeeper(self._keeper, self._spec_store, machines, self._log.note)
+        self._autoscaling = Autoscaling(self._spec_store.spec, machines, self._log.note)
+        self._metrics = RayMetrics(metrics)
         self._settings = SettingsKeeper(self._keeper, self._spec_store)
         self._stopping = threading.Event()
         self._stop_lock = threading.Lock()
@@ -73,8 +79,13 @@ class Supervisor:
         first = self._spec_store.spec
         if first.gateway_plan is not None or any(member.pin for member in first.members):
             machines.start()  # otherwise there is this machine only
+            self._autoscaling.start()
         self._thread = threading.Thread(target=self._run, name="supervision", daemon=True)
         self._thread.start()
+
+    def __repr__(self) -> str:
+        """Shown in Ray's dashboard."""
+        return f"etcray {self._spec_store.spec.name}: supervisor"
 
     # --- calls --------------------------------------------------------------------------------
 
@@ -140,10 +151,12 @@ class Supervisor:
             while not self._stopping.is_set():
                 self._keeper.turn()
                 self._membership.turn()
-                self._gateways.turn()
+                self._autoscaling.turn(self._keeper, self._spec_store.spec)
+                self._gateways.turn(self._autoscaling.usage)
                 self._settings.turn()
                 self._report = self._make_report()
                 self._membership.answer()
+                self._metrics.turn(self._report, self._keeper.watched.values(), self._keeper.clock())
                 self._keeper.wait()
         except BaseException as error:
             # Ray restarts the supervisor, which finds everything as it is. Going on with state
@@ -159,7 +172,8 @@ class Supervisor:
 
     def _make_report(self) -> ClusterStatus:
         membership = self._membership
-        report = make_report(self._keeper, self._spec_store.spec, membership.described, membership.next_name)
+        doing = "; ".join(filter(None, (membership.described, self._autoscaling.described)))
+        report = make_report(self._keeper, self._spec_store.spec, doing, membership.next_name)
         return msgspec.structs.replace(report, quorum_warning=membership.quorum_warning)
 
     def _look(self) -> None:
