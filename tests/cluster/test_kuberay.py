@@ -1,10 +1,14 @@
-"""The manifest for Kubernetes is what KubeRay's resource allows, and its command is one of ours."""
+"""The manifest for Kubernetes fits KubeRay, and its layout survives a restart of every pod."""
 
 from __future__ import annotations
 
 import gzip
 import json
+import os
+import re
 import shlex
+import shutil
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +19,10 @@ from typer.testing import CliRunner
 
 import etcray.launching
 from etcray.cli.main import app
+from tests.cluster.host_programs import Observer
+from tests.cluster.hosts import PROGRAMS, Hosts
+from tests.cluster.writers import wait_for
+from tests.manual.markdown import ROOT
 
 MANIFEST = Path(etcray.launching.__file__).with_name("kuberay.yaml")
 SCHEMA = Path(__file__).with_name("raycluster_v1.json.gz")
@@ -38,6 +46,16 @@ def documents() -> list[dict[str, Any]]:
     return list(yaml.safe_load_all(MANIFEST.read_text()))
 
 
+def of_kind(documents: list[dict[str, Any]], kind: str) -> dict[str, Any]:
+    (spec,) = [one["spec"] for one in documents if one["kind"] == kind]
+    return spec
+
+
+def head_container(documents: list[dict[str, Any]]) -> dict[str, Any]:
+    (head,) = of_kind(documents, "RayCluster")["headGroupSpec"]["template"]["spec"]["containers"]
+    return head
+
+
 def test_the_ray_cluster_is_one_for_kuberay(documents: list[dict[str, Any]]) -> None:
     schema = strict(json.loads(gzip.decompress(SCHEMA.read_bytes())))
     schema["properties"]["metadata"] = {"type": "object"}
@@ -48,22 +66,141 @@ def test_the_ray_cluster_is_one_for_kuberay(documents: list[dict[str, Any]]) -> 
         jsonschema.validate(cluster, schema)
 
 
-def test_each_worker_has_a_disk_and_a_name_of_its_own(documents: list[dict[str, Any]]) -> None:
+def test_each_worker_has_a_volume_and_is_behind_the_service_and_the_budget(documents):
     claims = {one["metadata"]["name"] for one in documents if one["kind"] == "PersistentVolumeClaim"}
-    (cluster,) = [one for one in documents if one["kind"] == "RayCluster"]
-    pods = [group["template"]["spec"] for group in cluster["spec"]["workerGroupSpecs"]]
-    assert {pod["volumes"][0]["persistentVolumeClaim"]["claimName"] for pod in pods} == claims
-    assert {pod["hostname"] for pod in pods} == claims
+    pods = [group["template"] for group in of_kind(documents, "RayCluster")["workerGroupSpecs"]]
+    assert {pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"] for pod in pods} == claims
     assert len(claims) == 3
+    for pod in pods:
+        labels = pod["metadata"]["labels"] | {"ray.io/cluster": "etcray"}  # KubeRay adds this one
+        assert of_kind(documents, "Service")["selector"] == labels
+        assert of_kind(documents, "PodDisruptionBudget")["selector"] == {"matchLabels": labels}
 
 
-def test_the_command_that_starts_etcray_is_understood(documents: list[dict[str, Any]]) -> None:
-    (cluster,) = [one for one in documents if one["kind"] == "RayCluster"]
-    (head,) = cluster["spec"]["headGroupSpec"]["template"]["spec"]["containers"]
-    shell = shlex.split(head["lifecycle"]["postStart"]["exec"]["command"][-1])
-    command = (
-        next(word for word in shell if "etcray up" in word).partition("until etcray ")[2].partition(";")[0]
-    )
-    # An impossible number of members is complained of after all options were understood.
+def test_the_head_service_keeps_kuberays_default_ports(documents):
+    ports = {port["name"]: port["containerPort"] for port in head_container(documents)["ports"]}
+    defaults = {"gcs-server": 6379, "dashboard": 8265, "client": 10001, "serve": 8000, "metrics": 8080}
+    assert ports == defaults | {"etcd": 2379}
+
+
+def test_the_image_is_built_from_all_that_a_wheel_needs(documents):
+    text = MANIFEST.with_name("kuberay.Dockerfile").read_text()
+    copied = {name for line in re.findall(r"COPY --chown=ray (.*) /tmp", text) for name in line.split()}
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    wheel = project["tool"]["hatch"]["build"]["targets"]["wheel"]
+    needed = ["pyproject.toml", project["project"]["readme"], wheel["hooks"]["custom"]["path"]]
+    assert copied == {path.partition("/")[0] for path in (*needed, *wheel["packages"])}
+    assert f"ray:{of_kind(documents, 'RayCluster')['rayVersion']}-" in text
+    assert f"-t {head_container(documents)['image']} " in text
+
+
+def test_the_command_that_starts_etcray_is_understood(documents):
+    script = head_container(documents)["lifecycle"]["postStart"]["exec"]["command"][-1]
+    command = script.removeprefix("until etcray ").partition(";")[0]
+    # An impossible number of members is rejected after all options were parsed.
     done = CliRunner().invoke(app, [*shlex.split(command), "--nodes", "2"])
     assert "--nodes must be one of" in str(done.exception)
+
+
+HEAD, WORKERS, CLIENT = 1, (2, 3, 4), 5
+DRIVER = ("python", "-m", "tests.cluster.kuberay_programs")
+
+
+class Pods:
+    """The manifest's pods as hosts, with its parameters and its hook. Only workers keep their disks."""
+
+    def __init__(self, hosts: Hosts, documents: list[dict[str, Any]]) -> None:
+        self.hosts = hosts
+        spec = of_kind(documents, "RayCluster")
+        self._groups = dict(enumerate([spec["headGroupSpec"], *spec["workerGroupSpecs"]], HEAD))
+        self._hook = head_container(documents)["lifecycle"]["postStart"]["exec"]["command"]
+
+    def start(self, *numbers: int) -> None:
+        hosts = self.hosts
+        for number in numbers:
+            hosts.run(number, "ip", "route", "add", "default", "dev", "eth0")  # Ray finds its address by it
+        if HEAD in numbers:
+            shutil.rmtree(hosts.disk(HEAD) / "data", ignore_errors=True)
+            script = self._hook[-1].replace("/data", f"{hosts.directory}/data")
+            script = script.replace("/proc/1/fd/1", f"{hosts.directory}/etcray.log")
+            hosts.run(HEAD, "env", "RAY_ADDRESS=127.0.0.1:6379", *self._hook[:-1], script)
+        for number in numbers:
+            # KubeRay pastes the parameters into a shell command.
+            flags = " ".join(
+                f"--{key}={value}" for key, value in self._groups[number]["rayStartParams"].items()
+            )
+            hosts.start_ray(number, options=shlex.split(flags), block=True)
+        service = hosts.disk(CLIENT) / "endpoints.new"
+        service.write_text(",".join(hosts.addresses[number] for number in WORKERS))
+        service.rename(service.with_suffix(""))
+
+    def observer(self) -> Observer:
+        program = self.hosts.start(HEAD, *DRIVER, "tell")
+        self.hosts.running.append(program)
+        return Observer(program)
+
+    def wait_for_members(self, observer: Observer, *numbers: int) -> dict[str, Any]:
+        """Until each of these workers has a member that is ready, and passes its readiness probe."""
+        addresses = sorted(self.hosts.addresses[number] for number in numbers)
+
+        def are_ready() -> bool:
+            status = observer.status()
+            ready = [one["node"] for one in status["members"] if one["ready"] and not one["learner"]]
+            gateways = {one["node"] for one in status["gateways"] if one["phase"] == "serving"}
+            return status["ready"] and sorted(ready) == addresses and gateways >= set(addresses)
+
+        wait_for(are_ready, f"members on {addresses}")
+        self.hosts.run(CLIENT, *DRIVER, "probe", *addresses)
+        return observer.status()
+
+
+@pytest.fixture
+def pods(documents, monkeypatch):
+    monkeypatch.setenv("PATH", f"{PROGRAMS}{os.pathsep}{os.environ['PATH']}")
+    for variable in head_container(documents)["env"]:
+        monkeypatch.setenv(variable["name"], variable["value"])
+    hosts = Hosts(5)
+    yield Pods(hosts, documents)
+    for log in (*hosts.disk(HEAD).glob("etcray.log"), *hosts.disk(HEAD).glob("data/*/supervisor.log")):
+        print(log.read_text())
+    hosts.end()
+
+
+@pytest.mark.cluster
+@pytest.mark.long("restarts four hosts one after the other, and then all of them")
+@pytest.mark.timeout(900)
+def test_every_pod_restarts_with_a_new_address_and_nothing_is_lost(pods):
+    hosts = pods.hosts
+    pods.start(HEAD, *WORKERS)
+    observer = pods.observer()
+    first = pods.wait_for_members(observer, *WORKERS)
+    writer = hosts.start(CLIENT, *DRIVER, "write", f"{hosts.directory}/endpoints")
+    hosts.running.append(writer)
+    written = Observer(writer)
+
+    # 1. The workers are deleted one at a time, and return with their volumes.
+    for number in WORKERS:
+        hosts.terminate(number)
+        hosts.restart(number)
+        stopped = written.status()["count"]
+        wait_for(lambda at=stopped: written.status()["count"] > at, "writes with two workers")
+        pods.start(number)
+        pods.wait_for_members(observer, *WORKERS)
+    print("after the workers:", written.status())
+
+    # 2. The head is deleted, which ends Ray on all workers. Two of them are enough for the next start.
+    for number in (HEAD, *WORKERS):
+        hosts.restart(number)
+    pods.start(HEAD, *WORKERS[1:])
+    observer = pods.observer()
+    pods.wait_for_members(observer, *WORKERS[1:])
+    count = written.status()["count"]
+    wait_for(lambda: written.status()["count"] > count, "writes with the new head")
+    pods.start(WORKERS[0])
+    last = pods.wait_for_members(observer, *WORKERS)
+
+    assert last["cluster_id"] == first["cluster_id"]
+    assert {one["id"] for one in last["members"]} == {one["id"] for one in first["members"]}
+    print("after the head:", told := written.status())
+    hosts.run(CLIENT, *DRIVER, "check", hosts.addresses[WORKERS[0]], str(told["count"]))
+    assert observer.status()["history"]["node"] != hosts.addresses[HEAD], "it has no volume"

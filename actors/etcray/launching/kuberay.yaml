@@ -1,9 +1,7 @@
-# etcray on Kubernetes, by the KubeRay operator: a Ray cluster with three workers that keep a member and its disk
-# each, and a head without a disk. An image with etcray is made in a checkout of it:
+# etcray on Kubernetes with the KubeRay operator: three workers with one member and one persistent volume each, and
+# a head without a volume. Build the image with kuberay.Dockerfile, and put its name in both `image:` lines.
 #
-#   printf 'FROM rayproject/ray:2.56.1-py311\nCOPY . /tmp/etcray\nRUN pip install /tmp/etcray\n' | docker build -t etcray -f - .
-#
-# Clients within Kubernetes use http://etcray-head-svc:2379. `kubectl exec` in the head shows `etcray status`.
+# Clients in the same namespace use http://etcray:2379. Run `etcray status` in the head with `kubectl exec`.
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -26,13 +24,21 @@ spec:
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: 20Gi}}
 ---
-# Two of the three members are left whenever Kubernetes has the choice.
+# The gateways of the workers that are ready.
+apiVersion: v1
+kind: Service
+metadata: {name: etcray}
+spec:
+  selector: {ray.io/cluster: etcray, etcray/member: "true"}
+  ports: [{name: etcd, port: 2379}]
+---
+# Evictions leave a quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: etcray}
 spec:
   minAvailable: 2
-  selector: {matchLabels: {ray.io/cluster: etcray, ray.io/node-type: worker}}
+  selector: {matchLabels: {ray.io/cluster: etcray, etcray/member: "true"}}
 ---
 apiVersion: ray.io/v1
 kind: RayCluster
@@ -45,22 +51,35 @@ spec:
       spec:
         containers:
           - name: head
-            image: etcray
-            ports: [{name: client, containerPort: 2379}]
+            image: etcray:0.1.0
+            # Naming any port replaces the defaults of the head service, so those are listed too.
+            ports:
+              - {name: gcs-server, containerPort: 6379}
+              - {name: dashboard, containerPort: 8265}
+              - {name: client, containerPort: 10001}
+              - {name: serve, containerPort: 8000}
+              - {name: metrics, containerPort: 8080}
+              - {name: etcd, containerPort: 2379}
+            env: &env
+              - {name: RAY_worker_niceness, value: "0"}
+              # After SIGTERM, Ray waits this long for its actors to leave. A member stays with its volume, and
+              # only hands over its leadership. Ray's default would use up the pod's whole grace period.
+              - {name: RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S, value: "10"}
             resources: {requests: {cpu: "1", memory: 3Gi}, limits: {memory: 3Gi}}
             lifecycle:
               postStart:
                 exec:
-                  # After a restart of the head the same command finds the cluster on the workers' disks.
+                  # Retried until Ray runs. Two workers are a quorum, and at least one of any two has the data
+                  # of an existing cluster. A pod gets ten minutes to return before its member is replaced.
                   command:
                     - bash
-                    - -lc
+                    - -c
                     - >-
-                      nohup bash -c 'until ray status | grep -q "/3.0 etcray-disk"; do sleep 2; done;
-                      until etcray up --address auto --data-dir /data --members-on etcray-disk; do sleep 5; done'
-                      > /tmp/etcray.log 2>&1 &
+                      until etcray up --address auto --data-dir /data --members-on etcray-disk --wait-for-nodes 2
+                      --replace-after 10m; do sleep 5; done < /dev/null > /proc/1/fd/1 2>&1 &
             volumeMounts: [{name: data, mountPath: /data}]
         volumes: [{name: data, emptyDir: {}}]
+  # One group for each volume: the pods of a group would all mount the same claim.
   workerGroupSpecs:
     - groupName: a
       replicas: 1
@@ -68,22 +87,25 @@ spec:
       maxReplicas: 1
       rayStartParams: &disk {resources: '"{\"etcray-disk\": 1}"'}
       template:
+        metadata: &metadata {labels: {etcray/member: "true"}}
         spec:
-          # The name by which etcray knows the disk again.
-          hostname: etcray-a
           containers: &containers
             - name: worker
-              image: etcray
+              image: etcray:0.1.0
+              ports: [{name: etcd, containerPort: 2379}]
+              env: *env
+              readinessProbe: {httpGet: {path: /readyz, port: 2379}, periodSeconds: 5, timeoutSeconds: 5}
               resources: {requests: {cpu: "2", memory: 4Gi}, limits: {memory: 4Gi}}
               volumeMounts: [{name: data, mountPath: /data}]
-          securityContext: &owner {fsGroup: 1000}
+          # Without the policy, each mount would make etcray's private files group-readable.
+          securityContext: &owner {fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
           affinity: &apart
             podAntiAffinity:
               preferredDuringSchedulingIgnoredDuringExecution:
                 - weight: 100
                   podAffinityTerm:
                     topologyKey: kubernetes.io/hostname
-                    labelSelector: {matchLabels: {ray.io/cluster: etcray, ray.io/node-type: worker}}
+                    labelSelector: {matchLabels: {ray.io/cluster: etcray, etcray/member: "true"}}
           volumes: [{name: data, persistentVolumeClaim: {claimName: etcray-a}}]
     - groupName: b
       replicas: 1
@@ -91,8 +113,8 @@ spec:
       maxReplicas: 1
       rayStartParams: *disk
       template:
+        metadata: *metadata
         spec:
-          hostname: etcray-b
           containers: *containers
           securityContext: *owner
           affinity: *apart
@@ -103,8 +125,8 @@ spec:
       maxReplicas: 1
       rayStartParams: *disk
       template:
+        metadata: *metadata
         spec:
-          hostname: etcray-c
           containers: *containers
           securityContext: *owner
           affinity: *apart
