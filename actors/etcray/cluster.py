@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import atexit
+import dataclasses
+import os
 import threading
 import time
 import warnings
@@ -14,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar
 
 import msgspec
 
-from etcray.errors import ClusterNotFoundError, NotReadyError, naming_parameters
+from etcray.errors import ClusterNotFoundError, NodeError, NotReadyError, naming_parameters
+from etcray.launching import environments, finding, ray_client, ray_connection
 from etcray.launching import launch as launching
-from etcray.launching import ray_connection
 from etcray.launching.backing_up import back_up, wait_for_history
 from etcray.launching.client_tls import files_for_own_clients
 from etcray.launching.cluster_membership import CHANGE_SECONDS, Membership, Teller, silent
@@ -29,6 +31,8 @@ from etcray.launching.restarting import restart
 from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
 from etcray.runtime import ray_runtime, run_file
 from etcray.runtime.ray_runtime import STATUS_SECONDS
+from etcray.support.job_paths import lasting
+from etcray.support.quantities import OFF
 from etcray.support.tick_clock import TickClock
 from etcray_storage.types import MemberId
 
@@ -46,6 +50,10 @@ MAP_TIMEOUT_SECONDS: Final = 10.0
 """Of the client that `map` creates; it outlasts an outage of six times as long."""
 
 CONFIGURE_SECONDS: Final = 30.0
+
+JOB_VARIABLE: Final = "RAY_JOB_CONFIG_JSON_ENV_VAR"
+"""Set by `ray job submit`. Ray applies the job's runtime environment to any Ray that the program starts,
+where its packages do not exist."""
 
 HISTORY_START_SECONDS: Final = 30.0
 """A query waits so long for the history, which may still be starting when a launch returns."""
@@ -126,10 +134,10 @@ class Cluster(Membership):
         """Start a cluster, or restart the one in `data_dir`, and wait until it serves (see `wait_ready`).
 
         `nodes` is 1, 3, 5 or 7 (default: as stored, else 3). Runs in the Ray at `address` ("auto" finds one),
-        else in this program's Ray, and outlives the program; else in a new local Ray, and ends with it.
-        In its own Ray, gateways listen on `listen` (127.0.0.1:2379) and the next ports; port 0 picks a free
-        one. In another Ray, each machine (up to `gateways`) has one at its own address, unless `listen` names
-        one.
+        else in this program's or job's Ray, and outlives the program; else in a new local Ray, and ends with
+        it. In its own Ray, gateways listen on `listen` (127.0.0.1:2379) and the next ports; port 0 picks a
+        free one. In another Ray, each machine (up to `gateways`) has one at its own address, unless `listen`
+        names one.
 
         Every option of `etcray up` is a keyword, with underscores for dashes. Its value is the flag's text or
         a Python value: `quota_backend_bytes="8G"`, `history=False`, `backup_every=3600`,
@@ -162,8 +170,11 @@ class Cluster(Membership):
     ) -> Cluster:
         """Like `launch`, with all options, but without waiting: call `wait_ready`. `tell` is called with each
         slow step."""
+        if options.address is None and JOB_VARIABLE in os.environ and not ray_connection.is_connected():
+            options = dataclasses.replace(options, address="auto")
+        launch = ray_client.launch_on_head if ray_client.is_used(options.address) else launching.launch
         with nullcontext() if options.is_command else naming_parameters():
-            launched = launching.launch(options, tell, factories)
+            launched = launch(options, tell, factories)
         cluster = cls(options.name, launched.supervisor, launched.session, launched)
         if launched.session.is_own:
             # Registered after Ray's own, so it runs before it.
@@ -184,6 +195,7 @@ class Cluster(Membership):
             try:
                 with ray_connection.calls(session):
                     supervisor = launching.find_supervisor(name)
+                    others = finding.names() if supervisor is None else []
             except BaseException:
                 ray_connection.leave(session)
                 raise
@@ -191,7 +203,7 @@ class Cluster(Membership):
                 return cls(name, supervisor, session, None)
             ray_connection.leave(session)
         raise ClusterNotFoundError(
-            f"no cluster named {name!r} is running in the Ray at {session.address}. {advice(name)}"
+            f"no cluster named {name!r} is running in the Ray at {session.address}. {advice(name, others)}"
         )
 
     # --- use ----------------------------------------------------------------------------------
@@ -200,6 +212,39 @@ class Cluster(Membership):
     def endpoints(self) -> tuple[str, ...]:
         """HOST:PORT of every gateway, for any etcd client."""
         return self.status().endpoints
+
+    @property
+    def runtime_env(self) -> dict[str, Any]:
+        """For tasks that use etcray on nodes to which the launch had to ship it:
+        `task.options(runtime_env=cluster.runtime_env)`. Empty if the launch added nothing."""
+        return self._task_environment(None)
+
+    def _task_environment(self, own: Mapping[str, Any] | None) -> dict[str, Any]:
+        added = environments.added_to(self._actors_environment())
+        with ray_connection.calls(self._session):
+            return environments.with_job(added, own)
+
+    def _actors_environment(self) -> dict[str, Any]:
+        if self._session.is_own:
+            return {}
+        with ray_connection.calls(self._session):
+            asked = {"": ray_runtime.environment_of(self._supervisor)}
+            answer = ray_runtime.outcomes(asked, STATUS_SECONDS).get("")
+        if isinstance(answer, dict):
+            return answer
+        if answer is None:
+            raise NotReadyError(
+                f"the supervisor of {self.name!r} has not answered for {STATUS_SECONDS:.0f} s"
+            )
+        raise self._ended(answer) from answer
+
+    def _ended(self, error: Exception) -> ClusterNotFoundError | NodeError:
+        """For Ray's error from a call to the supervisor."""
+        if problem := ray_runtime.start_problem(error):
+            node = ray_runtime.node_in(error)
+            where = f"Ray node {node}" if node else "its Ray node"
+            return NodeError(f"the supervisor of {self.name!r} cannot start on {where}: {problem}")
+        return ClusterNotFoundError(f"the cluster {self.name!r} is no longer running")
 
     def client(self, timeout: float = 5.0, user: str | None = None, password: str | None = None) -> Client:
         """A new client that uses the nearest gateway and fails over to the others. While this process is
@@ -270,7 +315,10 @@ class Cluster(Membership):
         """
         from etcray.maps.driver import Options, run_map
 
-        options = Options(codec, on_change, retries, max_tasks, ray_options or {}, progress)
+        ray_options = dict(ray_options or {})
+        if environment := self._task_environment(ray_options.get("runtime_env")):
+            ray_options["runtime_env"] = environment
+        options = Options(codec, on_change, retries, max_tasks, ray_options, progress)
         with nullcontext(client) if client else self.client(MAP_TIMEOUT_SECONDS) as store:
             return run_map(lambda: ray_connection.calls(self._session), store, function, items, name, options)
 
@@ -286,7 +334,8 @@ class Cluster(Membership):
         newest backups there. The reply's `warnings` list damage found in earlier ones."""
         wait_for_history(self.status)
         with ray_connection.calls(self._session):
-            return back_up(self.name, str(directory), keep)
+            ray_client.check_absolute(directory)
+            return back_up(self.name, str(lasting(directory)), keep)
 
     def status(self) -> ClusterStatus:
         """The status of all actors. Raises ClusterNotFoundError if the cluster was stopped."""
@@ -308,7 +357,7 @@ class Cluster(Membership):
                 self._asked = None if answered else asked
                 return decode_status(ray.get(asked)) if answered else None
             except ray.exceptions.RayError as error:
-                raise ClusterNotFoundError(f"the cluster {self.name!r} is no longer running") from error
+                raise self._ended(error) from error
 
     def client_urls(self, status: ClusterStatus) -> Mapping[MemberId, tuple[str, ...]]:
         """The client URLs of each member in that status, as in `etcdctl member list`."""
@@ -360,11 +409,17 @@ class Cluster(Membership):
     def configure_with(self, options: LaunchOptions, *, timeout: float = CONFIGURE_SECONDS) -> list[str]:
         """As `configure`, with the options as one object."""
         with ray_connection.calls(self._session):
+            if options.backups.directory not in (None, "", OFF):
+                ray_client.check_absolute(options.backups.directory or "")
             return reconfigure(self._supervisor, options, timeout)
 
     def restart(self, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent) -> None:
         """Do a rolling restart of all processes, for example to upgrade. `timeout` applies to each
-        process."""
+        process. A cluster to which etcray was shipped keeps that version."""
+        if environments.is_shipped(self._actors_environment()):
+            tell(
+                "warning: this cluster keeps the etcray that its launch shipped; to upgrade, launch it again"
+            )
         with ray_connection.calls(self._session):
             restart(self, timeout, tell)
 

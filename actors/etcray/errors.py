@@ -1,9 +1,9 @@
-"""What can go wrong between a person and a cluster as a whole: starting, finding and stopping one.
+"""Errors of starting, finding and stopping a cluster.
 
-Told apart by what the person can do about it; each message says what to do. Errors of the key-value
-API and of a member's storage are in `etcray_storage.errors`.
+The classes differ in what the user can do, and each message says what. Errors of the key-value API and of a
+member's storage are in `etcray_storage.errors`.
 
-Messages have options as the command line does; `naming_parameters` is for callers in Python.
+Messages name options as flags; `naming_parameters` rewrites them for callers in Python.
 """
 
 from __future__ import annotations
@@ -38,6 +38,10 @@ class ClusterNotFoundError(ClusterError):
 
 class RayError(ClusterError):
     """Ray could not be started or joined, or this process is connected to another Ray."""
+
+
+class NodeError(ClusterError):
+    """A Ray node cannot run etcray. The message names the node and the cause."""
 
 
 class NotReadyError(ClusterError):

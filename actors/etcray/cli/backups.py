@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import sys
-from pathlib import Path
 
 import msgspec
 
 from etcray.cli.options import Answering, Running
 from etcray.errors import CommandFailedError
+from etcray.support.job_paths import to_read
 from etcray.support.quantities import show_size, show_time
 from etcray.support.terminal import say
 
@@ -35,7 +35,7 @@ def check(directory: str, at: Answering) -> None:
     """Reads every byte. Raises CommandFailedError if there is damage, or no backup."""
     from etcray_storage.backup.files import Checker, damaged_manifest, read_backups
 
-    path = Path(directory).expanduser()
+    path = to_read(directory)
     backups, damaged = read_backups(path)
     damage = [damaged_manifest(number) for number in damaged]
     checker = Checker(path)

@@ -1,17 +1,22 @@
-"""`etcray status` and `etcray down`."""
+"""`etcray list`, `etcray status` and `etcray down`."""
 
 from __future__ import annotations
 
 import os
 import signal
+import sys
 import time
+from contextlib import redirect_stdout
 from typing import Final
 
+import msgspec
 import typer
 
-from etcray.cli.options import Running
-from etcray.cli.screen import describe
-from etcray.errors import NotReadyError
+from etcray.cli.options import Answering, Running
+from etcray.cli.output import columns
+from etcray.cli.screen import ENDPOINTS_SHOWN, describe
+from etcray.errors import ClusterNotFoundError, CommandFailedError, NodeError, NotReadyError, RayError
+from etcray.launching import listing, survivors
 from etcray.protocol.status import as_json
 from etcray.runtime import run_file
 from etcray.runtime.run_file import RunRecord
@@ -20,12 +25,43 @@ DOWN_SECONDS: Final = 90.0
 EXIT_NOT_SERVING: Final = 3
 
 
+def list_clusters(address: str | None, at: Answering) -> None:
+    """Raises RayError."""
+    with redirect_stdout(sys.stderr):
+        found = listing.clusters(address, lambda warning: typer.echo(warning, err=True))
+    rows = [
+        (
+            one.name,
+            one.state,
+            f"{one.serving_members}/{one.members or '?'}",
+            ",".join(one.endpoints[:ENDPOINTS_SHOWN]) + ",..." * (len(one.endpoints) > ENDPOINTS_SHOWN)
+            or "-",
+            one.data_directory or "-",
+            one.ray_address or "-",
+        )
+        for one in found
+    ]
+    titles = ("NAME", "STATE", "MEMBERS", "ENDPOINTS", "DATA", "RAY")
+    lines = columns([titles, *rows]) if rows else ["no cluster is running"]
+    at.answer({"clusters": msgspec.to_builtins(found)}, lines)
+
+
 def status(at: Running) -> None:
     """Exits with `EXIT_NOT_SERVING` if the cluster has no leader or lacks its gateways. Raises
-    ClusterNotFoundError if none of that name runs."""
+    ClusterNotFoundError if none of that name runs, within Ray or outside it."""
     record = run_file.read(at.name)
-    with at.connected() as cluster:
-        report = cluster.status()
+    try:
+        with at.connected() as cluster:
+            report = cluster.status()
+    except (ClusterNotFoundError, NodeError, RayError) as error:
+        if (left := survivors.of_name(at.name)) is None:
+            raise
+        if not isinstance(error, ClusterNotFoundError):
+            typer.echo(f"warning: {error}", err=True)
+        content = {"name": at.name, "supervised": False, "serving": left.has_quorum, "warning": left.summary}
+        content |= {"endpoints": left.endpoints, "members": [{"name": name} for name in left.members]}
+        at.answer(content, [left.summary, survivors.ADVICE])
+        raise typer.Exit(0 if left.has_quorum else EXIT_NOT_SERVING) from None
     directory = record.data_directory if record is not None else ""
     at.answer({"data_directory": directory, **as_json(report)}, describe(report, directory))
     if not report.serving:
@@ -39,8 +75,13 @@ def down(at: Running) -> None:
     if at.address is None and record is not None and record.is_command and record.launcher_lives:
         _end_launcher(record)
     else:
-        with at.connected() as cluster:
-            cluster.stop()
+        try:
+            with at.connected() as cluster:
+                cluster.stop()
+        except (ClusterNotFoundError, RayError) as error:
+            if (left := survivors.of_name(at.name)) is None:
+                raise
+            raise CommandFailedError(f"{left.summary}. `ray stop` on those machines stops it") from error
         if record is not None and not record.launcher_lives:
             run_file.remove(at.name)
     at.answer({"name": at.name, "stopped": True}, [f"cluster {at.name} is stopped"])

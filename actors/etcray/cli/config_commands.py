@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
-from pathlib import Path
 from typing import Annotated, Any, Final
 
 import typer
@@ -15,6 +14,7 @@ from etcray.cli.options import ConfigFile, DataDirectory, Json, Name, Running
 from etcray.cli.up_options import launch_options
 from etcray.errors import OptionsError
 from etcray.launching.option_table import OPTIONS, UNSET, LaunchOptions, options_from
+from etcray.support.job_paths import lasting
 
 app = Commands()
 config_app = Commands(help="Show or change the configuration of a cluster.", no_args_is_help=True)
@@ -115,7 +115,7 @@ def in_force(up: typer.Context) -> dict[str, Setting]:
     from etcray.runtime import state_file
 
     name, data_dir = up.params["name"] or UNSET.name, up.params["data_dir"] or UNSET.data_dir
-    directory = Path(data_dir).expanduser().absolute() / name
+    directory = lasting(data_dir) / name
     found = {row.name: Setting(row.default or "-", "default") for row in OPTIONS.values() if not row.hidden}
     if (stored := state_file.read(directory)) is not None:
         source = str(directory / state_file.FILE_NAME)
@@ -134,4 +134,4 @@ def check(parameters: dict[str, Any]) -> None:
 
     options = launch_options(parameters)
     check_options(options)
-    checked(options, Path(options.data_dir).expanduser().absolute() / options.name)
+    checked(options, lasting(options.data_dir) / options.name)

@@ -7,6 +7,7 @@ type reads it. `etcd_flags` decides about the flags of etcd that are not options
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from collections.abc import Iterator, Mapping
@@ -177,6 +178,8 @@ def _entries(content: dict[Any, Any]) -> Iterator[tuple[str, str]]:
         if name == CLIENT_SECTION and isinstance(value, dict):
             for inner, text in _entries(value):
                 yield "client-cert-allowed-hostname" if inner == "allowed-hostname" else inner, text
+        elif isinstance(value, dict) and name == "runtime-env":
+            yield name, json.dumps(value)
         elif isinstance(value, dict) and name in OPTIONS:
             yield name, ",".join(f"{part}={_as_text(one)}" for part, one in value.items())
         elif value not in (None, "", []):

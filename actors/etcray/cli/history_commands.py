@@ -12,6 +12,7 @@ from etcray.cli.client_options import PatientAt
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import DataDirectory, Key, Prefix, Running
 from etcray.errors import OptionsError
+from etcray.support.job_paths import to_read
 
 Stale = Annotated[
     bool,
@@ -180,7 +181,7 @@ def prune(
     """
     from etcray.cli import history_prune
 
-    history_prune.prune(keep, everything, data_dir, at)
+    history_prune.prune(keep, everything, str(to_read(data_dir)), at.or_stored_in(data_dir))
 
 
 @history_app.command()
@@ -206,7 +207,7 @@ def erase(
     """
     from etcray.cli import history_erase
 
-    history_erase.erase(key, prefix, before, data_dir, at)
+    history_erase.erase(key, prefix, before, str(to_read(data_dir)), at.or_stored_in(data_dir))
 
 
 @history_app.command()

@@ -14,6 +14,7 @@ from etcray.errors import OptionsError
 from etcray.sql import export_files
 from etcray.sql.export import Export, within
 from etcray.sql.export_files import DATABASE, ExportDirectory
+from etcray.support.job_paths import is_cached, lasting
 from etcray.support.terminal import say
 from etcray_storage.limits import HISTORY_RESULT_ROWS_MAX
 
@@ -27,7 +28,7 @@ def export(directory: str, first: int | None, last: int | None, rows_per_file: i
         raise OptionsError(f"--from must be at least 1 and --to at least --from, not {begin} and {last}")
     if not 1 <= rows_per_file <= ROWS_PER_FILE_MAX:
         raise OptionsError(f"--rows-per-file must be from 1 to {ROWS_PER_FILE_MAX}, not {rows_per_file}")
-    target = Path(directory)
+    target = lasting(directory) if is_cached(Path(directory)) else Path(directory)
     with until_interrupted(), at.client() as client, export_files.opened(target) as opened:
         asked = Asked(stale=False, rows_max=HISTORY_RESULT_ROWS_MAX, timeout_seconds=client.timeout)
         run = Export(opened, lambda sql, parameters: ask(client, sql, parameters, asked), rows_per_file)

@@ -9,7 +9,7 @@ import typer
 
 from etcray.cli.client_options import PatientAt
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import Address, Json, Name, duration_option
+from etcray.cli.options import Address, Json, Running, RunningName, duration_option
 
 app = Commands()
 
@@ -29,7 +29,7 @@ def logs(
             "--tail", "-n", min=0, help="Show only this many of the newest lines.", show_default=False
         ),
     ] = None,
-    name: Name = "default",
+    name: RunningName = None,
     data_dir: Annotated[
         str | None,
         typer.Option(
@@ -48,7 +48,8 @@ def logs(
     """
     from etcray.cli import logs as program
 
-    program.logs(program.Place(name, data_dir, address), program.Shown(actor, tail, follow, json))
+    at = Running(given_name=name, address=address).or_stored_in(data_dir or "./etcray-data")
+    program.logs(program.Place(at.name, data_dir, address), program.Shown(actor, tail, follow, json))
 
 
 @app.command()

@@ -15,6 +15,7 @@ from etcray.cli.interrupts import until_interrupted
 from etcray.errors import ClusterError, OptionsError
 from etcray.runtime import run_file
 from etcray.runtime.log_places import Here
+from etcray.support.job_paths import to_read
 from etcray.support.log_files import Event, in_order
 from etcray.support.terminal import harmless, harmless_json, say
 
@@ -88,7 +89,7 @@ def _lines_of(place: Place, until_done: ExitStack) -> Lines:
     """Those of this machine are enough if the cluster has no other, or if there is no other way."""
     record = run_file.read(place.name)
     if place.data_dir is not None or record is None:
-        directory = Path(place.data_dir or "./etcray-data").expanduser().absolute() / place.name
+        directory = to_read(place.data_dir or "./etcray-data").absolute() / place.name
     else:
         directory = Path(record.data_directory)
     is_here = directory.is_dir()
@@ -109,8 +110,11 @@ def _lines_of(place: Place, until_done: ExitStack) -> Lines:
 def _everywhere(place: Place, until_done: ExitStack) -> Lines:
     """Raises ClusterError if it does not run."""
     from etcray.cluster import Cluster
+    from etcray.launching.environments import code_of
+    from etcray.runtime import ray_runtime
     from etcray.runtime.log_places import Everywhere
 
     cluster = Cluster.connect(place.name, place.address)
     until_done.callback(cluster.close)
+    until_done.enter_context(ray_runtime.using(code_of(cluster._actors_environment())))
     return Everywhere(cluster.status(), cluster.look)

@@ -26,7 +26,7 @@ from etcray.cli import (
 from etcray.cli.client_options import DEFAULT_ENDPOINTS, Endpoints, Login
 from etcray.cli.configuration import WORDS, UpCommand
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import ConfigFile, Json, Running
+from etcray.cli.options import Address, Answering, ConfigFile, Json, Running
 from etcray.cli.up_options import UpFlags, launch_options
 from etcray.errors import ClusterError, OptionsError
 from etcray.support.terminal import say
@@ -119,6 +119,14 @@ def status(*, at: Running) -> None:
     from etcray.cli import clusters
 
     clusters.status(at)
+
+
+@app.command("list")
+def list_clusters(address: Address = None, *, at: Answering) -> None:
+    """List the running clusters: those of the Ray cluster at --address, or all that this machine knows."""
+    from etcray.cli import clusters
+
+    clusters.list_clusters(address, at)
 
 
 @app.command()

@@ -5,14 +5,16 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext, redirect_stdout
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, Any
+from functools import cached_property
+from typing import TYPE_CHECKING, Annotated, Any, Self
 
 import typer
 
 from etcray.cli.option_classes import Options
 from etcray.errors import OptionsError
+from etcray.support.job_paths import to_read
 from etcray.support.quantities import parse_duration
 
 if TYPE_CHECKING:
@@ -57,12 +59,20 @@ def duration_option(*names: str, help: str) -> Any:
 
 Json = Annotated[bool, typer.Option("--json", help="Print only JSON.")]
 Name = Annotated[str, typer.Option("--name", help="Name of the cluster.")]
+RunningName = Annotated[
+    str | None,
+    typer.Option(
+        "--name",
+        help="Name of the cluster. Default: `default` if that is running, else the only running cluster.",
+        show_default=False,
+    ),
+]
 Address = Annotated[
     str | None,
     typer.Option(
         "--address",
-        help="Address of a running Ray cluster: auto or HOST:PORT. Default: the Ray instance that `etcray "
-        "up` starts.",
+        help="Address of a running Ray cluster: auto, HOST:PORT or ray://HOST:PORT. Default: the Ray "
+        "instance that `etcray up` starts.",
     ),
 ]
 DataDirectory = Annotated[
@@ -90,12 +100,12 @@ RangeEnd = Annotated[
 
 @dataclass(frozen=True)
 class Answering(Options):
-    """How a command says what came of it."""
+    """The output format of a command."""
 
     json: Json = False
 
     def answer(self, content: Any, lines: Iterable[str | bytes]) -> None:
-        """The one for programs, the others for people."""
+        """Print `content` as JSON, or else the lines."""
         from etcray.cli.output import print_json, print_lines
 
         print_json(content) if self.json else print_lines(lines)
@@ -105,13 +115,32 @@ class Answering(Options):
 class Running(Answering):
     """A cluster that runs, found by its name."""
 
-    name: Name = "default"
+    given_name: RunningName = None
     address: Address = None
+
+    @cached_property
+    def name(self) -> str:
+        """Raises OptionsError if none was given and several clusters run."""
+        if self.given_name is not None:
+            return self.given_name
+        from etcray.launching.listing import DEFAULT_NAME, only_name
+
+        with redirect_stdout(sys.stderr):
+            name = only_name(self.address)
+        if name != DEFAULT_NAME:
+            typer.echo(f"using cluster {name}", err=True)
+        return name
+
+    def or_stored_in(self, data_dir: str) -> Self:
+        """For commands that also work on a stopped cluster: a `default` in that directory comes before the
+        only running cluster."""
+        is_stored = self.address is None and (to_read(data_dir) / "default").is_dir()
+        return replace(self, given_name="default") if self.given_name is None and is_stored else self
 
     @contextmanager
     def connected(self) -> Iterator[Cluster]:
-        """For as long as the block lasts. Ray prints its own news (a node is gone) on the standard output of
-        whoever is connected: not into JSON, which is for after the block. Raises ClusterNotFoundError."""
+        """Raises ClusterNotFoundError. Ray prints its own messages on a driver's standard output, so with
+        `--json` that is redirected within the block: print the answer after it."""
         from etcray.cluster import Cluster
 
         with redirect_stdout(sys.stderr) if self.json else nullcontext():

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import time
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import Answering, DataDirectory, Name
+from etcray.support.job_paths import lasting
 
 if TYPE_CHECKING:
     from etcray.launching.recovery import Prospect
@@ -37,7 +37,7 @@ def recover(
     """
     from etcray.launching.recovery import Recovery
 
-    directory = Path(data_dir).expanduser().absolute() / name
+    directory = lasting(data_dir) / name
     recovery = Recovery(directory, name)
     try:
         prospect = recovery.look()

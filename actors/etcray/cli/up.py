@@ -29,6 +29,7 @@ from etcray.cli.output import print_json
 from etcray.cli.screen import Screen, headline, open_screen
 from etcray.cluster import Cluster
 from etcray.errors import ClusterNotFoundError, NotReadyError, OptionsError
+from etcray.launching import ray_client
 from etcray.launching.option_table import OPTIONS, RESTORING, UNSET, LaunchOptions, value_of, with_value
 from etcray.launching.options import check_options
 from etcray.launching.platforms import check_platform
@@ -36,6 +37,7 @@ from etcray.launching.ray_connection import RayDiedError
 from etcray.launching.systemd import Notifier
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import run_file, state_file
+from etcray.support.job_paths import lasting
 from etcray_storage.compiled import is_compiled
 
 LOG_NAME: Final = "up.log"
@@ -89,7 +91,16 @@ class _Signals:
 
 
 def cluster_directory(options: LaunchOptions) -> Path:
-    return Path(options.data_dir).expanduser().absolute() / options.name
+    """Where `LOG_NAME` is."""
+    if ray_client.is_used(options.address):
+        return ray_client.local_directory(options.name)
+    return lasting(options.data_dir) / options.name
+
+
+def _shown_directory(options: LaunchOptions) -> str:
+    if ray_client.is_used(options.address):
+        return str(Path("~", options.data_dir, options.name))
+    return str(cluster_directory(options))
 
 
 def run(options: LaunchOptions, as_json: bool) -> None:
@@ -101,7 +112,7 @@ def run(options: LaunchOptions, as_json: bool) -> None:
     signals = _Signals()
     terminal = sys.stdout
     with open(directory / LOG_NAME, "a", buffering=1, opener=run_file.for_owner) as log:
-        screen = open_screen(terminal, str(directory), as_json=as_json)
+        screen = open_screen(terminal, _shown_directory(options), as_json=as_json)
         if terminal.isatty() or as_json:
             sys.stdout = log
         try:
@@ -212,7 +223,7 @@ def run_detached(options: LaunchOptions, as_json: bool, words: list[str]) -> Non
         "process_id": child.pid,
         "endpoints": list(endpoints),
         "log": str(path),
-        "data_directory": str(directory),
+        "data_directory": _shown_directory(options),
     }
     # The child goes on after this process: its exit code is never collected.
     child.returncode = 0

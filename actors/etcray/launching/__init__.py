@@ -9,6 +9,8 @@
   describes stored settings. `platforms` refuses systems other than Linux, `existing_data` an empty cluster in
   place of a stored one.
 - `awaiting_nodes` waits for the Ray nodes that members need, and requests them from an autoscaler.
+- `environments` checks that the nodes can run etcray, and ships it to them. `ray_client` launches through Ray
+  Client. `listing` lists running clusters, and `survivors` finds members that have outlived their Ray head.
 - Life cycle: `readiness` decides how long to wait for a start, and `systemd` reports it. `finding` locates a
   running cluster, and `cluster_membership` changes its members. `restarting` is the rolling restart,
   `restoring` creates a cluster from a snapshot or a backup, `backing_up` asks the history for a backup, and

@@ -1,7 +1,8 @@
-"""Where a running cluster of a name may be, and where clients find each of its members."""
+"""Finds a running cluster by its name, and its gateways and client URLs."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -21,9 +22,7 @@ def places(name: str, address: str | None) -> list[tuple[str, str]]:
     """Where to look for a cluster, in order: a Ray address, and the path of its token if etcray generated
     one. Raises ClusterNotFoundError if there is nowhere to look."""
     record = run_file.read(name)
-    if record is not None:
-        may_run = record.launcher_lives or (record.is_from_this_boot and not record.ray_directory)
-        record = record if may_run and record.ray_address else None
+    record = record if record is not None and may_run(record) else None
     if address is not None:
         return [(address, record.token_path if record and record.ray_address == address else "")]
     # Another thread may end this process's connection before it is shared: so the record, which has the
@@ -39,21 +38,34 @@ def places(name: str, address: str | None) -> list[tuple[str, str]]:
     return found
 
 
-def advice(name: str) -> str:
-    """What to do about a cluster that was not found."""
+def may_run(record: run_file.RunRecord) -> bool:
+    """A cluster in a joined Ray outlives its launcher."""
+    is_detached = record.is_from_this_boot and not record.ray_directory
+    return bool(record.ray_address) and (record.launcher_lives or is_detached)
+
+
+def names() -> list[str]:
+    """Of the clusters in the connected Ray."""
+    ending = supervisor_actor_name("")
+    found = [actor.removesuffix(ending) for actor in ray_runtime.actor_names("") if actor.endswith(ending)]
+    return [name for name in found if "/" not in name]  # not a member that is called supervisor
+
+
+def advice(name: str, in_ray: Sequence[str] = ()) -> str:
+    """What to do about a cluster that was not found. `in_ray`: the clusters of the Ray that was searched."""
     record = run_file.read(name)
     if record is not None and record.launcher_lives and not record.ray_address:
         return f"It is still starting, in process {record.process_id}"
     if record is not None:
         return f"To start it again with its data: `etcray up {record.options}`"
-    if running := ", ".join(record.name for record in run_file.read_all() if record.launcher_lives):
+    launched = [record.name for record in run_file.read_all() if record.launcher_lives]
+    if running := ", ".join(sorted({*launched, *in_ray})):
         return f"Running clusters: {running}. Choose one by its name, or give the address of its Ray"
     return f"Start it with `etcray up --name {name} --data-dir DIRECTORY`, or give the address of its Ray"
 
 
 def client_urls(status: ClusterStatus) -> dict[MemberId, tuple[str, ...]]:
-    """By member, in the connected Ray. A gateway knows; while none answers, it is where clients find the
-    cluster."""
+    """By member, as a gateway in the connected Ray lists them; if none answers, as the status does."""
     urls = {member.id: member.client_urls for member in status.members}
     started = [(member.name, member.id) for member in status.members if member.client_urls]
     for gateway in status.gateways:

@@ -2,8 +2,8 @@
 
 Whatever can be refused is refused before anything runs. The order: platform, options, the directory and its
 lock, the stored cluster, other data beside it, a run record of the same name, ports; then Ray; the name in
-that Ray; the state file; and the supervisor, which does the rest. When a step fails, the earlier ones are
-undone.
+that Ray; surviving members; the nodes' software; the state file; and the supervisor, which does the rest.
+When a step fails, the earlier ones are undone.
 
 A data directory stores its cluster's name, token, members and their placement. A later launch continues that
 cluster, and refuses options that contradict it. Each launch plans the gateways anew. On a
@@ -27,11 +27,13 @@ from etcray.errors import ClusterRunningError
 from etcray.launching import (
     client_auth,
     client_tls,
+    environments,
     existing_data,
     ray_connection,
     ray_directory,
     ray_protection,
     restoring,
+    survivors,
     transports,
 )
 from etcray.launching.awaiting_nodes import wait_for_nodes
@@ -65,12 +67,14 @@ from etcray.protocol.spec import (
     compose_members,
     derive_cluster_id,
     encode_spec,
+    gateway_actor_name,
     supervisor_actor_name,
 )
 from etcray.protocol.tuning import WRITTEN_WARNING, Durability
 from etcray.runtime import ray_runtime, run_file, state_file
 from etcray.runtime.run_file import RunRecord
 from etcray.supervisor.placement import pin_of, place_members, suited
+from etcray.support.job_paths import lasting
 from etcray.support.processes import boot_id, process_started
 
 SUPERVISOR_CONCURRENCY: Final = 16
@@ -153,27 +157,22 @@ def launch(
     """
     check_platform()
     check_options(options)
-    directory = Path(options.data_dir).expanduser().absolute() / options.name
+    environments.parse(options.runtime_env)
+    directory = lasting(options.data_dir) / options.name
     state_file.make_directory(directory)
     with _launching, ExitStack() as undo:
         lock = state_file.LaunchLock(directory)
         undo.callback(lock.release)
         restoring.clear(directory)
         stored, new = checked(options, directory)
-        before = _check_run_record(options.name, directory, tell)
+        before = check_run_record(options.name, directory, tell)
         if not options.address and not ray_connection.is_connected():
             _with_gateways(in_force(stored or new, options, directory), [])  # fails before Ray starts
+            environments.refuse_in_own_ray(options)
         if options.has_past:
             undo.callback(restoring.clear, directory)
             restoring.restore(restore_source(options), new, directory, tell, restore_options(options))
-        record = RunRecord(
-            name=options.name,
-            data_directory=str(directory),
-            process_id=os.getpid(),
-            process_started=process_started(os.getpid()),
-            is_command=options.is_command,
-            boot_id=boot_id(),
-        )
+        record = new_record(options, directory)
         run_file.write(record)
         if before is None:
             undo.callback(run_file.remove, options.name)
@@ -181,9 +180,21 @@ def launch(
             undo.callback(run_file.write, before)
         session = _open_session(options, tell)
         undo.callback(ray_connection.leave, session)
-        launched = _start(options, stored, new, directory, lock, session, record, tell, factories)
+        with ray_runtime.using(_prepare_nodes(options, stored, new, session, before, tell)):
+            launched = _start(options, stored, new, directory, lock, session, record, tell, factories)
         undo.pop_all()
         return launched
+
+
+def new_record(options: LaunchOptions, directory: Path) -> RunRecord:
+    return RunRecord(
+        name=options.name,
+        data_directory=str(directory),
+        process_id=os.getpid(),
+        process_started=process_started(os.getpid()),
+        is_command=options.is_command,
+        boot_id=boot_id(),
+    )
 
 
 def checked(options: LaunchOptions, directory: Path) -> tuple[ClusterSpec | None, ClusterSpec]:
@@ -210,6 +221,37 @@ def _open_session(options: LaunchOptions, tell: Callable[[str], None]) -> RaySes
     return ray_connection.start_own(dashboard=options.dashboard)
 
 
+def _prepare_nodes(
+    options: LaunchOptions,
+    stored: ClusterSpec | None,
+    new: ClusterSpec,
+    session: RaySession,
+    before: RunRecord | None,
+    tell: Callable[[str], None],
+) -> environments.Environment:
+    """Wait for the nodes of a joined Ray, and return the runtime environment in which they can run etcray."""
+    if session.is_own:
+        environments.refuse_in_own_ray(options)
+        if options.wait_for_nodes is not None:
+            tell("warning: --wait-for-nodes has no effect without --address")
+        return {}
+    _refuse_running(options.name)
+    if stored is not None:
+        survivors.check(stored, () if before is None else before.endpoints, tell)
+    spec = stored or new
+    words = chosen(spec.placement, options).members_on
+    wait_for_nodes(options.name, options.wait_for_nodes, spec.nodes, words, tell)
+    return environments.prepare(options, spec.placement, tell)
+
+
+def _refuse_running(name: str) -> None:
+    if find_supervisor(name) is not None:
+        raise ClusterRunningError(
+            f"a cluster named {name!r} is already running in this Ray. Use another --name, "
+            f"or `etcray down --name {name}` first"
+        )
+
+
 def _start(
     options: LaunchOptions,
     stored: ClusterSpec | None,
@@ -221,27 +263,20 @@ def _start(
     tell: Callable[[str], None],
     factories: Factories,
 ) -> Launched:
-    if not session.is_own:
-        words = chosen((stored or new).placement, options).members_on
-        wait_for_nodes(options.name, options.wait_for_nodes, (stored or new).nodes, words, tell)
-    elif options.wait_for_nodes is not None:
-        tell("warning: --wait-for-nodes has no effect without --address")
     nodes = [] if session.is_own else ray_runtime.nodes_from_here()
     stored = _newest_anywhere(options.name, directory, stored, nodes, tell)
     if stored is not None:
         check_against_stored(options, stored)
-    if find_supervisor(options.name) is not None:
-        raise ClusterRunningError(
-            f"a cluster named {options.name!r} is already running in this Ray. Use another --name, "
-            f"or `etcray down --name {options.name}` first"
-        )
+    _refuse_running(options.name)
     if stored is None and not options.has_past:
         _check_empty_start(options, directory, nodes, tell)
     placement = chosen((stored or new).placement, options)
     spec = stored or place_members(new, nodes, placement, first_is_here=options.has_past)
     spec = transports.kept_private(in_force(spec, options, directory), options.transport, session, tell)
+    # Gateways that have outlived their supervisor hold their ports, and are taken over.
+    are_running = bool(nodes and ray_runtime.actor_names(gateway_actor_name(spec.name, "")))
     spec = msgspec.structs.replace(
-        _with_gateways(spec, nodes, options.placed_gateways),
+        _with_gateways(spec, nodes, options.placed_gateways, are_running=are_running),
         authority=client_tls.authority_for(spec),
         founders=spec.first_members,
         version=spec.version + 1,
@@ -277,7 +312,11 @@ def _start(
 
 
 def _with_gateways(
-    spec: ClusterSpec, nodes: list[dict[str, Any]], placed: tuple[GatewaySpec, ...] = ()
+    spec: ClusterSpec,
+    nodes: list[dict[str, Any]],
+    placed: tuple[GatewaySpec, ...] = (),
+    *,
+    are_running: bool = False,
 ) -> ClusterSpec:
     """`nodes` are those of a joined Ray, this one first. Raises OptionsError or PortInUseError."""
     api = spec.client_api
@@ -291,8 +330,9 @@ def _with_gateways(
     gateways, plan = client_tls.secured(gateways, plan, spec.client_tls)
     spec = msgspec.structs.replace(spec, gateways=gateways, gateway_plan=plan)
     local = [one for one in gateways if here is None or (one.pin and one.pin.address == here.address)]
-    check_ports(local)
-    check_extra_addresses(spec, local)
+    if not are_running:
+        check_ports(local)
+        check_extra_addresses(spec, local)
     return spec
 
 
@@ -377,7 +417,7 @@ def _new_spec(options: LaunchOptions, directory: Path) -> ClusterSpec:
     return restoring.founded_by_first(new) if options.has_past else new
 
 
-def _check_run_record(name: str, directory: Path, tell: Callable[[str], None]) -> RunRecord | None:
+def check_run_record(name: str, directory: Path | None, tell: Callable[[str], None]) -> RunRecord | None:
     """Refuse a name that this user is already running, and clean up after a launcher that was killed.
     Returns the earlier record, which is put back if this launch fails: its cluster may still run in a joined
     Ray, or the record may be needed to find the data after a crash."""
@@ -391,7 +431,7 @@ def _check_run_record(name: str, directory: Path, tell: Callable[[str], None]) -
             f"its data in {record.data_directory}. Use another --name, or `etcray down --name {name}` first"
         )
     before = Path(record.data_directory)
-    if before != directory and os.path.exists(before / state_file.FILE_NAME):
+    if directory not in (before, None) and os.path.exists(before / state_file.FILE_NAME):
         tell(f"warning: {name!r} last ran with its data in {before}; to serve that, use {record.options}")
     ray_directory.remove(record.ray_directory)
     return record

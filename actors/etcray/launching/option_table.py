@@ -134,7 +134,16 @@ class LaunchOptions:
         etcd=True,
     )
     address: str | None = option(
-        text("ADDRESS"), "Join a running Ray cluster, at auto or HOST:PORT, instead of starting Ray."
+        text("ADDRESS"),
+        "Join a running Ray cluster, at auto, HOST:PORT or ray://HOST:PORT, instead of starting Ray. In a "
+        "Ray job the default is auto.",
+    )
+    runtime_env: str | Mapping[str, Any] | None = option(
+        types.Type("[auto|ship|pip|off]|JSON|FILE", str, python=(Mapping,)),
+        "How etcray gets to the nodes of a joined Ray cluster. auto: ship it if a node lacks it. ship: "
+        "always. pip: also install its dependencies. off: never. Or a Ray runtime environment, as JSON or a "
+        "YAML file.",
+        "auto",
     )
     dashboard: bool = option(SWITCH, "Start Ray's dashboard.", unset=False)
     nodes: int | None = option(
@@ -185,6 +194,12 @@ class LaunchOptions:
         "Number of gateways, on consecutive ports. In a joined Ray cluster, the maximum number of machines "
         "that get one. auto: 1, or one per machine.",
         setting="client_api.gateways",
+    )
+    gateway_idle_timeout: float | str | None = option(
+        dataclasses.replace(types.SECONDS, reset=AUTO),
+        "In a joined Ray cluster, stop the gateway of a machine that has had no member, client or other work "
+        "for this long, so that it can be scaled away; 0: never. auto: 30s if Ray has an autoscaler, else 0.",
+        setting="client_api.gateway_idle_seconds",
     )
     advertise_client_urls: str | Sequence[str] | None = _etcds(
         text("URL,...", AUTO),

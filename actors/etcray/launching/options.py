@@ -19,6 +19,7 @@ from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.protocol.spec import DEFAULT_TIMING, NAME, VOTERS, ClusterSpec, Timing, Transport, Upkeep
 from etcray.protocol.tuning import DEFAULT_TUNING, tuned, unused_choices
 from etcray.supervisor.gateway_plan import GATEWAYS_MAX
+from etcray.support.job_paths import lasting
 from etcray.support.quantities import OFF, settled
 from etcray_storage.machine.members import REPLICAS_MAX
 
@@ -165,13 +166,13 @@ def check_against_stored(options: LaunchOptions, stored: ClusterSpec) -> None:
     if options.has_past:
         kind = "backup" if options.from_backup is not None else "snapshot"
         raise OptionsError(
-            f"there is a cluster {stored.name!r} in {Path(options.data_dir).absolute()} already, and a "
+            f"there is a cluster {stored.name!r} in {lasting(options.data_dir)} already, and a "
             f"{kind} would create a new one. Leave --from-{kind} out to start the stored cluster; or choose "
             "another --data-dir or --name"
         )
     if options.nodes is not None and options.nodes != stored.nodes:
         raise OptionsError(
-            f"the cluster {stored.name!r} in {Path(options.data_dir).absolute()} has {stored.nodes} "
+            f"the cluster {stored.name!r} in {lasting(options.data_dir)} has {stored.nodes} "
             f"members, --nodes {options.nodes} asks for {options.nodes}. Leave --nodes out, and use "
             f"`etcray resize {options.nodes}` once it runs; or choose another --data-dir or --name for a new "
             "cluster"

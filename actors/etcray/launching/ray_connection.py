@@ -29,6 +29,7 @@ from weakref import WeakSet
 from etcray.errors import ClusterNotFoundError, RayError
 from etcray.launching import ray_directory, ray_settings
 from etcray.protocol.spec import RAY_NAMESPACE
+from etcray.runtime import ray_runtime
 from etcray.support.own_address import is_loopback
 from etcray.support.processes import descendants, process_lives, wait_until_gone
 
@@ -40,6 +41,7 @@ OBJECT_STORE_BYTES: Final = 200 * 1024 * 1024
 INLINE_BYTES: Final = 4 * 1024 * 1024
 """An argument or an answer of up to this size travels in the call's own message, which is quicker."""
 
+CLIENT_SCHEME: Final = "ray://"
 REACH_SECONDS: Final = 5.0
 CALLS_SECONDS: Final = 5.0
 """For the calls of other threads to end, before this process disconnects."""
@@ -54,7 +56,8 @@ _OWN_SETTINGS: Final = {
     # Ray's own processes run with the jemalloc that it brings along, and pass it on to workers if asked to.
     "RAY_LD_PRELOAD_ON_WORKERS": "1",
     # What one thread has freed serves the next, or goes back soon: Python's threads take turns anyway.
-    "MALLOC_CONF": "narenas:1,dirty_decay_ms:3000",
+    # Large blocks are reused like others.
+    "MALLOC_CONF": "narenas:1,dirty_decay_ms:3000,oversize_threshold:0",
     "RAY_max_direct_call_object_size": str(INLINE_BYTES),
     # Ray kills workers when the machine's memory runs out, whoever uses it: supervisor first.
     "RAY_memory_monitor_refresh_ms": "0",
@@ -81,7 +84,7 @@ class RaySession:
     @property
     def is_connected(self) -> bool:
         """Not if the program has called `ray.shutdown`. Ray's functions would start a new Ray then."""
-        return is_connected() and _worker() == self.worker
+        return is_connected() and ray_runtime.connection()[1] == self.worker
 
 
 class RayDiedError(RayError):
@@ -134,7 +137,7 @@ class _Calls:
 
     @contextmanager
     def none(self) -> Iterator[None]:
-        """Nobody waits for a cluster that has stopped, so this takes a moment only."""
+        """Refuses new calls, and waits for running ones; those to a stopped cluster end soon."""
         with self._changed:
             self._are_refused = True
             self._changed.wait_for(lambda: not self._running, CALLS_SECONDS)
@@ -145,13 +148,10 @@ class _Calls:
 
 
 _lock: Final = threading.RLock()
-"""Of whoever connects or leaves."""
+"""Held while connecting or disconnecting."""
 _connection: _Connection | None = None
 _calls: Final = _Calls()
 _own_ray_ended: Final = threading.Event()
-
-
-# --- use it -----------------------------------------------------------------------------------
 
 
 @contextmanager
@@ -168,7 +168,12 @@ def calls(session: RaySession) -> Iterator[Any]:
             )
             error.process = dead
             raise error
-        yield ray
+        try:
+            yield ray
+        except ConnectionError as error:
+            if not session.address.startswith(CLIENT_SCHEME):
+                raise
+            raise RayError(f"the connection to {session.address} is lost: {error}") from error
 
 
 def is_connected() -> bool:
@@ -199,23 +204,12 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 def connected_address() -> str:
-    """HOST:PORT of the Ray that this process is connected to."""
-    return str(_context().gcs_address)
-
-
-def _worker() -> str:
-    return str(_context().get_worker_id())
-
-
-def _context() -> Any:
-    """The function of this name in `ray` itself connects if there is no connection."""
-    from ray.runtime_context import get_runtime_context
-
-    return get_runtime_context()
+    """HOST:PORT of the Ray that this process is connected to; with Ray Client, `ray://` and its server's."""
+    return ray_runtime.connection()[0]
 
 
 def _new_session(is_own: bool = False, directory: str = "", token_path: str = "") -> RaySession:
-    return RaySession(connected_address(), _worker(), is_own, directory, token_path)
+    return RaySession(*ray_runtime.connection(), is_own, directory, token_path)
 
 
 def is_lost(session: RaySession) -> bool:
@@ -237,9 +231,6 @@ def _dead_process(session: RaySession) -> str:
         if not all(process_lives(info.process.pid) for info in started.get(name, ())):
             return name
     return ""
-
-
-# --- get it -----------------------------------------------------------------------------------
 
 
 def start_own(*, dashboard: bool = False) -> RaySession:
@@ -371,13 +362,13 @@ def _join(address: str, token_path: str) -> RaySession:
 def _initialize(
     changes: ray_settings.Changes, *, on_loopback: bool, alone: bool = False, **options: Any
 ) -> None:
-    """What it has come to is undone if it fails."""
     import ray
 
     try:
         with ray_settings.settings(changes, on_loopback=on_loopback, alone=alone):
             ray.init(log_to_driver=False, logging_level=logging.ERROR, namespace=RAY_NAMESPACE, **options)
-            ray_settings.hear_no_news()
+            if not ray_runtime.is_client():
+                ray_settings.hear_no_news()
     except BaseException:
         ray.shutdown()
         ray_settings.put_back()
@@ -398,7 +389,7 @@ def _check_version() -> None:
 
 def _check_reachable(address: str) -> None:
     """Ray itself would try for minutes. Raises RayError."""
-    host, _, port = address.rpartition(":")
+    host, _, port = address.removeprefix(CLIENT_SCHEME).rpartition(":")
     if not port.isdecimal():
         return
     try:
@@ -408,23 +399,20 @@ def _check_reachable(address: str) -> None:
 
 
 def started_here() -> str:
-    """HOST:PORT of the Ray that this machine takes part in by `ray start`; empty if none answers. It is where
-    Ray itself looks for `auto`."""
+    """The address in RAY_ADDRESS, or of the Ray that this machine joined by `ray start`; empty if none
+    answers. It is where Ray itself looks for `auto`."""
     address = os.environ.get("RAY_ADDRESS", "")
     if not address:
         directory = os.environ.get("RAY_TMPDIR") or os.environ.get("TMPDIR") or "/tmp"
         with suppress(OSError):
             address = (Path(directory) / "ray" / "ray_current_cluster").read_text().strip()
-    if not address.rpartition(":")[2].isdecimal() or "//" in address:
+    if not address.rpartition(":")[2].isdecimal() or "//" in address.removeprefix(CLIENT_SCHEME):
         return ""
     try:
         _check_reachable(address)
     except RayError:
         return ""
     return address
-
-
-# --- let go of it -----------------------------------------------------------------------------
 
 
 def leave(session: RaySession) -> None:
@@ -488,16 +476,13 @@ def _discard(directory: Path) -> None:
     ray_directory.remove(str(directory))
 
 
-# --- its token --------------------------------------------------------------------------------
-
-
 def _has_chosen_authentication() -> bool:
-    """Whether the user wants a certain token, or none. That there is to be one is no choice: Ray 2.60 sets it
-    in the environment of every program that has used it."""
+    """Whether the user has set a token, or disabled tokens. RAY_AUTH_MODE=token alone does not count: Ray
+    2.60 sets it in the environment of every program that has used it."""
     mode = os.environ.get("RAY_AUTH_MODE", "token")
     return mode.lower() != "token" or "RAY_AUTH_TOKEN" in os.environ or "RAY_AUTH_TOKEN_PATH" in os.environ
 
 
 def _with_token(path: str) -> ray_settings.Changes:
-    """The settings of who has it. One that is given as text would come before it."""
+    """Settings for the token in this file. RAY_AUTH_TOKEN would take precedence."""
     return {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN_PATH": path, "RAY_AUTH_TOKEN": None}

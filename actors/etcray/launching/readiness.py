@@ -132,4 +132,8 @@ def _describe(actor: ActorReport) -> str:
         text = f"{actor.name} {actor.opening.doing}"
     else:
         text = f"{actor.name} is {actor.phase}"
-    return text + (f" ({actor.problem})" if actor.problem else "")
+    return text + (f" ({_on_node(actor)}{actor.problem})" if actor.problem else "")
+
+
+def _on_node(actor: ActorReport) -> str:
+    return f"on Ray node {actor.node}: " if actor.node else ""

@@ -26,6 +26,7 @@ import msgspec
 from etcray.errors import OptionsError
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, Founder, MemberSpec, peer_url
 from etcray.runtime import state_file
+from etcray.support.job_paths import to_read
 from etcray.support.quantities import show_key, show_time
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.backup import Point
@@ -139,7 +140,7 @@ def restore(
     assert source is not None, "nothing to restore"
     first, told_at = new.members[0], time.monotonic()
     file = source.directory if isinstance(source, BackupMoment) else source
-    _check_kind(Path(file).expanduser(), is_backup=isinstance(source, BackupMoment))
+    _check_kind(to_read(file), is_backup=isinstance(source, BackupMoment))
     tell(f"reading {file}")
 
     def tell_progress(revisions: int) -> None:
@@ -182,7 +183,7 @@ def _fill_from_snapshot(
     from etcray_storage.bbolt import restore as storage  # imports DuckDB and Arrow
 
     restored = storage.restore(
-        Path(file).expanduser(),
+        to_read(file),
         member / "tables",
         _listed(new),
         wall_ms(),
@@ -202,7 +203,7 @@ def _fill_from_backup(
 ) -> Iterator[str]:
     from etcray_storage.backup import files, restoring
 
-    directory, bump, now = Path(moment.directory).expanduser(), options.bump_revision, wall_ms()
+    directory, bump, now = to_read(moment.directory), options.bump_revision, wall_ms()
     found = files.find(directory, moment.check(), show_time, accept_data_loss=options.accept_data_loss)
     tables, history = member / "tables", member.with_name(HISTORY_NAME)
     leases = restoring.restore_backup(directory, found, tables, _listed(new), now, tell, bump_revision=bump)

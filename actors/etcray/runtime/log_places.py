@@ -91,5 +91,6 @@ class Everywhere:
         if status is None:
             return
         nodes = {actor.ray_node for actor in status.actors} | {status.supervisor.ray_node}
-        for node in sorted(nodes - {"", ray_runtime.own_node(), *self._there}):
+        here = "" if ray_runtime.is_client() else ray_runtime.own_node()
+        for node in sorted(nodes - {"", here, *self._there}):
             self._there[node] = _There(node, self._directory)

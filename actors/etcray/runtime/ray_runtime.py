@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import time
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from enum import Enum
 from typing import Any, Final
 
@@ -16,6 +18,79 @@ from etcray.support.processes import wait_until_gone
 STATUS_SECONDS: Final = 30.0
 """A supervisor that was killed is back well within this."""
 STOP_SECONDS: Final = 60.0
+UPLOAD_SECONDS: Final = 300.0
+
+_environment: Final[ContextVar[Mapping[str, Any] | None]] = ContextVar("environment", default=None)
+
+
+@contextmanager
+def using(environment: Mapping[str, Any]) -> Iterator[None]:
+    """Tasks and actors that this thread starts in the block get this runtime environment."""
+    token = _environment.set(environment)
+    try:
+        yield
+    finally:
+        _environment.reset(token)
+
+
+def _in_environment() -> dict[str, Any]:
+    environment = _environment.get()
+    return {"runtime_env": dict(environment)} if environment else {}
+
+
+def job_environment() -> dict[str, Any]:
+    """The runtime environment that tasks and actors of this process inherit."""
+    import ray
+
+    return dict(ray.get_runtime_context().runtime_env)
+
+
+def environment_of(handle: Any) -> Any:
+    """A reference to an actor's runtime environment."""
+
+    def read(_actor: object) -> dict[str, Any]:
+        import ray
+
+        return dict(ray.get_runtime_context().runtime_env)
+
+    return handle.__ray_call__.remote(read)
+
+
+def upload_package(uri: str, data: bytes) -> None:
+    """Store a zip file for `py_modules` in the GCS. Ray keeps it for ten minutes, and after that while a job
+    or a detached actor refers to it. Its public API uploads only in `ray.init`."""
+    import ray
+
+    def upload(uri: str, data: bytes) -> None:
+        from ray._private.runtime_env import packaging
+
+        packaging.pin_runtime_env_uri(uri)
+        if not packaging.package_exists(uri):
+            packaging.upload_package_to_gcs(uri, data)
+
+    if is_client():  # its server does not pin for a connected client
+        ray.get(run_on(own_node(), upload, uri, data), timeout=UPLOAD_SECONDS)
+    else:
+        upload(uri, data)
+
+
+def is_client() -> bool:
+    """Whether this process is connected through Ray Client, and so is on no Ray node."""
+    from ray._private.client_mode_hook import client_mode_should_convert
+
+    return bool(client_mode_should_convert())  # type: ignore[no-untyped-call]
+
+
+def connection() -> tuple[str, str]:
+    """The address of the connected Ray, and an ID that changes with each `ray.init`. Sends nothing."""
+    from ray.runtime_context import get_runtime_context  # `ray.get_runtime_context` would connect
+    from ray.util.client import ray as clients
+
+    if is_client():
+        client: Any = clients.get_context().client_worker  # type: ignore[no-untyped-call]
+        return f"ray://{client._conn_str}", str(client._client_id)
+    context = get_runtime_context()
+    return str(context.gcs_address), str(context.get_worker_id())
 
 
 def living_nodes() -> list[dict[str, Any]]:
@@ -68,6 +143,25 @@ def problem_of(error: BaseException) -> str:
     lines = (str(error).strip() or type(error).__name__).splitlines()
     has_raised = failure_of(error) is Failure.RAISED or "creation task" in lines[0]
     return lines[-1] if has_raised else lines[0]
+
+
+def start_problem(error: BaseException) -> str:
+    """If a task or an actor failed because of its node's software: the cause, in one line. Otherwise, as when
+    it was killed or its node is gone, nothing."""
+    from ray.exceptions import RayTaskError, RuntimeEnvSetupError
+
+    lines = [line.strip() for line in re.sub(r"\x1b\[\d+m", "", str(error)).splitlines() if line.strip()]
+    if isinstance(error, RuntimeEnvSetupError):
+        causes = [line for line in lines if line.startswith("ERROR: ")] or lines  # pip's
+        return f"Ray cannot set up its runtime environment: {causes[-1]}"
+    has_raised = isinstance(error, RayTaskError) or getattr(error, "actor_init_failed", False)
+    return lines[-1] if has_raised or (lines and "creation task" in lines[0]) else ""
+
+
+def node_in(error: BaseException) -> str:
+    """The address of the node that an error of Ray names, or nothing."""
+    found = re.search(r"\bip(?:=|: )([0-9a-fA-F.:]+)", str(error))
+    return found[1] if found else ""
 
 
 def own_node() -> str:
@@ -136,7 +230,7 @@ def create_actor(
 
     usual = {"max_restarts": 0, "max_task_retries": 0, "scheduling_strategy": on_node(node)}
     decorator: Any = ray.remote  # its annotations lack several options
-    remote = decorator(num_cpus=0, enable_task_events=False, **usual | options)
+    remote = decorator(num_cpus=0, enable_task_events=False, **usual | _in_environment() | options)
     configured = remote(actor_class).options(name=name, namespace=RAY_NAMESPACE, lifetime="detached")
     return configured.remote(*arguments)
 
@@ -160,6 +254,29 @@ def wait_for(references: list[Any], seconds: float) -> list[Any]:
         with suppress(ray.exceptions.RayError):
             answers.append(ray.get(reference))
     return answers
+
+
+def outcomes(references: Mapping[str, Any], seconds: float) -> dict[str, Any]:
+    """By the same keys: the answers and errors that have come within so many seconds."""
+    import ray
+
+    waiting = list(references.values())
+    done = ray.wait(waiting, num_returns=len(waiting), timeout=seconds)[0] if waiting else []
+    found = {}
+    for key, reference in references.items():
+        if reference in done:
+            try:
+                found[key] = ray.get(reference)
+            except ray.exceptions.RayError as error:
+                found[key] = error
+    return found
+
+
+def cancel(task: Any) -> None:
+    """Raise KeyboardInterrupt in a task, so that it can clean up."""
+    import ray
+
+    ray.cancel(task)
 
 
 def answer_of(reference: Any) -> Any:
@@ -204,20 +321,21 @@ def _answer_within(reference: Any, seconds: float, is_lost: Callable[[], bool]) 
     raise TimeoutError
 
 
-def run_on(node: str, function: Callable[..., Any], *arguments: Any) -> Any:
-    """Run a function on a Ray node; the reference to its answer."""
+def run_on(node: str, function: Callable[..., Any], *arguments: Any, is_last: bool = False) -> Any:
+    """Run a function on a Ray node; the reference to its answer. `is_last`: its worker exits afterwards."""
     import ray
 
-    task: Any = ray.remote(function).options(num_cpus=0, max_retries=0, scheduling_strategy=on_node(node))
-    return task.remote(*arguments)
+    decorator: Any = ray.remote
+    task = decorator(max_calls=int(is_last), num_cpus=0, max_retries=0)(function)
+    return task.options(scheduling_strategy=on_node(node), **_in_environment()).remote(*arguments)
 
 
 def actor_on(node: str, actor_class: type) -> Any:
     """An actor on a Ray node. It ends with its handle."""
     import ray
 
-    actor: Any = ray.remote(actor_class).options(num_cpus=0, scheduling_strategy=on_node(node))
-    return actor.remote()
+    actor: Any = ray.remote(actor_class)
+    return actor.options(num_cpus=0, scheduling_strategy=on_node(node), **_in_environment()).remote()
 
 
 def on_node(node: str, *, or_elsewhere: bool = False) -> Any:

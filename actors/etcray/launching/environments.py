@@ -1,0 +1,332 @@
+"""The Ray runtime environment of a cluster's actors: checks that the nodes can run etcray, and ships it.
+
+Before a launch in a joined Ray, a task on each node reports what its workers can import. If only etcray is
+missing, this process's copy is uploaded to Ray's GCS as a `py_modules` package. Nothing is installed unless
+the user asks for it.
+
+The supervisor is created with the environment, and its actors inherit it. Ray keeps a package for as long as
+a detached actor refers to it, so it outlives the launching job, and is deleted when the cluster stops.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import json
+import re
+import time
+import zipfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from importlib import import_module, metadata
+from pathlib import Path
+from typing import Any, Final
+
+from etcray.errors import NodeError, OptionsError
+from etcray.launching.option_table import LaunchOptions
+from etcray.launching.placement_options import chosen
+from etcray.protocol.spec import Placement
+from etcray.runtime import ray_runtime
+from etcray.supervisor.placement import pin_of, suited
+
+Environment = dict[str, Any]
+Node = dict[str, Any]
+
+MODES: Final = ("auto", "ship", "pip", "off")
+PACKAGES: Final = ("etcray", "etcray_storage")
+DEPENDENCIES: Final = {
+    "bcrypt": "bcrypt",
+    "cloudpickle": "cloudpickle",
+    "duckdb": "duckdb",
+    "hpack": "hpack",
+    "httpunk": "httpunk",
+    "librt": "librt.strings",
+    "msgspec": "msgspec",
+    "mypy-extensions": "mypy_extensions",
+    "protobuf": "google.protobuf",
+    "pyarrow": "pyarrow",
+    "sortedcontainers": "sortedcontainers",
+    "uvloop": "uvloop",
+    "wsproto": "wsproto",
+    "zlib-ng": "zlib_ng",
+}
+"""What actors and tasks import beside Ray: distributions and their modules."""
+ACTOR_MODULES: Final = tuple(
+    f"etcray.{kind}.actor" for kind in ("supervisor", "member", "gateway", "history")
+)
+
+PROBE_SECONDS: Final = 30.0
+SETUP_SECONDS: Final = 660.0
+"""For a node to set up an environment; Ray gives up after 600 s."""
+TELL_SECONDS: Final = 10.0
+NODES_NAMED_MAX: Final = 5
+"""For each cause in a message."""
+
+_URI: Final = "gcs://_ray_pkg_etcray_"
+_ADDED: Final = "_ETCRAY_ADDED_ENVIRONMENT"
+"""A variable in the actors' environment: as JSON, what the launch added to its job's environment."""
+_CODE_KEYS: Final = ("py_modules", "working_dir", "pip", "uv", "conda")
+
+
+def parse(value: str | Mapping[str, Any] | None) -> tuple[str, Environment]:
+    """The mode of `--runtime-env`, and the user's own environment. Raises OptionsError."""
+    if isinstance(value, Mapping):
+        return "auto", dict(value)
+    if value is None or value in MODES:
+        return value or "auto", {}
+    import yaml
+
+    try:
+        is_json = value.lstrip().startswith("{")
+        content = json.loads(value) if is_json else yaml.safe_load(Path(value).expanduser().read_bytes())
+    except OSError as error:
+        raise OptionsError(
+            f"--runtime-env must be {', '.join(MODES)}, JSON or a file; cannot read {value}: {error.strerror}"
+        ) from error
+    except (ValueError, yaml.YAMLError) as error:
+        raise OptionsError(f"--runtime-env is not valid JSON or YAML: {error}") from error
+    if not isinstance(content, dict):
+        raise OptionsError(f"--runtime-env: {value} must hold a mapping, such as `pip: [duckdb]`")
+    return "auto", content
+
+
+def refuse_in_own_ray(options: LaunchOptions) -> None:
+    """Raises OptionsError if they ask for an environment. An own Ray has no agent that would set it up."""
+    mode, own = parse(options.runtime_env)
+    if own or mode in ("ship", "pip"):
+        raise OptionsError(
+            "--runtime-env needs --address: a Ray that etcray starts uses this Python as it is"
+        )
+
+
+def prepare(options: LaunchOptions, stored: Placement, tell: Callable[[str], None]) -> Environment:
+    """The environment in which the connected Ray's nodes can run the cluster; empty if they need none.
+
+    Raises NodeError if this node, or one that may get a member, cannot; for other nodes it warns."""
+    mode, added = parse(options.runtime_env)
+    placement, nodes = chosen(stored, options), ray_runtime.nodes_from_here()
+    needed = [nodes[0], *suited(nodes[1:], placement.members_on)]
+    others = [node for node in suited(nodes, placement.gateways_on) if node not in needed]
+    survey = _Survey([*needed, *others], tell)
+    if mode == "pip":
+        added = {"pip": _pins()}
+        tell("installing etcray's dependencies on the Ray nodes with pip")
+    if mode in ("auto", "off"):
+        survey.run(added)
+    if mode in ("ship", "pip") or (mode == "auto" and survey.lacking):
+        where = (
+            f"is not installed on {_names(survey.lacking)}: shipping it" if survey.lacking else "is shipped"
+        )
+        tell(f"etcray {where} in a runtime environment")
+        added = _ship(options.name, added, survey)
+    if problems := survey.describe(needed):
+        can_install = "" if mode == "pip" else ", or let Ray install it with --runtime-env pip"
+        raise NodeError(
+            f"{problems}. Install etcray and its dependencies there{can_install}; --members-on and "
+            "--gateways-on choose other nodes"
+        )
+    if problems := survey.describe(others):
+        tell(f"warning: {problems}. No gateway runs there")
+    if survey.different:
+        tell(
+            f"warning: another version of etcray is installed on {_names(survey.different)}; "
+            "--runtime-env ship runs this one everywhere"
+        )
+    if not added:
+        return {}
+    return {**with_job(added), "env_vars": {**added.get("env_vars", {}), _ADDED: json.dumps(added)}}
+
+
+def with_job(added: Mapping[str, Any], own: Mapping[str, Any] | None = None) -> Environment:
+    """For a task or actor of this job that has its `own` environment. Ray lets `py_modules` replace the
+    job's, so the lists are joined here."""
+    merged = {**added, **(own or {})}
+    if "py_modules" in added:
+        others = (own or {}).get("py_modules", ray_runtime.job_environment().get("py_modules", ()))
+        merged["py_modules"] = list(dict.fromkeys([*added["py_modules"], *others]))
+    return merged
+
+
+def added_to(environment: Mapping[str, Any]) -> Environment:
+    """The part of a supervisor's environment that its launch added."""
+    added: Environment = json.loads(environment.get("env_vars", {}).get(_ADDED, "{}"))
+    return added
+
+
+def code_of(environment: Mapping[str, Any]) -> Environment:
+    """The part of a supervisor's environment from which it may have etcray."""
+    return added_to(environment) | {key: environment[key] for key in _CODE_KEYS if key in environment}
+
+
+def is_shipped(environment: Mapping[str, Any]) -> bool:
+    return any(uri.startswith(_URI) for uri in environment.get("py_modules", ()))
+
+
+# --- the package ------------------------------------------------------------------------------
+
+
+def _ship(cluster: str, added: Environment, survey: _Survey) -> Environment:
+    """Compiled modules need a compatible C library on the node: if they fail, the sources are tried."""
+    files = dict(_files())
+    sources = {name: path for name, path in files.items() if path.suffix != ".so"}
+    for content in (files, sources):
+        data = _zipped(content)
+        # Not shared with other clusters: after a restart, the GCS may not know that they refer to it.
+        uri = f"{_URI}{hashlib.sha256(cluster.encode() + data).hexdigest()[:16]}.zip"
+        ray_runtime.upload_package(uri, data)
+        shipped = {**added, "py_modules": [uri, *added.get("py_modules", ())]}
+        survey.run(shipped, imports=ACTOR_MODULES)
+        if not survey.has_import_errors or files == sources:
+            break
+    return shipped
+
+
+def _files() -> Iterator[tuple[str, Path]]:
+    """Of this process's etcray, by their names in the package."""
+    for package in PACKAGES:
+        directory = Path(import_module(package).__path__[0])
+        # What the compiled modules of a folder share is beside the packages.
+        for path in (*directory.rglob("*"), *directory.parent.glob("etcray*__mypyc.*.so")):
+            if path.is_file() and "__pycache__" not in path.parts:
+                yield str(path.relative_to(directory.parent)), path
+
+
+def _zipped(files: Mapping[str, Path]) -> bytes:
+    """The same files give the same bytes, so nodes reuse what they have unpacked."""
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w") as archive:
+        for name, path in sorted(files.items()):
+            archive.writestr(zipfile.ZipInfo(name), path.read_bytes(), zipfile.ZIP_DEFLATED, 1)
+    return buffer.getvalue()
+
+
+def _pins() -> list[str]:
+    """Requirements for pip: the versions that this process has."""
+    pins = []
+    for name in (*DEPENDENCIES, "pyjwt", "cryptography"):
+        try:
+            pins.append(f"{name}=={metadata.version(name)}")
+        except metadata.PackageNotFoundError:
+            pins += [name] if name in DEPENDENCIES else []
+    return pins
+
+
+def _requirements() -> list[str]:
+    """Those of `DEPENDENCIES`, with their ranges. Unknown if this process runs a shipped copy."""
+    with suppress(metadata.PackageNotFoundError):
+        lines = metadata.requires("etcray") or []
+        return [line for line in lines if ";" not in line and re.split(r"[^\w-]", line)[0] in DEPENDENCIES]
+    return []
+
+
+# --- the nodes --------------------------------------------------------------------------------
+
+
+def prober() -> Callable[..., dict[str, str]]:
+    """A function that reports what a worker can run. Ray sends it by value, so it needs no etcray there, and
+    must not use this module's names."""
+
+    def probe(
+        packages: Sequence[str], modules: Sequence[str], requirements: Sequence[str], imports: Sequence[str]
+    ) -> dict[str, str]:
+        import hashlib
+        import importlib.metadata
+        import importlib.util
+        import pathlib
+
+        from packaging.requirements import Requirement  # Ray depends on it
+
+        def origin(module: str) -> str | None:
+            try:
+                return getattr(importlib.util.find_spec(module), "origin", None)
+            except ImportError:
+                return None
+
+        lacks = "yes" * (not all(map(origin, packages)))
+        if missing := [module for module in modules if not origin(module)]:
+            return {"lacks": lacks, "problem": f"No module named {', '.join(map(repr, missing))}"}
+        if lacks:
+            return {"lacks": lacks, "problem": "etcray is not installed"}
+        for wanted in map(Requirement, requirements):
+            for found in list(importlib.metadata.distributions(name=wanted.name))[:1]:
+                if not wanted.specifier.contains(found.version, prereleases=True):
+                    return {"problem": f"it has {wanted.name} {found.version}, and etcray needs {wanted}"}
+        try:
+            for module in imports:
+                importlib.import_module(module)
+        except Exception as error:
+            return {"import_fails": "yes", "problem": f"{type(error).__name__}: {error}"}
+        digest = hashlib.sha256()
+        for package in packages:
+            for path in sorted(pathlib.Path(origin(package) or "").parent.rglob("*.py")):
+                digest.update(path.read_bytes())
+        return {"sources": digest.hexdigest()}
+
+    return probe
+
+
+class _Survey:
+    """The newest reports of `prober` from some nodes."""
+
+    def __init__(self, nodes: list[Node], tell: Callable[[str], None]) -> None:
+        self._nodes = nodes
+        self._tell = tell
+        self._reports: dict[str, dict[str, str]] = {}
+
+    def run(self, added: Environment, imports: Sequence[str] = ()) -> None:
+        """A node that has died, or is slow without an environment to set up, is left to the supervisor."""
+        arguments = PACKAGES, tuple(DEPENDENCIES.values()), _requirements() if imports else (), imports
+        try:
+            with ray_runtime.using(with_job(added)):
+                probe = prober()
+                tasks = {
+                    one["NodeID"]: ray_runtime.run_on(one["NodeID"], probe, *arguments) for one in self._nodes
+                }
+        except (TypeError, ValueError) as error:
+            raise OptionsError(f"--runtime-env: {error}") from error
+        self._reports = {}
+        deadline = time.monotonic() + (SETUP_SECONDS if added else PROBE_SECONDS)
+        while tasks and time.monotonic() < deadline:
+            for node, outcome in ray_runtime.outcomes(tasks, TELL_SECONDS).items():
+                del tasks[node]
+                if not isinstance(outcome, Exception):
+                    self._reports[node] = outcome
+                elif problem := ray_runtime.start_problem(outcome):
+                    self._reports[node] = {"problem": problem}
+            if late := [node for node in self._nodes if node["NodeID"] in tasks]:
+                self._tell(f"waiting for Ray to start a worker on {_names(late)}")
+        if added:
+            problem = f"its runtime environment is not ready after {SETUP_SECONDS:.0f} s"
+            self._reports |= {node: {"problem": problem} for node in tasks}
+
+    def _said(self, node: Node, key: str) -> str:
+        return self._reports.get(node["NodeID"], {}).get(key, "")
+
+    @property
+    def lacking(self) -> list[Node]:
+        """Those without etcray itself."""
+        return [node for node in self._nodes if self._said(node, "lacks")]
+
+    @property
+    def has_import_errors(self) -> bool:
+        return any(self._said(node, "import_fails") for node in self._nodes)
+
+    @property
+    def different(self) -> list[Node]:
+        """Those with other sources than this process."""
+        own = prober()(PACKAGES, (), (), ())["sources"]
+        return [node for node in self._nodes if self._said(node, "sources") not in ("", own)]
+
+    def describe(self, nodes: list[Node]) -> str:
+        """Which of these cannot run etcray, and why; empty if all can."""
+        by_cause: dict[str, list[Node]] = {}
+        for node in nodes:
+            if problem := self._said(node, "problem"):
+                by_cause.setdefault(problem, []).append(node)
+        return "; ".join(f"etcray cannot run on {_names(some)}: {why}" for why, some in by_cause.items())
+
+
+def _names(nodes: Sequence[Node]) -> str:
+    named = [f"{pin.name} ({pin.hostname})" for pin in map(pin_of, nodes[:NODES_NAMED_MAX])]
+    more = f" and {len(nodes) - len(named)} more" if len(nodes) > len(named) else ""
+    return f"Ray node{'s' * (len(nodes) > 1)} {', '.join(named)}{more}"

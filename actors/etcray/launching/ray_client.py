@@ -1,0 +1,115 @@
+"""A launch through Ray Client (`ray://HOST:PORT`), from a machine that is not a node of the Ray cluster.
+
+Directories and ports are the nodes', so the launch itself runs as a task on the head. Ray Client's server
+unpickles whatever passes through it, and may not have etcray: only bytes and functions by value are sent.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import pickle
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from etcray.errors import ClusterError, NodeError, OptionsError, RayError
+from etcray.launching import environments, launch, ray_connection
+from etcray.launching.option_table import LaunchOptions
+from etcray.launching.options import check_options
+from etcray.protocol.spec import Placement
+from etcray.runtime import ray_runtime, run_file, state_file
+from etcray_storage.errors import OperatingError
+
+TELL_SECONDS: Final = 10.0
+
+
+def is_used(address: str | None) -> bool:
+    """Whether a launch with this `--address` goes through Ray Client."""
+    if address in (None, "auto") and ray_connection.is_connected():
+        return ray_runtime.is_client()
+    if address == "auto":
+        address = os.environ.get("RAY_ADDRESS")
+    return (address or "").startswith(ray_connection.CLIENT_SCHEME)
+
+
+def local_directory(name: str) -> Path:
+    """For the launcher's lock and log, which are otherwise in the data directory."""
+    return run_file.run_directory() / "ray-client" / name
+
+
+def check_absolute(directory: str | os.PathLike[str]) -> None:
+    """For a directory on a node. Only while connected. Raises OptionsError."""
+    if ray_runtime.is_client() and not os.path.isabs(directory):
+        raise OptionsError(f"through Ray Client, give an absolute path on the Ray cluster, not {directory}")
+
+
+def launch_on_head(
+    options: LaunchOptions, tell: Callable[[str], None], factories: launch.Factories
+) -> launch.Launched:
+    """As `launch.launch`."""
+    check_options(options)
+    state_file.make_directory(local_directory(options.name))
+    with ExitStack() as undo:
+        lock = state_file.LaunchLock(local_directory(options.name))
+        undo.callback(lock.release)
+        before = launch.check_run_record(options.name, None, tell)
+        tell(f"joining Ray at {options.address or 'the address of this program'}")
+        session = ray_connection.join(options.address or "auto")
+        undo.callback(ray_connection.leave, session)
+        there = dataclasses.replace(options, address="auto", runtime_env="off")
+        with ray_runtime.using(environments.prepare(options, Placement(), tell)):
+            lines, outcome = _wait_for_head(pickle.dumps((_launch_here, there, factories)), tell)
+        supervisor = None if isinstance(outcome, Exception) else launch.find_supervisor(options.name)
+        if supervisor is not None:
+            undo.callback(ray_runtime.stop_cluster, supervisor, lambda: ray_connection.is_lost(session))
+        for line in lines:
+            tell(line)
+        if supervisor is None:
+            raise outcome if isinstance(outcome, Exception) else RayError("the supervisor ended at its start")
+        spec, directory = outcome
+        record = launch.new_record(options, directory)
+        record = msgspec.structs.replace(record, ray_address=session.address)
+        if before is not None:
+            undo.callback(run_file.write, before)
+        run_file.write(record)
+        undo.pop_all()
+        return launch.Launched(spec, directory, lock, session, supervisor, record)
+
+
+def _wait_for_head(call: bytes, tell: Callable[[str], None]) -> tuple[list[str], Any]:
+    """The launch limits its own waits."""
+
+    def launch_etcray(call: bytes) -> bytes:
+        import pickle
+
+        function, *arguments = pickle.loads(call)
+        return pickle.dumps(function(*arguments))
+
+    task = ray_runtime.run_on(ray_runtime.own_node(), launch_etcray, call, is_last=True)
+    try:
+        while not (done := ray_runtime.outcomes({"": task}, TELL_SECONDS)):
+            tell("the launch is under way on the Ray head")
+    except BaseException:
+        ray_runtime.cancel(task)
+        raise
+    if isinstance(answer := done[""], Exception):
+        raise NodeError(f"the launch failed on the Ray head: {ray_runtime.problem_of(answer)}") from answer
+    lines, outcome = pickle.loads(answer)
+    return lines, outcome
+
+
+def _launch_here(options: LaunchOptions, factories: launch.Factories) -> tuple[list[str], Any]:
+    """On the head, in a worker that then exits. Returns the progress lines, and the error or else the spec
+    and the cluster's directory."""
+    os.chdir(Path.home())
+    lines = [f"launching on the Ray head, where relative paths start at {Path.home()}"]
+    try:
+        launched = launch.launch(options, lines.append, factories)
+    except (ClusterError, OperatingError) as error:
+        return lines, error
+    launched.release()
+    return [line for line in lines if not line.startswith("joining Ray")], (launched.spec, launched.directory)

@@ -1,0 +1,121 @@
+"""Members that still serve although Ray does not know their cluster any more.
+
+A head that restarts without GCS fault tolerance is a new Ray cluster. The old workers, with their members and
+gateways, run on until they notice that. They are found at the gateways' last known endpoints, and recognised
+by their member IDs in the metrics, which need no login.
+"""
+
+from __future__ import annotations
+
+import http.client
+import re
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from etcray.client import sockets
+from etcray.client.tls import Tls, TlsOptions
+from etcray.errors import ClusterRunningError
+from etcray.protocol.spec import ClusterSpec, member_actor_name
+from etcray.runtime import ray_runtime, run_file, state_file
+from etcray.support.job_paths import is_cached
+from etcray_storage.errors import DataDirectoryError
+
+ANSWER_SECONDS: Final = 3.0
+ENDPOINTS_MAX: Final = 64
+ANSWER_BYTES_MAX: Final = 1 << 20
+
+
+class Survivors(NamedTuple):
+    """What still runs of a cluster."""
+
+    name: str
+    endpoints: tuple[str, ...]
+    members: tuple[str, ...]
+    """The names of those that answer."""
+    has_quorum: bool
+    """A linearizable read succeeds."""
+
+    @property
+    def summary(self) -> str:
+        state = "still serves" if self.has_quorum else "has no quorum, but still answers"
+        return (
+            f"cluster {self.name} {state} at {','.join(self.endpoints)} with {', '.join(self.members)}. Its "
+            "supervisor was not found in Ray, as after a restart of the head, so nothing is replaced"
+        )
+
+
+ADVICE: Final = (
+    "Restart Ray on those machines (`ray stop`, then `ray start --address`), and run `etcray up` again. The "
+    "members keep their data"
+)
+
+
+def check(spec: ClusterSpec, endpoints: Iterable[str], tell: Callable[[str], None]) -> None:
+    """Before a stored cluster is started in the connected Ray. Raises ClusterRunningError if it still serves
+    outside that Ray. Members within it are taken over by the new supervisor."""
+    if ray_runtime.actor_names(member_actor_name(spec.name, "")) or (left := find(spec, endpoints)) is None:
+        return
+    if left.has_quorum:
+        raise ClusterRunningError(f"{left.summary}. {ADVICE}")
+    tell(f"warning: {left.summary}. Restart Ray on those machines, so that their members can rejoin")
+
+
+def of_name(name: str) -> Survivors | None:
+    """By this machine's run record, or else its default data directory."""
+    record = run_file.read(name)
+    directory = Path("etcray-data", name).absolute() if record is None else Path(record.data_directory)
+    with suppress(DataDirectoryError):
+        if not is_cached(directory) and (spec := state_file.load(directory, name)) is not None:
+            return find(spec, () if record is None else record.endpoints)
+    return None
+
+
+def find(spec: ClusterSpec, endpoints: Iterable[str] = ()) -> Survivors | None:
+    """At these endpoints and those of the stored gateways. None if no member of this cluster answers."""
+    if all(member.pin is None for member in spec.members):
+        return None  # it ran in a Ray of its own
+    scheme = "" if spec.client_tls is None else sockets.SECURE
+    known = list(dict.fromkeys([*(scheme + one.address for one in spec.gateways), *endpoints]))[
+        :ENDPOINTS_MAX
+    ]
+    with ThreadPoolExecutor(max(1, len(known))) as pool:
+        answers = dict(zip(known, pool.map(lambda endpoint: _ask(spec, endpoint), known), strict=True))
+    found = {endpoint: answer for endpoint, answer in answers.items() if answer[0]}
+    if not found:
+        return None
+    members = sorted({name for names, _ in found.values() for name in names})
+    return Survivors(spec.name, tuple(found), tuple(members), any(quorum for _, quorum in found.values()))
+
+
+def _ask(spec: ClusterSpec, endpoint: str) -> tuple[list[str], bool]:
+    """The members of this cluster that answer through an endpoint, and whether they have a quorum."""
+    targets = _get(spec, endpoint, "/metrics/targets") or ""
+    listed = dict(re.findall(r'/metrics/members/([0-9a-f]+)",\s*"instance":\s*"([^"]*)"', targets))
+    if listed.keys().isdisjoint(f"{member.id:x}" for member in spec.members):
+        return [], False
+    names = [name for member, name in listed.items() if _get(spec, endpoint, f"/metrics/members/{member}")]
+    return names, _get(spec, endpoint, "/readyz/linearizable_read") is not None
+
+
+def _get(spec: ClusterSpec, endpoint: str, path: str) -> str | None:
+    """None unless the status is 200. The server is not verified: nothing secret is sent."""
+    tls, cert, key = spec.client_tls, None, None
+    if tls is not None and tls.asks_for_certificates:
+        cert, key = tls.client_cert_file or tls.cert_file, tls.client_key_file or tls.key_file
+    with suppress(OSError, ValueError, http.client.HTTPException):
+        host, port = sockets.host_and_port(endpoint)
+        context = Tls(TlsOptions(None, cert, key, True)).context(endpoint, "http/1.1")
+        connection = (
+            http.client.HTTPConnection(host, port, timeout=ANSWER_SECONDS)
+            if context is None
+            else http.client.HTTPSConnection(host, port, timeout=ANSWER_SECONDS, context=context)
+        )
+        with closing(connection):
+            connection.request("GET", path)
+            with connection.getresponse() as response:
+                if response.status == http.client.OK:
+                    return response.read(ANSWER_BYTES_MAX).decode(errors="replace")
+    return None

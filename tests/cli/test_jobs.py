@@ -1,0 +1,201 @@
+"""Paths in a Ray job, runtime environments, and the choice of a cluster; all without Ray."""
+
+import io
+import os
+import re
+import tomllib
+import zipfile
+from pathlib import Path
+
+import msgspec
+import pytest
+from typer.testing import CliRunner
+
+from etcray import Cluster
+from etcray.cli.main import app
+from etcray.cli.options import Running
+from etcray.errors import ClusterRunningError, NodeError, OptionsError
+from etcray.launching import environments, ray_connection, survivors
+from etcray.launching.launch import checked
+from etcray.launching.option_table import LaunchOptions
+from etcray.protocol.spec import NodePin, Placement
+from etcray.runtime import ray_runtime, run_file
+from etcray.support.job_paths import lasting, to_read
+from etcray.support.processes import process_started
+from tests.cli.test_configuration import options
+from tests.member.local_cluster import wait_for
+from tests.metrics.served_cluster import ServedCluster
+from tests.transport.conftest import own_run_directory
+
+__all__ = ["own_run_directory"]
+
+
+@pytest.fixture
+def package(tmp_path, monkeypatch):
+    """The working directory of a job."""
+    directory = tmp_path / "ray/session/runtime_resources/working_dir_files/_ray_pkg_1"
+    directory.mkdir(parents=True)
+    (tmp_path / "home").mkdir()
+    monkeypatch.chdir(directory)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    return directory
+
+
+def test_relative_paths_of_a_job_start_at_home(package, tmp_path):
+    home = tmp_path / "home"
+    assert lasting("./data") == to_read("data") == lasting("~/data") == home / "data"
+    assert lasting(tmp_path / "disk") == tmp_path / "disk"
+    (package / "uploaded").mkdir()
+    assert to_read("uploaded") == Path("uploaded")
+
+
+def test_what_could_only_be_in_the_cache_is_refused(package, tmp_path):
+    (tmp_path / "link").symlink_to(package)
+    for path in (package / "data", tmp_path / "link/data", "../data"):
+        with pytest.raises(OptionsError, match=r"package cache.*Give an absolute path"):
+            Cluster.launch(data_dir=path)
+    (package / "data/default").mkdir(parents=True)
+    with pytest.raises(OptionsError, match=r"data has files.*Copy"):
+        Cluster.launch(data_dir="data")
+    assert not list((tmp_path / "home").iterdir())
+
+
+def test_an_environment_is_json_a_file_or_a_section(tmp_path):
+    wanted = "auto", {"pip": ["duckdb"]}
+    (tmp_path / "env.yaml").write_text("pip: [duckdb]\n")
+    (tmp_path / "etcd.yaml").write_text("runtime-env:\n  pip: [duckdb]\n")
+    in_section = options(f"--config-file={tmp_path}/etcd.yaml").runtime_env
+    for value in ('{"pip": ["duckdb"]}', f"{tmp_path}/env.yaml", {"pip": ["duckdb"]}, in_section):
+        assert environments.parse(value) == wanted
+    (tmp_path / "list.yaml").write_text("- duckdb\n")
+    for value, problem in (
+        ("always", "must be auto,"),
+        ("{", "not valid"),
+        (f"{tmp_path}/list.yaml", "mapping"),
+    ):
+        with pytest.raises(OptionsError, match=problem):
+            environments.parse(value)
+
+
+def test_the_dependencies_of_actors_are_all_but_those_of_the_command():
+    project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
+    names = {re.split(r"[^\w-]", line)[0] for line in project["dependencies"]}
+    assert names - environments.DEPENDENCIES.keys() == {"ray", "typer", "pyyaml", "rich", "prompt_toolkit"}
+
+
+def test_a_worker_reports_what_keeps_it_from_running_etcray():
+    probe, packages = environments.prober(), environments.PACKAGES
+    assert probe(packages, ["msgspec"], ["msgspec>=0.1"], ["json"]).keys() == {"sources"}
+    assert "problem" not in probe(packages, list(environments.DEPENDENCIES.values()), [], [])
+    assert probe(["absent"], [], [], []) == {"lacks": "yes", "problem": "etcray is not installed"}
+    assert probe(packages, ["absent.inner"], [], [])["problem"] == "No module named 'absent.inner'"
+    assert "and etcray needs msgspec<0.1" in probe(packages, [], ["msgspec<0.1"], [])["problem"]
+    assert probe(packages, [], [], ["json.absent"])["problem"].startswith("ModuleNotFoundError")
+
+
+class Nodes:
+    """In place of a Ray cluster. `report` answers for a node, given the files that were shipped."""
+
+    def __init__(self, monkeypatch, report):
+        self.packages, self.told = {}, []
+        nodes = [
+            {"NodeID": name, "NodeManagerHostname": name, "NodeManagerAddress": address, "NodeName": address}
+            for name, address in (("head", "10.0.0.1"), ("gpu", "10.0.0.2"))
+        ]
+
+        def run_on(node, *_):
+            uri = ray_runtime._in_environment().get("runtime_env", {}).get("py_modules", [None])[0]
+            return report(node, zipfile.ZipFile(io.BytesIO(self.packages[uri])).namelist() if uri else [])
+
+        monkeypatch.setattr(ray_runtime, "nodes_from_here", lambda: nodes)
+        monkeypatch.setattr(ray_runtime, "job_environment", lambda: {"py_modules": ["gcs://job.zip"]})
+        monkeypatch.setattr(ray_runtime, "upload_package", self.packages.__setitem__)
+        monkeypatch.setattr(ray_runtime, "run_on", run_on)
+        monkeypatch.setattr(ray_runtime, "outcomes", lambda tasks, seconds: dict(tasks))
+
+    def prepare(self, **chosen):
+        return environments.prepare(LaunchOptions(**chosen), Placement(), self.told.append)
+
+
+def test_nothing_is_shipped_to_nodes_that_have_etcray(monkeypatch):
+    nodes = Nodes(monkeypatch, lambda node, files: {"sources": "other"} if node == "gpu" else {})
+    assert (nodes.prepare(), nodes.packages) == ({}, {})
+    assert "another version of etcray is installed on Ray node 10.0.0.2 (gpu)" in nodes.told[0]
+
+
+def test_compiled_modules_are_left_out_if_a_node_cannot_load_them(monkeypatch, tmp_path):
+    def report(node, files):
+        if not files:
+            return {"lacks": "yes", "problem": "etcray is not installed"}
+        return {"import_fails": "yes", "problem": "GLIBC"} if "etcray/a.so" in files else {}
+
+    files = {f"etcray/{name}": tmp_path / name for name in ("a.py", "a.so")}
+    for path in files.values():
+        path.touch()
+    monkeypatch.setattr(environments, "_files", files.items)
+    nodes = Nodes(monkeypatch, report)
+    environment = nodes.prepare()
+    _, sources = nodes.packages
+    assert environment["py_modules"] == [sources, "gcs://job.zip"]
+    assert environments.added_to(environment) == {"py_modules": [sources]}
+
+
+def test_a_node_that_cannot_run_it_is_an_error_if_it_may_get_a_member(monkeypatch):
+    nodes = Nodes(
+        monkeypatch, lambda node, files: {"problem": "No module named 'duckdb'"} if node == "gpu" else {}
+    )
+    with pytest.raises(NodeError, match=r"on Ray node 10\.0\.0\.2 \(gpu\): No module named 'duckdb'"):
+        nodes.prepare()
+    assert nodes.prepare(members_on="10.0.0.1") == {}
+    assert nodes.told.pop().endswith("No gateway runs there")
+    assert (nodes.prepare(members_on="10.0.0.1", gateways_on="10.0.0.1"), nodes.told) == ({}, [])
+
+
+def test_a_command_without_a_name_takes_default_or_the_only_cluster(tmp_path, monkeypatch):
+    monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path))
+    monkeypatch.setattr(ray_connection, "started_here", lambda: "")
+    monkeypatch.setattr(ray_connection, "is_connected", lambda: False)
+
+    def launch(name):
+        launcher = {"process_id": os.getpid(), "process_started": process_started(os.getpid())}
+        run_file.write(
+            run_file.RunRecord(name=name, data_directory=f"{tmp_path}/{name}", is_command=False, **launcher)
+        )
+
+    assert Running().name == "default"
+    assert CliRunner().invoke(app, ["list"]).stdout == "no cluster is running\n"
+    launch("jobs")
+    assert (Running().name, Running(given_name="other").name) == ("jobs", "other")
+    (tmp_path / "data/default").mkdir(parents=True)
+    assert Running().or_stored_in(f"{tmp_path}/data").name == "default"
+    launch("locks")
+    with pytest.raises(OptionsError, match="several clusters are running: jobs, locks"):
+        _ = Running().name
+    rows = CliRunner().invoke(app, ["list"]).stdout.splitlines()[1:]
+    assert [row.split()[:2] for row in rows] == [["jobs", "starting"], ["locks", "starting"]]
+    launch("default")
+    assert Running().name == "default"
+
+
+def test_members_outside_ray_are_recognised_by_their_ids(tmp_path, monkeypatch):
+    monkeypatch.setattr(survivors, "ANSWER_SECONDS", 60.0)
+    monkeypatch.setattr(ray_runtime, "actor_names", lambda prefix: [])
+    pin = NodePin(hostname="worker", address="127.0.0.1")
+
+    def pinned(spec):
+        members = tuple(msgspec.structs.replace(member, pin=pin) for member in spec.members)
+        return msgspec.structs.replace(spec, members=members, gateways=())
+
+    with ServedCluster(tmp_path / "cluster") as served:
+        spec = pinned(served.spec)
+
+        def all_answer():
+            left = survivors.find(spec, [served.address])
+            return (left is not None and left.has_quorum and len(left.members) == 3) or None
+
+        wait_for(all_answer, "three members with a quorum")
+        with pytest.raises(ClusterRunningError, match=f"{served.address} with m1, m2, m3.*ray stop"):
+            survivors.check(spec, [served.address], print)
+        assert (
+            survivors.find(pinned(checked(LaunchOptions(), tmp_path / "other")[1]), [served.address]) is None
+        )
