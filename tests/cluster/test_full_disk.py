@@ -14,6 +14,7 @@ import pytest
 
 from etcray import Cluster
 from etcray.client import EtcrayError
+from etcray.protocol.status import ClusterStatus
 from etcray_storage.limits import MIB
 from tests.member.local_cluster import wait_for
 from tests.storage.small_disk import fill, small_disk
@@ -37,13 +38,16 @@ def test_the_command_in_the_alarm_frees_a_disk_that_the_history_filled(tmp_path:
                 revision = kv.put("large", os.urandom(MIB)).revision
             assert cluster.sql("SELECT count(*) FROM history").fetchall() == [(280,)]
 
-            def warning() -> str | None:
-                return found if "history takes 28" in (found := cluster.status().warning) else None
+            def status_with(free_bytes: int) -> ClusterStatus:
+                """Fills again each time: the member and the history free space in the background."""
+                fill(disk, leave=free_bytes)
+                return cluster.status()
 
-            fill(disk, leave=350 * MIB)
+            def warning() -> str | None:
+                return found if "history takes 28" in (found := status_with(350 * MIB).warning) else None
+
             assert "etcray history prune" in wait_for(warning, "the warning")
-            fill(disk, leave=0)
-            (alarm,) = wait_for(lambda: cluster.status().alarms or None, "the alarm")
+            (alarm,) = wait_for(lambda: status_with(0).alarms or None, "the alarm")
             with pytest.raises(EtcrayError, match="database space exceeded"):
                 kv.put("small", "refused")
             assert "The history takes 28" in alarm.advice, cluster.status()

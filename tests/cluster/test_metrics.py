@@ -17,6 +17,7 @@ pytestmark = pytest.mark.cluster
 def test_every_target_has_a_page(cluster: Cluster) -> None:
     with cluster.client() as client:
         revision = client.put("metrics/key", "v").revision
+    cluster.sql("SELECT 1")  # waits for the history, which starts last
     with urllib.request.urlopen(f"http://{cluster.endpoints[0]}/metrics/targets", timeout=10) as response:
         targets = json.load(response)
     pages = {}

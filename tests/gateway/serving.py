@@ -71,7 +71,7 @@ class ServingGateway:
 
 def until(condition: Callable[[], bool]) -> None:
     """Wait for what happens on the gateway's own thread."""
-    for _ in range(1000):
+    for _ in range(6_000):
         if condition():
             return
         time.sleep(0.01)

@@ -2,11 +2,14 @@
 
 import shutil
 import tempfile
+import time
 from contextlib import suppress
 from pathlib import Path
 
 import duckdb
 import pyarrow.parquet as parquet
+
+ATTEMPTS = 50
 
 
 def secret(name):
@@ -25,6 +28,15 @@ def files_with(wanted, root):
 
 
 def _holds(path, wanted):
+    """The copy of a database that is being written may be torn, or may not match its WAL."""
+    for _ in range(ATTEMPTS - 1):
+        with suppress(duckdb.Error):
+            return _copy_holds(path, wanted)
+        time.sleep(0.1)
+    return _copy_holds(path, wanted)
+
+
+def _copy_holds(path, wanted):
     content = path.read_bytes()
     if wanted in content:
         return True

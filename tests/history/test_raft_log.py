@@ -21,7 +21,7 @@ from etcray_storage.log.columns import entry_row
 from etcray_storage.types import Index
 from etcray_storage.versions import LOG_COLUMNS
 from tests.history.local_history import ask_sql, rows_from, serving_history
-from tests.member.local_cluster import LocalCluster, put_batch, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, put_batch, wait_for
 from tests.storage.log_workload import all_entries, fill, record, small
 from tests.storage.test_log_segments import formats_in_mark
 
@@ -33,7 +33,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace
     """A follower whose log has two terms, in a segment and a journal."""
     directory = tmp_path_factory.mktemp("raft-log")
     with (
-        LocalCluster(directory, upkeep=Upkeep(cluster_version=LOG_COLUMNS)) as cluster,
+        LocalCluster(directory, timing=STEADY, upkeep=Upkeep(cluster_version=LOG_COLUMNS)) as cluster,
         serving_history(cluster, directory / "history") as service,
     ):
         cluster.open_session(SESSION)

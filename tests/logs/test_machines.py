@@ -43,8 +43,8 @@ def test_any_machine_shows_the_logs_of_all(hosts: Hosts) -> None:
         "gateway-10.99.0.1",
         "gateway-10.99.0.2",
     }
-    # `up` does not wait for the history.
-    wait_for(lambda: ("history", "opened") in {(one["actor"], one["event"]) for one in logs(hosts, 1)}, "it")
+    # `up` does not wait for the history, and actors write their events a little later.
+    wait_for(lambda: actors <= {one["actor"] for one in logs(hosts, 1) if one["event"] == "opened"}, "all")
     for number in (1, 2):
         events = logs(hosts, number)
         assert {event["actor"] for event in events if event["event"] == "opened"} == actors

@@ -16,7 +16,7 @@ from etcray.protocol.spec import Timing
 from etcray.support.log_files import Event, EventLogReader, in_order
 from etcray_storage.limits import DISK_FREE_LOW_BYTES
 from etcray_storage.proto.rpc_pb2 import NOSPACE
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, wait_for
 
 SLOW_SECONDS = 2 * SLOW_CALL_SECONDS
 PATIENT = Timing(heartbeat_ms=50, election_ms=2_000)
@@ -64,7 +64,7 @@ def slowest_write(directory: Path) -> float:
 
 
 def test_members_that_come_and_go(tmp_path: Path) -> None:
-    with LocalCluster(tmp_path) as cluster:
+    with LocalCluster(tmp_path, timing=STEADY) as cluster:
         added = cluster.grow("m4")
         wait_for_event(tmp_path, "learner_added", by="m1", id=f"{added:x}")
         wait_for_event(tmp_path, "member_started", by="m1", member="m4")

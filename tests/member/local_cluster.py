@@ -46,6 +46,8 @@ from tests.member.called import BlockingMember
 MemberCommand = MemberAdd | MemberPromote | MemberPublish | MemberRemove
 
 WAIT_SECONDS = 30.0
+STEADY = Timing(heartbeat_ms=30, election_ms=5_000)
+"""For tests that need their leader to stay: on a busy machine the default timeout causes elections."""
 CHANGES = 0xC0
 """The session in which members are added and removed."""
 

@@ -16,7 +16,7 @@ from etcray_storage.errors import NO_SPACE
 from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest, CompactionRequest, DeleteRangeRequest
 from etcray_storage.types import NOBODY, MemberId
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, wait_for
 
 SESSION = 21
 
@@ -77,7 +77,7 @@ def plant_divergence(cluster: LocalCluster, member: MemberId) -> None:
 
 @pytest.mark.parametrize("who", ["leader", "follower"])
 def test_the_member_that_diverges_is_named_and_writing_stops(tmp_path: Path, who: str) -> None:
-    with LocalCluster(tmp_path) as cluster:
+    with LocalCluster(tmp_path, timing=STEADY) as cluster:
         puts = Puts(cluster)
         assert puts.put() == 0
         leader = cluster.leader().spec.id
@@ -209,7 +209,7 @@ def test_an_alarm_that_is_taken_back_by_hand_stays_away_while_there_is_some_room
 ) -> None:
     monkeypatch.setattr("etcray.member.opened.DISK_LOOK_SECONDS", 0.1)
     monkeypatch.setattr("etcray.member.own_commands.REPEAT_SECONDS", 0.0)
-    with LocalCluster(tmp_path) as cluster:
+    with LocalCluster(tmp_path, timing=STEADY) as cluster:
         puts = Puts(cluster)
         member = cluster.spec.members[0].id
         cluster.room[member] = 0
@@ -230,7 +230,7 @@ def test_the_alarm_of_a_full_member_goes_with_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("etcray.member.opened.DISK_LOOK_SECONDS", 0.1)
-    with LocalCluster(tmp_path) as cluster:
+    with LocalCluster(tmp_path, timing=STEADY) as cluster:
         puts = Puts(cluster)
         full = next(m.id for m in cluster.spec.members if m.id != cluster.leader().spec.id)
         cluster.room[full] = 0
@@ -247,7 +247,7 @@ def test_keys_that_exceed_their_quota_are_refused_until_some_are_compacted(
 ) -> None:
     """At once: neither waits for the regular writing of the tables."""
     monkeypatch.setattr("etcray.member.flusher.FLUSH_INTERVAL_SECONDS", 3600)
-    with LocalCluster(tmp_path, upkeep=Upkeep(quota_bytes=2 * MIB)) as cluster:
+    with LocalCluster(tmp_path, timing=STEADY, upkeep=Upkeep(quota_bytes=2 * MIB)) as cluster:
         puts = Puts(cluster)
         number = 0
         while (error := puts.put(b"%d" % number, os.urandom(100_000))) == 0:

@@ -2,12 +2,12 @@
 
 import pytest
 
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, wait_for
 
 
 @pytest.mark.slow
 def test_the_leader_keeps_what_an_absent_member_lacks_until_it_is_back(tmp_path):
-    with LocalCluster(tmp_path) as cluster:
+    with LocalCluster(tmp_path, timing=STEADY) as cluster:
         cluster.open_session(1)
         cluster.wait_until_equal()
         leader = cluster.leader()

@@ -27,7 +27,7 @@ from etcray_storage.proto.rpc_pb2 import (
     PutRequest,
 )
 from etcray_storage.types import Term
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, wait_for
 
 SESSION = 77
 
@@ -155,7 +155,7 @@ def test_renewals_keep_a_lease_alive_and_others_answer_0(tmp_path: Path) -> None
 
 
 def test_the_leader_tells_the_seconds_that_are_left(tmp_path: Path) -> None:
-    with SteppedCluster(tmp_path) as cluster:
+    with SteppedCluster(tmp_path, timing=STEADY) as cluster:
         client = Client(cluster)
         client.grant(1, ttl_seconds=600)
         client.put({b"b": 1, b"a": 1})
@@ -169,7 +169,7 @@ def test_the_leader_tells_the_seconds_that_are_left(tmp_path: Path) -> None:
 
 
 def test_only_the_leader_renews(tmp_path: Path) -> None:
-    with LocalCluster(tmp_path) as cluster:
+    with LocalCluster(tmp_path, timing=STEADY) as cluster:
         client = Client(cluster)
         client.grant(1, ttl_seconds=600)
         leader = cluster.leader()

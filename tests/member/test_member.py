@@ -16,7 +16,7 @@ from etcray_storage import limits
 from etcray_storage.commands import ReadKind, encode_batch
 from etcray_storage.proto.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
 from etcray_storage.types import MemberId
-from tests.member.local_cluster import WAIT_SECONDS, LocalCluster, put_batch, range_request, wait_for
+from tests.member.local_cluster import STEADY, WAIT_SECONDS, LocalCluster, put_batch, range_request, wait_for
 
 SESSION = 77
 
@@ -47,7 +47,7 @@ def test_a_member_that_is_not_open_has_nothing_to_say_to_its_peers(tmp_path: Pat
 
 
 def test_a_batch_that_arrives_twice_is_applied_once(tmp_path: Path) -> None:
-    with LocalCluster(tmp_path) as cluster:
+    with LocalCluster(tmp_path, timing=STEADY) as cluster:
         cluster.open_session(SESSION)
         batch = put_batch(SESSION, 1, {b"a": b"1", b"b": b"2"})
         first, second = cluster.propose(batch), cluster.propose(batch)

@@ -14,7 +14,7 @@ from etcray.protocol.spec import Timing
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import Batch, encode_batch
 from etcray_storage.errors import QuarantinedError, StorageBusyError
-from tests.member.local_cluster import LocalCluster, make_spec, put_batch
+from tests.member.local_cluster import STEADY, LocalCluster, make_spec, put_batch
 from tests.member.member_process import MemberProcess
 from tests.storage.duckdb_files import cut_in_half, open_elsewhere
 
@@ -39,7 +39,7 @@ def the_file(directory: Path, pattern: str) -> Path:
 
 @pytest.mark.parametrize("part", ["log/*.journal", "tables/*.duckdb"])
 def test_a_damaged_member_is_refused_for_ever_and_replaced_by_a_new_one(tmp_path: Path, part: str) -> None:
-    with LocalCluster(tmp_path) as cluster:
+    with LocalCluster(tmp_path, timing=STEADY) as cluster:
         cluster.open_session(SESSION)
         expected = {}
         for sequence in range(1, 31):

@@ -30,7 +30,7 @@ from etcray_storage.proto.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from tests.member.local_cluster import LocalCluster, put_batch, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, put_batch, wait_for
 
 SESSION = 7
 OLD = b"old" * 100
@@ -43,7 +43,7 @@ def all_opened(cluster):
 def started(directory, nodes, cache_bytes=0):
     """With the keys a and b, whose values are in the tables only."""
     upkeep = Upkeep(cluster_version=versions.NEWEST)
-    cluster = LocalCluster(directory, nodes, upkeep=upkeep, cache_bytes=cache_bytes)
+    cluster = LocalCluster(directory, nodes, timing=STEADY, upkeep=upkeep, cache_bytes=cache_bytes)
     wait_for(lambda: cluster.leader().status().cluster_version == versions.NEWEST or None, "the version")
     cluster.open_session(SESSION)
     cluster.propose(put_batch(SESSION, 1, {b"a": OLD, b"b": OLD, b"filler": bytes(cache_bytes)}))

@@ -258,7 +258,13 @@ def test_too_many_waiting_polls_are_turned_away(
     opened = member._opened
     assert opened is not None
     monkeypatch.setattr(opened.watching, "_polls", threading.BoundedSemaphore(1))
-    waiting = threading.Thread(target=member.watch, args=(api.encode(api.WatchPoll(1, False, 1000, 5.0)),))
+
+    def wait_for_an_event() -> None:
+        """It is turned away itself if the test's own poll has the place at that moment."""
+        long_poll = api.encode(api.WatchPoll(1, False, 1000, 5.0))
+        wait_for(lambda: member.watch(long_poll).revisions or None, "an event")
+
+    waiting = threading.Thread(target=wait_for_an_event)
     waiting.start()
     poll = api.encode(api.WatchPoll(1, False, 1000, 0.0))
     wait_for(lambda: member.watch(poll).outcome is api.Outcome.BUSY or None, "a full member")

@@ -5,6 +5,7 @@ With real processes and real signals, because a lock of the kernel is at the bot
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 from collections.abc import Iterator
@@ -152,9 +153,12 @@ def test_a_process_whose_directory_was_replaced_ends_without_an_answer(tmp_path:
     with processes(tmp_path, 1) as cluster:
         cluster.put(b"key", b"value")
         (process,) = cluster.running.values()
+        process.stop()  # its background threads create and rename files
+        os.waitpid(process.process.pid, os.WUNTRACED)
         (tmp_path / "m1").rename(tmp_path / "moved")
         shutil.copytree(tmp_path / "moved", tmp_path / "m1")
         before = contents(tmp_path / "m1")
+        process.go_on()
         with pytest.raises(MemberUnreachableError):
             process.propose(encode_batch(put_batch(SESSION, 9, {b"key": b"lost"})))
         assert process.process.wait() == EXIT_FATAL

@@ -11,19 +11,22 @@ from pathlib import Path
 from typing import Any
 
 from etcray.gateway.server import GatewayServer
-from etcray.protocol.spec import ClientTls
+from etcray.protocol.spec import ClientTls, Timing
 from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Links
 from etcray_storage.types import MemberId
 from tests.loop_thread import LoopThread
+from tests.member.local_cluster import make_spec
 from tests.transport.stream_cluster import StreamCluster, address_of
 
 
 class ServedCluster(StreamCluster):
     """With `address`, where clients and Prometheus find it."""
 
-    def __init__(self, directory: Path, nodes: int = 3, tls: ClientTls | None = None) -> None:
-        super().__init__(directory, nodes)
+    def __init__(
+        self, directory: Path, nodes: int = 3, tls: ClientTls | None = None, timing: Timing | None = None
+    ) -> None:
+        super().__init__(directory, nodes, timing and make_spec(directory, nodes, timing))
         self._tls = tls
         self._loop = LoopThread()
         self.server, self.address = self._run(self._open_gateway())

@@ -7,7 +7,7 @@ from pathlib import Path
 from etcray.gateway.grpc.tally import ALL_TIMED, TIMED_EVERY, Tally
 from etcray.member.member import Member
 from etcray.protocol.counts import MemberCounts
-from tests.member.local_cluster import LocalCluster, put_batch, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, put_batch, wait_for
 
 SESSION = 9
 
@@ -19,7 +19,7 @@ def counts_of(member: Member) -> MemberCounts:
 
 
 def test_who_cannot_be_reached_is_counted_by_who_wants_to(tmp_path: Path) -> None:
-    with LocalCluster(tmp_path) as cluster:
+    with LocalCluster(tmp_path, timing=STEADY) as cluster:
         cluster.open_session(SESSION)
         cluster.propose(put_batch(SESSION, 1, {b"key": b"v"}))
         leader = cluster.leader()

@@ -15,7 +15,7 @@ from etcray.gateway.metrics.targets import list_targets
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.types import MemberId
 from tests.etcd_tools import require_etcdctl, run_etcdctl
-from tests.member.local_cluster import wait_for
+from tests.member.local_cluster import STEADY, wait_for
 from tests.metrics.reading import Family, read_page
 from tests.metrics.served_cluster import ServedCluster
 from tests.recorded import answers_of_etcd
@@ -23,7 +23,7 @@ from tests.recorded import answers_of_etcd
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ServedCluster]:
-    with ServedCluster(tmp_path / "cluster") as served:
+    with ServedCluster(tmp_path / "cluster", timing=STEADY) as served:
         served.leader()
         yield served
 

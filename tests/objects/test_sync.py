@@ -47,7 +47,7 @@ def test_permits_are_limited_and_served_in_order(kv):
 def test_tasks_share_a_semaphore_and_a_lost_permit_cancels_its_task(gateway):
     async def use():
         async with AsyncClient(gateway.address) as kv:
-            semaphore, inside = kv.semaphore("tasks", 2, ttl=1), set()
+            semaphore, inside = kv.semaphore("tasks", 2, ttl=60), set()
 
             async def work(number):
                 async with semaphore:
@@ -57,7 +57,7 @@ def test_tasks_share_a_semaphore_and_a_lost_permit_cancels_its_task(gateway):
                     inside.remove(number)
 
             async def lose():
-                async with semaphore as permit:
+                async with kv.semaphore("tasks", 2, ttl=1) as permit:  # notices the loss soon
                     await (await kv.find_lease(permit._lease.id)).revoke()
                     await asyncio.Event().wait()
 

@@ -141,6 +141,7 @@ def test_any_bytes_are_a_parameter_or_an_error():
 
 
 def test_a_cancel_request_needs_the_secret(port):
+    until(lambda: not port.channel.running)  # a query of an earlier test may still be ending
     with Raw(port) as raw:
         key = raw.bodies["K"]
         raw.socket.sendall(message(b"Q", text(f"SET statement_timeout = 0; {ENDLESS}")))

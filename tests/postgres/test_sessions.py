@@ -125,6 +125,7 @@ def test_a_query_ends_by_a_cancel_request_or_by_its_timeout(port, connection):
         until(lambda: bool(port.channel.running))
         connection.cancel_safe()
 
+    until(lambda: not port.channel.running)  # a query of an earlier test may still be ending
     thread = threading.Thread(target=cancel)
     thread.start()
     with pytest.raises(errors.QueryCanceled, match="user request"):
@@ -140,6 +141,7 @@ def test_a_query_ends_by_a_cancel_request_or_by_its_timeout(port, connection):
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_a_query_ends_when_psql_is_interrupted_or_killed(port, number):
     command = [program("psql"), "-X", port.address(options="-c statement_timeout=0"), "-c", ENDLESS]
+    until(lambda: not port.channel.running)  # a query of an earlier test may still be ending
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as psql:
         try:
             until(lambda: bool(port.channel.running))
