@@ -12,7 +12,7 @@ from etcray_bench.report import predictions
 from etcray_bench.report.cautions import cautions_of
 from etcray_bench.report.charts import PANELS_MAX, charts_of
 from etcray_bench.report.contents import ratios_of
-from etcray_bench.report.summary import text_of
+from etcray_bench.report.summary import table_of, text_of
 from etcray_bench.results.records import PLACES, Event, Prediction
 from tests.laboratory.synthetic import ENVIRONMENT, killed, repeated, run_of, sample
 
@@ -45,6 +45,15 @@ def test_one_repetition_claims_nothing() -> None:
         "Throughput was 1,000 requests per second with transport=ray and 9,000 with transport=direct; one "
         "repetition cannot show a difference."
     )
+
+
+def test_the_terminals_table_has_the_values_of_the_headlines() -> None:
+    figures = {"retries": 4.0, "machine.busy_share": 0.5}
+    table = table_of(
+        run_of(grid(members=(3,)), lambda _: [sample(x, figures=figures) for x in (256, 500, 1018)])
+    )
+    assert table.headings == ["members", "requests/s (95 % CI)", "p50 ms", "p99 ms", "retries"]
+    assert table.rows == [["3", "507 (91.2 to 2,817)", "2.00", "20.0", "4.00"]]
 
 
 def test_a_peak_between_equal_ends_is_named() -> None:

@@ -19,7 +19,7 @@ from etcray_bench.report.page import report_page
 from etcray_bench.report.percentiles import curve, value_at
 from etcray_bench.report.plots import KINDS, draw
 from etcray_bench.results.reading import read_source
-from etcray_bench.results.records import PLACES, Event, Prediction, Variables
+from etcray_bench.results.records import PLACES, Event, Prediction, Slice, Variables
 from tests.laboratory.synthetic import killed, point, repeated, run_of, sample, write_run
 
 pytestmark = pytest.mark.slow
@@ -236,7 +236,9 @@ def test_a_timeline_of_a_users_experiment_marks_faults_and_elections_where_they_
         Event(at_seconds=2.0, name="election", detail="member 2, term 5"),
         Event(at_seconds=4.0, name="healed"),
     )
-    run = run_of([{}], lambda _: [replace(killed(1000.0), events=events)] * 3, question="What if?")
+    measured = killed(1000.0)
+    series = (*measured.series, Slice(at_seconds=5.0, slice_seconds=0.05, requests=0))
+    run = run_of([{}], lambda _: [replace(measured, events=events, series=series)] * 3, question="What if?")
     (chart,) = [chart for chart in charts_of(run) if chart.plot.kind == "timeline"]
     plot = ElementTree.fromstring(draw(chart).svg)
     at = {name: float(line[0].attrib["d"].split()[1]) for name, line in by_id(plot, "event-").items()}
@@ -244,6 +246,8 @@ def test_a_timeline_of_a_users_experiment_marks_faults_and_elections_where_they_
     (election,) = by_id(plot, "election-0")["election-0"].iter(f"{SVG}use")
     begin, end = at.values()
     assert float(election.attrib["x"]) == pytest.approx(begin + (end - begin) / 3, abs=0.1)
+    steps = heights(by_id(plot, "line-0")["line-0"])
+    assert steps[-1] == steps[0], "the empty slice after the end is no drop"
     assert {"partition", "healed", "election"} <= set(texts(plot))
 
 

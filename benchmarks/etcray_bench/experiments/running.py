@@ -5,9 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
-from itertools import chain
 from pathlib import Path
-from statistics import median
 from typing import Final
 
 from etcray.client.retry import parse_endpoints
@@ -23,10 +21,8 @@ from etcray_bench.report import summary
 from etcray_bench.report.tables import Table, print_table
 from etcray_bench.results.reading import parse_source, read_runs, read_source
 from etcray_bench.results.records import Run, Value
-from etcray_bench.systems import machines
 from etcray_bench.systems.spec import ETCD, ETCRAY
 
-RATE: Final = "requests/s"
 EXIT_SOME_FAILED: Final = 1
 EXIT_INTERRUPTED: Final = 130
 HEAD_BYTES: Final = 512
@@ -80,7 +76,7 @@ def _run_and_print(
     experiment: Experiment, chosen: Mapping[str, Sequence[Value]], wishes: Wishes, address: str
 ) -> None:
     found = _carry_out(experiment, chosen, Request(**asdict(wishes), address=address))
-    if (table := experiment.summary(found.points) or _medians(found)).rows:
+    if (table := experiment.summary(found.points) or summary.table_of(found)).rows:
         print_table(table, markdown=not sys.stdout.isatty())
     print(summary.text_of(found))
     print(f"etcray experiment report {wishes.results} writes a report", file=sys.stderr)
@@ -93,34 +89,6 @@ def _carry_out(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], re
         return carry_out(experiment, chosen, request)
     except KeyboardInterrupt:
         sys.exit(EXIT_INTERRUPTED)
-
-
-def _medians(run: Run) -> Table:
-    """Of each measure at each point, with the range of the repetitions for the throughput."""
-    points = [point for point in run.points if point.samples]
-    found: list[dict[str, list[float]]] = [{} for _ in points]
-    for point, measures in zip(points, found, strict=True):
-        for sample in point.samples:
-            rate = {RATE: sample.requests_per_second} if sample.requests else {}
-            latency = {f"{one} ms": ms for one, ms in sample.latency_ms.items() if one in ("p50", "p99")}
-            for name, value in {**rate, **latency, **sample.figures}.items():
-                measures.setdefault(name, []).append(value)
-    names = [name for name in dict.fromkeys(chain(*found)) if not name.startswith(machines.PREFIX)]
-    rows = [
-        [shown(point.variables[name]) for name in run.plan.variables]
-        + [_median(measures.get(name, []), has_range=name == RATE) for name in names]
-        for point, measures in zip(points, found, strict=True)
-    ]
-    return Table("", [*run.plan.variables, *names], rows, len(run.plan.variables))
-
-
-def _median(values: Sequence[float], *, has_range: bool) -> str:
-    if not values:
-        return ""
-    middle, low, high = (
-        f"{x:,.0f}" if abs(x) >= 100 else f"{x:.3g}" for x in (median(values), min(values), max(values))
-    )
-    return f"{middle} ({low} to {high})" if has_range and len(values) > 1 else middle
 
 
 def versus_etcd(
@@ -150,6 +118,8 @@ def versus_etcd(
         print_table(table, markdown=markdown)
     if markdown:
         print("\n".join(f"- {name}: {text}" for name, text in environment_of(found).items()))
+    for warning in summary.warnings_of(found):
+        print(warning, file=sys.stderr)
     if any(point.error for point in found.points):
         sys.exit(EXIT_SOME_FAILED)
 

@@ -99,7 +99,7 @@ def _generator(run: Run) -> Caution | None:
     return Caution(
         "The load generator was the bottleneck.",
         f"A generator process used up to {100 * max(map(share, _samples(run))):.0f} % of a core {where}. The "
-        "cluster may be faster than measured. Use more generator processes, or compile the generator.",
+        "cluster may be faster than measured. Raise the variable `processes`, or compile the generator.",
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
@@ -26,6 +27,7 @@ LINEAR_UP_TO: Final = 10
 DASHED: Final = (0, (4, 3))
 LABEL_CHARACTERS_MAX: Final = 70
 """Of all labels along the horizontal axis; with more they are slanted."""
+Y_LABEL_CHARACTERS_MAX: Final = 32
 LABELLED_BARS_MAX: Final = 14
 HEAT_OPACITY: Final = (0.04, 0.62)
 """Of the lowest and the highest cell; text stays readable on both, in both themes."""
@@ -80,7 +82,7 @@ def _whiskers(axes: Axes, xs: Sequence[float], found: Sequence[Estimate], colour
 
 def _repetitions(axes: Axes, xs: Sequence[float], line: Line, colour: str) -> None:
     dots = [(x, value) for x, mark in zip(xs, line.marks, strict=True) for value in mark.values]
-    axes.plot(*zip(*dots, strict=True), "o", color=colour, markersize=2.5, markeredgewidth=0, alpha=0.6)
+    axes.plot(*zip(*dots, strict=True), "o", color=colour, markersize=4, markeredgewidth=0, alpha=0.45)
 
 
 def _predictions(
@@ -104,7 +106,7 @@ def _scale_y(axes: Axes, label: str, data: Sequence[float], beyond: Sequence[flo
     bottom = max(min([low, *beyond]), low * REACH_MAX)
     axes.set_ylim(1.12 * bottom, 1.12 * top or (0 if bottom else 1))
     drawing.plain_numbers(axes.yaxis)
-    axes.set_ylabel(label)
+    axes.set_ylabel(textwrap.fill(label, Y_LABEL_CHARACTERS_MAX))
 
 
 def _data(panel: Panel) -> list[float]:
@@ -320,8 +322,10 @@ def timeline(axes: Axes, panel: Panel, plot: Plot) -> str:
 
 
 def _steps(sample: Sample) -> tuple[list[float], list[float]]:
-    """Rates, and the times between them. The slices of a long sample are merged."""
-    series = sample.series
+    """Rates, and the times between them. Slices after the measured time are empty and left out; those of a
+    long sample are merged."""
+    series = [one for one in sample.series if one.at_seconds + one.slice_seconds / 2 < sample.seconds]
+    series = series or list(sample.series)
     size = -(-len(series) // TIMELINE_STEPS_MAX)
     groups = [series[begin : begin + size] for begin in range(0, len(series), size)]
     rates = [sum(one.requests for one in group) / sum(one.slice_seconds for one in group) for group in groups]

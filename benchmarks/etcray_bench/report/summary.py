@@ -1,21 +1,50 @@
-"""The warnings and findings of a run as plain text, for a terminal. It needs no matplotlib."""
+"""The figures, warnings and findings of a run, for a terminal. It needs no matplotlib."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from etcray_bench.experiments.experiment import shown
 from etcray_bench.report import predictions
 from etcray_bench.report.cautions import cautions_of
 from etcray_bench.report.charts import charts_of
-from etcray_bench.results.records import Run
+from etcray_bench.report.intervals import estimate
+from etcray_bench.report.lines import in_order, names_of
+from etcray_bench.report.measures import P50, P99, STANDARD, THROUGHPUT, figures_of, values
+from etcray_bench.report.tables import Table
+from etcray_bench.report.wording import interval, number
+from etcray_bench.results.records import Point, Run
 
 HEADLINES_MAX: Final = 12
+HEADINGS: Final = {THROUGHPUT: "requests/s (95 % CI)", P50: "p50 ms", P99: "p99 ms"}
+
+
+def table_of(run: Run) -> Table:
+    """Every measure at every point, with the values that the headlines have."""
+    variables, points = names_of(run), [point for point in in_order(run) if point.samples]
+    samples = [sample for point in points for sample in point.samples]
+    names = [name for name in (*STANDARD, *figures_of(samples)) if values(samples, name)]
+    rows = [
+        [*(shown(one.variables.get(name, "")) for name in variables), *(_cell(one, name) for name in names)]
+        for one in points
+    ]
+    return Table("", [*variables, *(HEADINGS.get(name, name) for name in names)], rows, len(variables))
+
+
+def _cell(point: Point, name: str) -> str:
+    if not (measured := values(point.samples, name)):
+        return ""
+    found = estimate(measured)
+    return number(found.value) + (f" ({interval(found)})" if name == THROUGHPUT and found.interval else "")
+
+
+def warnings_of(run: Run) -> list[str]:
+    return [f"warning: {caution.title} {caution.text}" for caution in cautions_of(run)]
 
 
 def text_of(run: Run) -> str:
     """One line for each warning, then the headline of each plot."""
-    warnings = [f"warning: {caution.title} {caution.text}" for caution in cautions_of(run)]
     headlines = list(dict.fromkeys(chart.finding.sentences[0] for chart in charts_of(run)))
     if len(headlines) > HEADLINES_MAX:
         headlines[HEADLINES_MAX:] = [f"The report has {len(headlines) - HEADLINES_MAX} more findings."]
-    return "\n".join([*warnings, *predictions.sentences(run), *headlines])
+    return "\n".join([*warnings_of(run), *predictions.sentences(run), *headlines])
