@@ -37,6 +37,7 @@ what three machines would achieve.
     systems        etcray and etcd clusters for experiments, behind one interface
     network        an emulated network between the actors: delay, jitter, loss, bandwidth, partitions
     experiments    the experiments, and how a parameter sweep runs
+    prediction     throughput, latency and bottleneck of clusters that were not measured
     results        the DuckDB results file
     report         pages, comparisons and tables, made from that file alone
 """

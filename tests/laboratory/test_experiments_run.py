@@ -45,6 +45,9 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "learners": {"learners": (1,), "clients": (4,)},
     "slow-disk": {"role": ("follower",), "delay_ms": (20.0,), "clients": (4,)},
     "slow-peer": {"delay_ms": (20.0,), "clients": (4,)},
+    "calibrate": {"transport": ("ray",), "members": (3,), "gateways": (1,), "load": ("put-16",)},
+    "validate": {"configuration": ("60ms",)},
+    "geo": {"placement": ("2+2+1",), "leader": ("us-west",)},
     "start": {"keys": (100,), "system": ("etcray", "etcd")},
     "data-size": {"megabytes": (5,)},
 }
@@ -109,6 +112,10 @@ def test_an_experiment_measures(name: str, clusters: Clusters) -> None:
                 sample.requests, rel=0.02, abs=5
             )
             assert sum(use.cpu_seconds for use in sample.roles.values()) > 0
+        if name == "calibrate":
+            assert sample.figures["gateway_writes"] >= sample.figures["gateway_write_batches"] > 0
+        if name == "validate":
+            assert sample.latency_ms["p50"] >= 60
         if name == "failover":
             assert sample.figures["pause_ms"] > 0
             assert events == ["kill"]

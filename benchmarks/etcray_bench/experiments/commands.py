@@ -201,3 +201,55 @@ def compare(before: Source, after: Source, output: Output = None) -> None:
     from etcray_bench.experiments import running
 
     running.compare(before, after, output)
+
+
+@experiment_app.command()
+def fit(
+    source: Annotated[
+        str,
+        typer.Argument(
+            metavar="FILE[#RUN]",
+            help="Results file with runs of the experiment calibrate.",
+            show_default=False,
+        ),
+    ],
+    output: Annotated[Path, typer.Option("--output", "-o", metavar="FILE", help="The model.")] = Path(
+        "etcray-model.json"
+    ),
+) -> None:
+    """Fit the CPU, sync and network costs of this machine, as a model for `predict`."""
+    from etcray_bench.prediction import running
+
+    running.fit(source, output)
+
+
+@experiment_app.command()
+def predict(
+    variables: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[VARIABLE=VALUE,...]...",
+            help="The cluster, its load and its network, as for `sweep`; and its hardware: machines (own or "
+            "shared), cores, cpu_speed, sync_ms, disk_mb_per_second.",
+            show_default=False,
+        ),
+    ] = None,
+    model: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help="A model from `fit`. Default: the built-in one.", show_default=False
+        ),
+    ] = None,
+    results: Annotated[
+        str | None,
+        typer.Option(
+            metavar="FILE[#RUN]",
+            help="Predict the points of these runs, and store the predictions with them for reports.",
+            show_default=False,
+        ),
+    ] = None,
+) -> None:
+    """Predict throughput, latency and the bottleneck of a cluster, without starting it."""
+    from etcray_bench.prediction import running
+
+    running.run_predictions(variables or [], model, results)

@@ -13,6 +13,7 @@ MODULES: Final = (
     "loads",
     "keys",
     "faults",
+    "geo",
     "overload",
     "start",
     "data_size",
@@ -21,6 +22,7 @@ MODULES: Final = (
     "versus_etcd_watch",
     "versus_etcd_history",
     "history_costs",
+    "calibration",
 )
 """In the order in which they are listed: the first questions first."""
 

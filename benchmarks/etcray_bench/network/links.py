@@ -8,6 +8,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Awaitable, Mapping
+from functools import partial
 from math import inf
 from typing import Final, Generic, TypeVar
 
@@ -249,7 +250,7 @@ class _DelayedCall:
 
     def __init__(self, callee: Callee, connection: _Connection, kind: Kind, request: bytes) -> None:
         self._connection = connection
-        self._begin = lambda: callee.begin(kind, request)
+        self._begin = partial(callee.begin, kind, request)
         self._gives_up_at = time.monotonic() + GIVE_UP_SECONDS
         self._arrival = connection.out(request)
         """Of the request, and then of the answer."""

@@ -18,7 +18,6 @@ CREATE TABLE IF NOT EXISTS predictions (
     variables JSON NOT NULL,        -- as in points; it may be a point that was not measured
     requests_per_second DOUBLE NOT NULL,
     latency_ms_p50 DOUBLE NOT NULL,
-    latency_ms_p99 DOUBLE NOT NULL,
     bottleneck VARCHAR NOT NULL,
     extrapolated VARCHAR NOT NULL   -- what is outside of the fitted range; empty: nothing
 )
@@ -32,9 +31,9 @@ def write_predictions(path: Path, run_id: int, predictions: Sequence[Prediction]
         connection.execute(TABLE)
         connection.execute("DELETE FROM predictions WHERE run_id = ?", [run_id])
         for one in predictions:
-            figures = [one.requests_per_second, one.latency_ms["p50"], one.latency_ms["p99"]]
+            figures = [one.requests_per_second, one.latency_ms["p50"]]
             row = [run_id, canonical(one.variables), *figures, one.bottleneck, one.extrapolated]
-            connection.execute("INSERT INTO predictions VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+            connection.execute("INSERT INTO predictions VALUES (?, ?, ?, ?, ?, ?)", row)
         connection.commit()
 
 
@@ -48,9 +47,9 @@ def predictions_of(connection: duckdb.DuckDBPyConnection, run_id: int) -> tuple[
         Prediction(
             variables=json.loads(variables),
             requests_per_second=rate,
-            latency_ms={"p50": p50, "p99": p99},
+            latency_ms={"p50": p50},
             bottleneck=bottleneck,
             extrapolated=extrapolated,
         )
-        for variables, rate, p50, p99, bottleneck, extrapolated in rows
+        for variables, rate, p50, bottleneck, extrapolated in rows
     )

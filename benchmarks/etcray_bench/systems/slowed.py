@@ -81,7 +81,6 @@ class SlowedMemberActor(MemberActor):
         return "leader" if status.role == "leader" else "follower", {
             "cpu_seconds": time.process_time(),
             "tables_cpu_seconds": time.clock_gettime(time.pthread_getcpuclockid(flusher)),
-            "tables_rows": status.counts.puts + status.counts.deletes - status.counts.waiting_rows,
             "envelopes": self._emulator.envelopes,
             "syncs": sum(status.counts.log_writes.counts),
             "sync_seconds": status.counts.log_writes.seconds,

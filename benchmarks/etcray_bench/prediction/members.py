@@ -1,0 +1,268 @@
+"""A simulated Raft group: etcray's own consensus core, with fitted costs in place of its shell."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable, Sequence
+from functools import lru_cache, partial
+from math import inf
+from typing import Final
+
+from etcray.member.opened import APPEND_PATIENCE_SECONDS
+from etcray.protocol.spec import DEFAULT_TIMING, Transport
+from etcray.raft.config import RaftConfig
+from etcray.raft.messages import AppendRequest, Message
+from etcray.raft.raft import Raft
+from etcray_bench.prediction.configuration import Configuration
+from etcray_bench.prediction.machines import Action, Process
+from etcray_bench.prediction.world import Batch, World
+from etcray_storage.types import Entry, HardState, Index, MemberId, Membership, Term
+
+STARTED_AT: Final = 10.0
+"""The simulated time by which every group has a leader."""
+
+_UNLIMITED: Final = 1 << 60
+_NO_ELECTION_SECONDS: Final = 1e6
+_TIMER_STEP_SECONDS: Final = 0.001
+_MESSAGE_BYTES: Final = 100
+_RESPONSE_BYTES: Final = 16
+
+_payload: Final = lru_cache(maxsize=4_096)(bytes)
+
+
+class _EmptyLog:
+    """The core keeps every entry in its cache, so it reads none from here."""
+
+    base_index = last_index = Index(0)
+    base_term = Term(0)
+
+    def term(self, index: Index) -> Term:
+        return Term(0)
+
+    def entries(self, first: Index, last: Index, bytes_max: int) -> list[Entry]:
+        raise AssertionError(f"entry {first} is not cached")
+
+
+def _elected(chosen: Configuration) -> list[Raft]:
+    """The cores of a group. The first leads."""
+    voters = tuple(MemberId(number + 1) for number in range(chosen.members))
+    cores = []
+    for member in voters:
+        config = RaftConfig(
+            member=member,
+            election_s=_NO_ELECTION_SECONDS,
+            heartbeat_s=DEFAULT_TIMING.heartbeat_seconds,
+            append_patience_s=APPEND_PATIENCE_SECONDS[Transport(chosen.transport)],
+            append_bytes_max=chosen.tuning.append_bytes,
+            appends_in_flight_max=chosen.tuning.appends_in_flight,
+            uncommitted_bytes_max=_UNLIMITED,
+            log_cache_bytes=_UNLIMITED,
+        )
+        state = HardState(Term(0), MemberId(0), Index(0))
+        cores.append(
+            Raft(config, _EmptyLog(), state, Membership(voters), Index(0), random.Random(member), 0.0)
+        )
+    cores[0].state.election_deadline = 0.0
+    cores[0].tick(STARTED_AT)
+    while waiting := [core for core in cores if core.has_ready()]:
+        ready = waiting[0].ready()
+        if ready.record is not None and ready.record.entries:
+            waiting[0].stable_to(ready.record.entries[-1].index, ready.record.entries[-1].term)
+        for message in (*ready.messages, *ready.messages_after_sync):
+            cores[message.recipient - 1].step(message, STARTED_AT)
+    return cores
+
+
+def _entries(messages: Iterable[Message]) -> list[Entry]:
+    return [entry for message in messages if isinstance(message, AppendRequest) for entry in message.entries]
+
+
+def _size(entries: Iterable[Entry]) -> int:
+    return sum(len(entry.data) for entry in entries)
+
+
+class _Member:
+    """What leader and followers share: a log that syncs everything that has gathered in one write."""
+
+    def __init__(self, world: World, core: Raft, role: str, host: int) -> None:
+        self.world = world
+        self.core = core
+        self.process = world.process(role, ("member", host))
+        self.cost = world.costs[role]
+        self.site = world.configuration.network.site_of_member(host)
+        self._host = host
+        self._unsynced: list[tuple[Sequence[Entry], Action]] = []
+        self._is_syncing = False
+
+    def after_sync(self, entries: Sequence[Entry], then: Action) -> None:
+        """Once these entries and all earlier ones are durable."""
+        if not entries and not self._is_syncing:
+            then()
+            return
+        self._unsynced.append((entries, then))
+        if not self._is_syncing:
+            self._sync()
+
+    def _sync(self) -> None:
+        records, self._unsynced = self._unsynced, []
+        size = sum(_size(entries) for entries, _ in records)
+        self._is_syncing = True
+        if size:
+            self.note_serial(self.world.sync(self._host, size, partial(self._synced, records)))
+        else:
+            self._synced(records)
+
+    def _synced(self, records: list[tuple[Sequence[Entry], Action]]) -> None:
+        for entries, then in records:
+            if entries:
+                self.core.stable_to(entries[-1].index, entries[-1].term)
+            then()
+        self._is_syncing = False
+        if self._unsynced:
+            self._sync()
+
+    def note_serial(self, seconds: float) -> None:
+        """Time for requests and bytes, during which nothing else of this member can be in progress."""
+
+    def store(self, size: int) -> int:
+        """Have the tables written, later. Returns how many requests these bytes are."""
+        requests, cost = size // self.world.configuration.request_bytes, self.world.costs["tables"]
+        self.process.run_beside(requests * cost.request + size * cost.byte, "tables")
+        return requests
+
+
+class _Follower(_Member):
+    def __init__(self, world: World, core: Raft, host: int, leader: Leader) -> None:
+        super().__init__(world, core, "follower", host)
+        self._leader = leader
+        self.inward, self._outward = world.wire(leader.site, self.site), world.wire(self.site, leader.site)
+        self.outbox: list[Message] = []
+        """The leader's, to this follower."""
+        self.is_called = False
+
+    def note_serial(self, seconds: float) -> None:
+        if self._leader.uses_calls:  # one call at a time, which syncs and applies
+            self.world.busy["follower CPU and sync", self] += seconds
+
+    def receive(self, messages: list[Message]) -> None:
+        entries, cost = _entries(messages), self.cost
+        fixed = cost.call + len(entries) * cost.batch
+        self.world.work(self.process, fixed, _size(entries) * cost.byte / 2, partial(self._step, messages))
+
+    def _step(self, messages: list[Message]) -> None:
+        for message in messages:
+            self.core.step(message, self.world.clock.now)
+        entries: list[Entry] = []
+        responses: list[Message] = []
+        committed = 0
+        while self.core.has_ready():
+            ready = self.core.ready()
+            entries += ready.record.entries if ready.record is not None else ()
+            responses += (*ready.messages, *ready.messages_after_sync)
+            committed += _size(ready.committed)
+        self.after_sync(entries, partial(self._respond, responses, committed))
+
+    def _respond(self, responses: list[Message], committed: int) -> None:
+        send = partial(self._outward.send, _MESSAGE_BYTES, partial(self._leader.hear, self, responses))
+        seconds = self.store(committed) * self.cost.request + committed * self.cost.byte / 2
+        self.note_serial(seconds + committed * self.cost.byte / 2)
+        if self._leader.uses_calls:
+            self.process.run(seconds, send)  # the call returns when the entries are applied
+        else:
+            send()
+            self.process.run(seconds, lambda: None)
+
+
+class Leader(_Member):
+    """Leads one group. The leaders of several groups are on different machines, as far as there are any."""
+
+    def __init__(self, world: World, group: int, history: Process | None) -> None:
+        chosen = world.configuration
+        site = chosen.network.leader_site(chosen.members)
+        first = next(host for host in range(chosen.members) if chosen.network.site_of_member(host) == site)
+        hosts = [(first + group + number) % chosen.members for number in range(chosen.members)]
+        cores = _elected(chosen)
+        super().__init__(world, cores[0], "leader", hosts[0])
+        self.uses_calls = chosen.transport == Transport.RAY
+        self._history = history
+        self._followers = [_Follower(world, cores[at], hosts[at], self) for at in range(1, chosen.members)]
+        self._writes: dict[int, Batch] = {}
+        self._reads: dict[int, Batch] = {}
+        self._tick_at = inf
+        self._perform()
+
+    def sizes(self, batch: Batch) -> tuple[int, int]:
+        """Of its request and of its response."""
+        large = batch.requests * self.world.configuration.request_bytes
+        small = batch.requests * _RESPONSE_BYTES
+        return (small, large) if batch.is_read else (large, small)
+
+    def receive(self, batch: Batch) -> None:
+        cost, (size, _) = self.cost, self.sizes(batch)
+        if batch.is_read:
+            self.world.work(self.process, cost.read_batch / 2, 0.0, partial(self._begin, batch))
+        else:
+            self.world.work(self.process, cost.batch / 2, size * cost.byte / 2, partial(self._begin, batch))
+
+    def _begin(self, batch: Batch) -> None:
+        now = self.world.clock.now
+        if batch.is_read:
+            self._reads[self.core.read_index(now)] = batch
+            self._perform()
+            return
+        size, _ = self.sizes(batch)
+        self._writes[self.core.propose(_payload(size), now)] = batch
+        self._perform()
+        self.process.run(size * self.cost.byte / 2, lambda: None)  # it writes its log after it has sent
+
+    def hear(self, follower: _Follower, responses: list[Message]) -> None:
+        def step() -> None:
+            follower.is_called = False
+            for response in responses:
+                self.core.step(response, self.world.clock.now)
+            self._perform()
+
+        self.world.work(self.process, self.cost.call / 2, 0.0, step)
+
+    def _perform(self) -> None:
+        answers: list[Batch] = []
+        while self.core.has_ready():
+            ready = self.core.ready()
+            for message in ready.messages:
+                self._followers[message.recipient - 2].outbox.append(message)
+            if ready.record is not None and ready.record.entries:
+                self.after_sync(ready.record.entries, self._perform)
+            answers += [self._writes.pop(entry.index) for entry in ready.committed]
+            answers += [self._reads.pop(read.token) for read in ready.read_states]
+        for follower in self._followers:
+            if follower.outbox and not follower.is_called:
+                self._send(follower)
+        for batch in answers:
+            self._answer(batch)
+        if (deadline := self.core.next_deadline()) < self._tick_at:
+            self._tick_at = max(deadline, self.world.clock.now + _TIMER_STEP_SECONDS)
+            self.world.clock.at(self._tick_at, partial(self._tick, self._tick_at))
+
+    def _tick(self, due: float) -> None:
+        if due == self._tick_at:
+            self._tick_at = inf
+            self.core.tick(max(due, self.world.clock.now))
+            self._perform()
+
+    def _send(self, follower: _Follower) -> None:
+        messages, follower.outbox = follower.outbox, []
+        follower.is_called = self.uses_calls
+        size = _MESSAGE_BYTES + _size(_entries(messages))
+        leave = partial(follower.inward.send, size, partial(follower.receive, messages))
+        self.world.work(self.process, self.cost.call / 2, 0.0, leave)
+
+    def _answer(self, batch: Batch) -> None:
+        cost, size = self.cost, max(self.sizes(batch))
+        if batch.is_read:
+            seconds = batch.requests * cost.read + size * cost.read_byte
+            self.world.work(self.process, cost.read_batch / 2, seconds, batch.answer)
+            return
+        self.world.work(self.process, cost.batch / 2, self.store(size) * cost.request, batch.answer)
+        if self._history is not None:
+            copying = self.world.costs["history"]
+            self._history.run_beside(batch.requests * copying.request + size * copying.byte)
