@@ -74,7 +74,7 @@ def client_urls(status: ClusterStatus) -> dict[MemberId, tuple[str, ...]]:
         if gateway.phase != "serving" or actor is None:
             continue
         if any(ray_runtime.wait_for([ray_runtime.has_method(actor, "member_urls")], GATEWAY_SECONDS)):
-            for told in ray_runtime.wait_for([actor.member_urls.remote(started)], GATEWAY_SECONDS):
+            for told in ray_runtime.wait_for([actor.member_urls.remote(members=started)], GATEWAY_SECONDS):
                 return urls | {member: tuple(own) for member, own in told.items()}
     return urls
 

@@ -52,7 +52,7 @@ def clusters(address: str | None, warn: Callable[[str], None]) -> list[Listed]:
 def _listed(status: ClusterStatus, ray: str) -> Listed:
     return Listed(
         name=status.name,
-        state="ready" if status.ready else "alarm" if status.serving else "not ready",
+        state="ready" if status.ready else "alarm" if status.serving and status.alarms else "not ready",
         members=len(status.members),
         serving_members=sum(member.phase == "serving" for member in status.members),
         endpoints=status.endpoints,

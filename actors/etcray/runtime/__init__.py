@@ -1,6 +1,6 @@
 """What both the actors and the launcher need of Ray and of the machine.
 
-ray_runtime  Ray's nodes, actors, tasks and errors
+ray_runtime  Ray's nodes, actors, tasks and errors; `client_handles` adapts handles of Ray Client
 autoscaler   Ray's autoscaler: detecting it, its view of the nodes, and requests for more
 state_file   the cluster's `cluster.json`, and its launch lock
 run_file     the record by which a user's commands find a running cluster

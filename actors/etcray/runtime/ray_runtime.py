@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from etcray.protocol.spec import RAY_NAMESPACE
 from etcray.protocol.status import decode_status
+from etcray.runtime.client_handles import with_positional_arguments
 from etcray.support.processes import wait_until_gone
 
 STATUS_SECONDS: Final = 30.0
@@ -216,9 +217,10 @@ def find_actor(name: str) -> Any:
     import ray
 
     try:
-        return ray.get_actor(name, namespace=RAY_NAMESPACE)
+        handle = ray.get_actor(name, namespace=RAY_NAMESPACE)
     except ValueError:
         return None
+    return with_positional_arguments(handle) if is_client() else handle
 
 
 def create_actor(
