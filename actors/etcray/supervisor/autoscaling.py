@@ -111,6 +111,12 @@ class Autoscaling:
         needs, head = self._needs, autoscaler.head_of(self._machines.living)
         if not head or not needs.nodes:
             return
+        timeout = self._spec.client_api.gateway_idle_seconds
+        if timeout is None:
+            timeout = GATEWAY_IDLE_SECONDS if self._has_autoscaler else 0.0
+        has_idle_gateways = timeout and self._spec.gateway_plan is not None
+        self.usage = self._observe(needs.kept | {head}, timeout) if has_idle_gateways else None
+        # Last, so that a timeout given by the user applies even if these fail.
         if head != self._head:
             self._has_autoscaler = autoscaler.has_autoscaler(head, is_here=head == needs.own)
             self._head = head
@@ -118,11 +124,6 @@ class Autoscaling:
                 self._note("autoscaler_found")
         if self._has_autoscaler:
             self._request_nodes(needs)
-        timeout = self._spec.client_api.gateway_idle_seconds
-        if timeout is None:
-            timeout = GATEWAY_IDLE_SECONDS if self._has_autoscaler else 0.0
-        has_idle_gateways = timeout and self._spec.gateway_plan is not None
-        self.usage = self._observe(needs.kept | {head}, timeout) if has_idle_gateways else None
 
     def _request_nodes(self, needs: Needs) -> None:
         """Nodes are requested when too few exist, and held until the members have moved onto them."""
