@@ -26,8 +26,8 @@ LONG_SECONDS = 600
 def hosts() -> Iterator[Hosts]:
     machine = Hosts(5)
     yield machine
-    for log in (machine.disk(1) / "data" / NAME).glob("supervisor.log"):
-        print(log.read_text())
+    for log in machine.directory.glob(f"host*/data/{NAME}/supervisor.log"):
+        print(log, log.read_text(), sep="\n")
     machine.end()
 
 
