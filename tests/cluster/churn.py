@@ -55,6 +55,7 @@ class Churn:
         hosts.run(1, "etcray", "up", *where, "--members-on", "disk", *options, "--detach")
         self._load = self.start(1, "python", "-m", "tests.cluster.churn")
         self._observer = Observer(self.start(1, *PROGRAMS, "tell"))
+        assert self.host_of(self.status()["supervisor"]) == 1, "it runs where `up` ran"
         assert self._load.stdout.readline() == "begun\n", self._load.communicate()[1]
 
     def start(self, number: int, *command: str) -> subprocess.Popen[str]:

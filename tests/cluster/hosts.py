@@ -14,13 +14,12 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import pytest
 
-from etcray.support.processes import descendants, wait_until_gone
+from etcray.support.processes import wait_until_gone
 from tests.cluster.ray_nodes import FAST_HEALTH_CHECKS
 from tests.cluster.writers import wait_for
 
@@ -146,14 +145,6 @@ class Hosts:
         self.signal_ray(number)
         self._blocking[number].wait(120)
         self.kill(number)
-
-    def end_programs(self, number: int) -> None:
-        """Kill what runs there in the background. The host stays."""
-        processes = descendants(self._power[number])
-        for process in processes:
-            with suppress(ProcessLookupError):
-                os.kill(process, 9)
-        assert wait_until_gone(processes, 30.0) == []
 
     def start(self, number: int, *command: str) -> subprocess.Popen[str]:
         """Run a program there: one of Python's environment, if there is one of that name."""

@@ -337,12 +337,14 @@ def _with_gateways(
 
 
 def create_supervisor(spec: ClusterSpec, factories: Factories) -> Any:
-    """The supervisor, near the state file if it can be chosen: every part of a cluster that runs
-    on several nodes is pinned, so it may live anywhere."""
+    """On this node, which has the state file, for as long as that lives."""
     from etcray.supervisor.actor import Supervisor
 
-    node = ray_runtime.own_node()
+    here = ray_runtime.nodes_from_here()[0]
+    node = here["NodeID"]
     options = {
+        # Ray ignores a soft node affinity of an actor that requests no resource, and picks a random node.
+        "memory": 1 if here["Resources"].get("memory") else None,
         "max_restarts": -1,
         "max_task_retries": -1,
         "max_concurrency": SUPERVISOR_CONCURRENCY,

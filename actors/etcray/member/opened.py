@@ -21,7 +21,7 @@ from etcray.member.event_notes import EventNotes
 from etcray.member.flusher import Flusher, Maintainer
 from etcray.member.leader_log import LeaderLog
 from etcray.member.peer_links import PeerLinks
-from etcray.member.recovery import RecoveredMember, check_incarnation, founders_of, hold_to_minimum, recover
+from etcray.member.recovery import RecoveredMember, founders_of, hold_to_minimum, open_directory, recover
 from etcray.member.replica import Replica, Surroundings
 from etcray.member.row_feed import RowFeed
 from etcray.member.snapshots import SnapshotInstaller, SnapshotSender
@@ -32,7 +32,6 @@ from etcray.raft.config import RaftConfig
 from etcray.support.tick_clock import TickClock, wall_ms
 from etcray.support.waiters import Waiter, run
 from etcray_storage import versions
-from etcray_storage.data_directory import DataDirectory
 from etcray_storage.disk_space import Ballast
 from etcray_storage.errors import OperatingError, StorageCorruptError, StorageFullError
 from etcray_storage.histogram import Histogram, disk_histogram
@@ -103,15 +102,7 @@ class OpenMember:
         self._spec = spec
         self._ray_node = ray_node
         self._measure_free = measure_free
-        check_incarnation(spec)
-        self.directory = DataDirectory.open(
-            Path(spec.data_directory),
-            cluster.cluster_id,
-            spec.id,
-            cluster.name,
-            spec.name,
-            must_exist=cluster.formed and not spec.joining,
-        )
+        self.directory = open_directory(cluster, spec)
         self._opening = opening
         try:
             recovered = recover(self.directory, cluster, opening)

@@ -108,14 +108,17 @@ def _align(log: Log, tables: Tables, directory: DataDirectory) -> None:
         log.reset(applied, term, hard_state)
 
 
-def check_incarnation(spec: MemberSpec) -> None:
-    """Before the directory is opened, which would count as another incarnation. Raises OperatingError."""
-    if not spec.minimum.incarnation:
-        return
+def open_directory(cluster: ClusterSpec, spec: MemberSpec) -> DataDirectory:
+    """Refuses an outdated incarnation first, as opening counts as another one. Raises OperatingError."""
+    path = Path(spec.data_directory)
     with suppress(OSError):  # opening it says what is wrong
-        found = read_identity(Path(spec.data_directory))
+        found = read_identity(path) if spec.minimum.incarnation else None
         if found and found.member_id == f"{spec.id:x}" and found.incarnation < spec.minimum.incarnation:
             raise _outdated(spec, f"it is from start {found.incarnation} of {spec.minimum.incarnation}")
+    must_exist = cluster.formed and not spec.joining
+    return DataDirectory.open(
+        path, cluster.cluster_id, spec.id, cluster.name, spec.name, must_exist=must_exist
+    )
 
 
 def hold_to_minimum(recovered: RecoveredMember, spec: MemberSpec) -> None:
