@@ -11,6 +11,7 @@ Layers, from the disk up
 - `mvcc`: the revisions of all keys: the in-memory index, and the tables that hold old values.
 - `machine`: the replicated state machine, without I/O. `loading` restores it from the tables.
 - `history`: the revisions for SQL, and the query processes, whose entry point is `query_worker`.
+  `extents` compares the revisions of its copies.
 - `backup`: copies of the history's files, and restoring a cluster from them.
 - `bbolt`: etcd's snapshot format. `kubernetes`: the objects that Kubernetes stores, decoded to JSON.
 - `commands`, `types`, `errors`, `file_errors`, `limits`, `wire`, `proto`: shared definitions. `progress`

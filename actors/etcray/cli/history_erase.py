@@ -14,15 +14,16 @@ from pathlib import Path
 
 import msgspec
 
-from etcray.cli.history_prune import ask_history, stopped_history
+from etcray.cli.history_prune import ask_history, stopped_history, sync_copies
 from etcray.cli.options import Running
 from etcray.cluster import CONFIGURE_SECONDS, Cluster
 from etcray.errors import ClusterNotFoundError, CommandFailedError, OptionsError
 from etcray.launching.backing_up import wait_for_history
 from etcray.launching.reconfiguring import store_erasure
 from etcray.protocol.erasing import EraseReply, EraseRequest, decode_erase_reply
-from etcray.protocol.history import encode
+from etcray.protocol.history import SyncReply, encode
 from etcray.protocol.spec import supervisor_actor_name
+from etcray.protocol.status import HistoryReport
 from etcray.runtime import ray_runtime
 from etcray.support.quantities import show_key
 from etcray.support.terminal import say
@@ -55,7 +56,22 @@ def _by_actor(request: EraseRequest, cluster: Cluster) -> EraseReply | None:
                 "if the history loses its directory before the members compact",
                 sys.stderr,
             )
+        places = [place for copy, synced in sync_copies(cluster) for place in _places(copy, synced)]
+        reply = msgspec.structs.replace(reply, other_places=places)
     return reply
+
+
+def _places(copy: HistoryReport, synced: SyncReply) -> Iterator[str]:
+    if synced.problem:
+        yield f"{copy.directory} on {copy.node}, until that copy has repeated the erasure: {synced.problem}"
+    yield from _files(synced)
+
+
+def _files(reply: EraseReply | SyncReply) -> Iterator[str]:
+    for path in reply.set_aside:
+        yield f"{path} on {reply.host}, an earlier history, until you delete it"
+    for path in reply.files_in_use:
+        yield f"{path} on {reply.host}, until the query or backup that reads it ends"
 
 
 def make_request(key: str, prefix: bool, before: str | None) -> EraseRequest:
@@ -87,10 +103,18 @@ def _user() -> str:
 def _in_directory(request: EraseRequest, data_dir: str, name: str) -> EraseReply:
     from etcray.history.erasing import erase_directory
 
-    directory, spec = stopped_history(Path(data_dir).expanduser(), name)
-    reply = erase_directory(request, directory, f"{spec.cluster_id:x}")
-    plan = spec.history and spec.history.backups
-    return msgspec.structs.replace(reply, backup_directory=plan.directory if plan else "")
+    directories, spec = stopped_history(Path(data_dir).expanduser(), name)
+    replies = [erase_directory(request, directory, f"{spec.cluster_id:x}") for directory in directories]
+    reply = max(replies, key=lambda reply: (bool(reply.problem), reply.revision))
+    here, plan = {directory.name for directory in directories}, spec.history and spec.history.backups
+    places = [
+        f"{copy.name} on {copy.pin.name}, until it runs together with a copy of this machine"
+        for copy in spec.history_copies
+        if copy.name not in here and copy.pin is not None
+    ]
+    return msgspec.structs.replace(
+        reply, backup_directory=plan.directory if plan else "", other_places=places
+    )
 
 
 def lines(request: EraseRequest, reply: EraseReply, name: str, *, is_running: bool) -> Iterator[str]:
@@ -112,10 +136,7 @@ def lines(request: EraseRequest, reply: EraseReply, name: str, *, is_running: bo
     yield f"  older backups, until you run, for each directory: etcray backup{named} {directory} --keep 1"
     yield "  exports, until you run `etcray history export` on them again"
     yield "  snapshot files, and directories of removed members, until you delete them"
-    for path in reply.set_aside:
-        yield f"  {path} on {reply.host}, an earlier history, until you delete it"
-    for path in reply.files_in_use:
-        yield f"  {path} on {reply.host}, until the query or backup that reads it ends"
+    yield from (f"  {place}" for place in dict.fromkeys([*_files(reply), *reply.other_places]))
 
 
 def _values(count: int, kind: str) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from etcray.cli.options import Running
-from etcray.cli.screen import backups_of, history_cells, retention_of, state_of
+from etcray.cli.screen import backups_of, history_cells, history_lines, retention_of, state_of
 from etcray.errors import CommandFailedError
 from etcray.protocol.status import HistoryReport, as_json
 
@@ -16,7 +16,10 @@ def status(at: Running) -> None:
         report = cluster.status()
     if report.history is None:
         raise CommandFailedError(f"cluster {at.name} keeps no history: it was started with --no-history")
-    at.answer(as_json(report)["history"], _lines(report.history))
+    told = as_json(report)
+    others = {"standbys": told["history_standbys"], "lost": told["lost_histories"]}
+    copies = history_lines(report) if report.history_standbys or report.lost_histories else []
+    at.answer(told["history"] | others, [*_lines(report.history), *copies])
 
 
 def _lines(history: HistoryReport) -> Iterator[str]:

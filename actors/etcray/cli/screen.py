@@ -149,8 +149,10 @@ class LiveScreen:
 
         parts: list[RenderableType] = [Text(headline(status), style="bold"), cluster_table(status)]
         parts += [Text(alarm_line(alarm), style="bold red") for alarm in status.alarms]
-        if status.serving and status.quorum_warning:
-            parts.append(Text(f"warning: {status.quorum_warning}", style="yellow"))
+        for warning in filter(
+            None, (status.quorum_warning, status.history_warning) if status.serving else ()
+        ):
+            parts.append(Text(f"warning: {warning}", style="yellow"))
         parts += [Text(line, style="bold red") for line in deviations(status.tuning)]
         if status.serving:
             parts += [Text(line) for line in how_to_connect(status)]
@@ -170,6 +172,8 @@ def headline(status: ClusterStatus) -> str:
     state = "is not ready"
     if status.serving:
         state = f"refuses {refused[-1]}" if refused else "is ready"
+        if status.is_history_down and not refused:
+            state = "serves keys, but SQL and backups are down"
     changing = f"; {status.membership}" if status.membership else ""
     leading = f"{leader} leads" if leader else "no leader"
     return f"cluster {status.name} ({status.cluster_id:x}) {state}; {leading}{changing}"
@@ -239,7 +243,31 @@ def history_cells(history: HistoryReport) -> list[str]:
         behind = "replicating"
     if history.lag_revisions:
         behind = f"{history.lag_revisions} behind"
-    return [history.name, show_size(history.size_bytes), behind, str(history.revision)]
+    return [history.name, show_size(history.size_bytes), history.building or behind, str(history.revision)]
+
+
+def _with_role(status: ClusterStatus, copy: HistoryReport, text: str) -> str:
+    return f"{copy.role}, {text}" if status.history_standbys and copy.phase == "serving" else text
+
+
+def history_lines(status: ClusterStatus) -> list[str]:
+    """One for each copy."""
+    lines = []
+    for copy in status.histories:
+        name, held, behind, revision = history_cells(copy)
+        holds = f"at revision {revision}, {_with_role(status, copy, behind)}, {held}"
+        if copy.phase != "serving":
+            holds = "is down" if copy.problem else "is not ready yet"
+        elif copy.gaps != status.histories[0].gaps:
+            holds += f", lacks revisions {', '.join(f'{a} to {b}' for a, b in copy.gaps) or 'none'}"
+        note = f"; {copy.note}" if copy.note and copy.phase == "serving" and not copy.is_usable else ""
+        lines.append(
+            f"{name} {holds}, {retention_of(copy)}, {process_of(status, copy)}, {state_of(copy)}{note}"
+        )
+    return lines + [
+        f"{copy.name} on {copy.node} was replaced, and one copy is removed if it returns: {state_of(copy)}"
+        for copy in status.lost_histories
+    ]
 
 
 def retention_of(history: HistoryReport) -> str:
@@ -298,11 +326,10 @@ def cluster_table(status: ClusterStatus) -> Table:
     for gateway in status.gateways:
         cells = [gateway.name, gateway.endpoint, "gateway", "", "", str(gateway.process_id or "-")]
         add(gateway, [*cells, state_of(gateway)], None if gateway.phase == "serving" else "red")
-    if status.history is not None:
-        name, held, behind, revision = history_cells(status.history)
-        cells = [name, held, behind, "", revision, str(status.history.process_id or "-")]
-        style = None if status.history.phase == "serving" else "red"
-        add(status.history, [*cells, state_of(status.history)], style)
+    for copy in status.histories:
+        name, held, behind, revision = history_cells(copy)
+        cells = [name, held, _with_role(status, copy, behind), "", revision, str(copy.process_id or "-")]
+        add(copy, [*cells, state_of(copy)], None if copy.phase == "serving" else "red")
     add(status.supervisor, ["supervisor", "", "", "", "", str(status.supervisor.process_id), ""], None)
     return table
 
@@ -315,19 +342,15 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
             row.insert(-1, node)
     lines = [headline(status) + (f"; data in {data_directory}" if data_directory else "")]
     lines += map(alarm_line, status.alarms)
-    lines += [f"warning: {warning}" for warning in (status.quorum_warning, status.warning) if warning]
+    warnings = status.quorum_warning, status.history_warning, status.warning
+    lines += [f"warning: {warning}" for warning in warnings if warning]
     lines += columns(rows)
     lines += [
         f"{gateway.name} on {gateway.endpoint}, {process_of(status, gateway)}, {state_of(gateway)}"
         for gateway in status.gateways
     ]
     if status.history is not None:
-        name, held, behind, revision = history_cells(status.history)
-        process, state = process_of(status, status.history), state_of(status.history)
-        is_known = status.history.phase == "serving"
-        holds = f"at revision {revision}, {behind}, {held}" if is_known else "is not ready yet"
-        lines.append(f"{name} {holds}, {retention_of(status.history)}, {process}, {state}")
-        lines += filter(None, [backups_of(status.history)])
+        lines += filter(None, [*history_lines(status), backups_of(status.history)])
     lines.append(f"supervisor, {process_of(status, status.supervisor)}")
     lines.append(f"transport {status.transport}, cluster version {status.cluster_version}")
     if (newest := status.supported_version) > max(status.cluster_version, status.configured_version):

@@ -18,7 +18,8 @@ The path of a request
 4. `dispatch` batches the requests that arrive while earlier batches are in flight, and retries each batch
    until a member responds.
 
-`postgres` serves the queries of `sql` over the PostgreSQL protocol, on ports of its own.
+`postgres` serves the queries of `sql` over the PostgreSQL protocol, on ports of its own, and
+`history_channel` carries them to the history's active copy.
 `watch` serves all watchers from one event stream from the leader. `server` assembles everything; `actor` is
 the Ray shell. `metrics` has the Prometheus metrics, `refusals` logs
 rejected clients, `audit` records requests, and `request_notes` sends those records to the history.

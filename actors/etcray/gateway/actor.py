@@ -19,11 +19,11 @@ import msgspec
 from ray.exceptions import RayError
 
 from etcray.errors import OptionsError
+from etcray.gateway.history_channel import RayHistoryChannel
 from etcray.gateway.operations.feed import SupervisorUnreachableError
 from etcray.gateway.own_certificate import ensure, hosts_of
 from etcray.gateway.request_limits import LIMITS
 from etcray.gateway.request_notes import RequestNotes
-from etcray.gateway.sql import HistoryUnreachableError
 from etcray.protocol.gateway import GatewayStatus
 from etcray.protocol.spec import (
     ClusterSpec,
@@ -51,34 +51,6 @@ DEFECT_EXIT_CODE: Final = 70
 COLLECTION_THRESHOLD: Final = 20_000
 """So many more containers than at the last collection start the next one. Above what 1,024 calls under
 way are made of, so that traffic alone starts none: a call leaves no cycles behind."""
-
-
-class RayHistoryChannel:
-    """Calls the history actor through its handle."""
-
-    def __init__(self, handle: Any) -> None:
-        self._handle = handle
-
-    async def query(self, request: bytes) -> bytes:
-        reply: bytes = await self._call(self._handle.query, request)
-        return reply
-
-    async def cancel(self, query_id: str) -> None:
-        await self._call(self._handle.cancel, query_id)
-
-    async def note_requests(self, note: bytes) -> None:
-        await self._call(self._handle.note_requests, note)
-
-    async def status(self) -> bytes:
-        reply: bytes = await self._call(self._handle.status)
-        return reply
-
-    @staticmethod
-    async def _call(method: Any, *arguments: bytes | str) -> Any:
-        try:
-            return await method.remote(*arguments)
-        except RayError as error:
-            raise HistoryUnreachableError(str(error)) from error
 
 
 class RaySupervisorChannel:
@@ -118,7 +90,7 @@ class GatewayActor:
         self._server: GatewayServer | None = None
         self._links = Links(carrier_of(self._cluster).async_link)
         """To the members."""
-        self._history: Any = None
+        self._history: RayHistoryChannel | None = None
         self._log = EventLog(beside(cluster_directory(self._cluster), self._spec.name), self._spec.name)
         self._endpoint = ""
         self._watch: asyncio.Task[None] | None = None
@@ -174,7 +146,7 @@ class GatewayActor:
         if self._requests is not None:
             self._requests.start(lambda: server.sql.channel)
         if self._cluster.history is not None:
-            await self.set_history(self._history)
+            server.sql.is_kept, server.sql.channel = True, self._history
         self._watch = asyncio.get_running_loop().create_task(self._end_with(server))
         self._endpoint = own.endpoint
         # Where a person chose what clients are told, it is not for us to tell them of other ports.
@@ -203,11 +175,15 @@ class GatewayActor:
             self._server.dispatcher.delivery.beside = self._links.local_members()
 
     async def set_history(self, handle: Any) -> None:
-        """The history actor, or None while it is away; called again whenever that changes."""
-        self._history = handle
+        """The active copy of the history, or None while there is none. Idempotent."""
+        if self._history is not None and (handle is None or handle != self._history.handle):
+            self._history.retire()
+            self._history = None
+        if handle is not None:
+            self._history = self._history or RayHistoryChannel(handle, RayError)
         if self._server is not None:
             self._server.sql.is_kept = True
-            self._server.sql.channel = None if handle is None else RayHistoryChannel(handle)
+            self._server.sql.channel = self._history
 
     async def member_died(self, member: int) -> None:
         """The supervisor saw a member's process end."""

@@ -103,7 +103,7 @@ class _Sight(NamedTuple):
 
 
 class SqlApi:
-    """Give it a `channel` once history serves, and None when it does not."""
+    """Give it a `channel` to the active copy of the history, and None while there is none."""
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
@@ -164,7 +164,7 @@ class SqlApi:
         try:
             sight = await self._sight_of(by, query.stale)
             query = msgspec.structs.replace(query, query_id=uuid.uuid4().hex, **sight._asdict())
-            return await self._ask(channel, query)
+            return await self._ask(self.channel or channel, query)
         finally:
             self._running -= 1
 
@@ -184,10 +184,12 @@ class SqlApi:
         found = decode_readable(reply.body)
         return _Sight(None if found.is_all else list(found.intervals), reply.revision)
 
-    async def _ask(self, channel: HistoryChannel, query: QueryRequest) -> QueryReply:
+    async def _ask(self, channel: HistoryChannel, query: QueryRequest, may_repeat: bool = True) -> QueryReply:
         try:
             return decode_query_reply(await channel.query(encode(query)))
         except HistoryUnreachableError:
+            if may_repeat and self.channel is not None and self.channel is not channel:  # a failover
+                return await self._ask(self.channel, query, may_repeat=False)
             return QueryReply(error_code="unavailable", error_message=AWAY)
         except asyncio.CancelledError:
             task = asyncio.get_running_loop().create_task(_cancel(channel, query.query_id))

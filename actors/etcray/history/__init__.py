@@ -7,30 +7,30 @@ Guarantees
 - Compacted revisions stay here until the history's own retention drops them.
 - It cannot harm the members: SQL runs in separate processes, replication is cheap for them and limited by the
   history's disk, and a crash affects only running queries.
-- Its directory may be lost at any time. It is rebuilt from the revisions that the members still have.
+- Its directory may be lost at any time. It is rebuilt from another copy, or from what the members still have.
 
 Replication
 -----------
-::
-
-    member: applied rows, staged or in the tables --history_rows--> follower thread
-    follower thread --HistoryStore.append--> position advances --> waiting queries run
-
 The follower requests the revisions after its position, and gets them as Arrow. When far behind, it fetches
 batches of a few MiB back to back. When caught up, it long-polls the leader every `PACE_SECONDS`, so that a
 busy leader serves five calls a second instead of one per batch. A query that waits for a revision ends the
 pause, so only `--stale` queries see this lag.
 
-Compaction
-----------
-A compaction does not delete rows from the members' tables at once; it only forbids reading them. Rows are
-deleted when the tables are rewritten, and a rewrite keeps those that the history has not read. Every member
-learns the history's position, from the follower's requests and from its `teller`, because any of them may
-become the source. So nothing is lost while the history is slow or down.
+A compaction only forbids reading rows. They are deleted when a member's tables are rewritten, and a rewrite
+keeps those that a live copy has not read. Every member learns each copy's position, because any of them may
+become the source. So nothing is lost while the history is slow or down. This is bounded by
+`HISTORY_UNREAD_BYTES_MAX`, `HISTORY_UNREAD_SECONDS_MAX`, and low disk space. Beyond these, unless another
+copy has the rows, the store restarts from the state at a compacted revision, and records the gap.
 
-This is bounded, so that a history that never returns cannot fill the disks: by `HISTORY_UNREAD_BYTES_MAX`,
-`HISTORY_UNREAD_SECONDS_MAX`, and low disk space. Beyond these, or if its directory was lost, the store
-restarts from the state at a compacted revision, and records the gap.
+Copies
+------
+On several nodes there are several actors, each with its own directory. Each follows the members by itself,
+so a failover copies nothing. The supervisor says which one is active, and where the others are.
+
+A copy that is empty, or whose next rows the members have dropped, fetches another copy's parts (`copying`).
+Copies compare their records every few seconds, and before they first follow (`syncing`): so erasures and
+prunings reach one that was down, and a gap is repaired by a copy that does not have it. `peers` has their
+messages, and `peer_link` encrypts them.
 
 Corruption
 ----------
@@ -45,6 +45,6 @@ Leases and members have no history. Their tables show the leader's state when th
 Modules: `follower` decides what to request from which member, `following` is the thread that does it,
 `links` connects to the members, `cluster_reads` gets the read index, leases and members, `member_logs` gets
 entries for `raft_log()`, `backups` makes backups, `current_values` reads redacted values for them, `pruning`
-frees disk space on request, and `erasing` removes past values. `service` combines them with the store and the
-pool of `etcray_storage.history`, and `actor` is the Ray shell.
+frees disk space on request, and `erasing` removes past values. `opened` combines them with the store and the
+pool of `etcray_storage.history`, `service` serves the calls, and `actor` is the Ray shell.
 """

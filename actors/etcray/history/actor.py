@@ -1,23 +1,49 @@
-"""History as a Ray actor: the thin shell that gives `HistoryService` its place in the cluster.
+"""One copy of the history as a Ray actor: a thin shell around `HistoryService`.
 
-A threaded actor like a member's, for the same reasons; a query holds one of its threads. And as there, the
-service is imported in this actor's own process alone.
+It is threaded, and each query holds a thread. The service is imported only in the actor's own process.
 """
 
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from etcray.protocol import history as api
 from etcray.protocol.erasing import decode_erase_request
 from etcray.protocol.spec import decode_spec
+from etcray.runtime.ray_runtime import problem_of
 from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Address, Links
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
     from etcray.history.service import HistoryService
+
+
+@dataclass
+class _RayPeer:
+    """A `peer_link.Exchange` with another history actor."""
+
+    handle: Any
+    unanswered: Any = field(default=None, compare=False)
+    """No other call is made before this one ends: Ray would queue them without bound."""
+
+    def __call__(self, data: bytes, seconds: float) -> bytes:
+        import ray
+
+        from etcray.history.peer_link import PeerUnreachableError
+
+        try:
+            if self.unanswered is not None and not ray.wait([self.unanswered], timeout=0)[0]:
+                raise PeerUnreachableError("it has not answered an earlier call")
+            self.unanswered = self.handle.exchange.remote(data)
+            answer: bytes = ray.get(self.unanswered, timeout=seconds)
+        except ray.exceptions.RayError as error:
+            raise PeerUnreachableError(problem_of(error)) from error
+        self.unanswered = None
+        return answer
 
 
 class HistoryActor:
@@ -34,6 +60,12 @@ class HistoryActor:
         self._service: HistoryService = HistoryService(cluster)
         self._links = Links(carrier_of(cluster).link)
         """To the members."""
+        assert cluster.history is not None, f"cluster {cluster.name} has no history"
+        self._description = f"etcray {cluster.name}: {Path(cluster.history.directory).name}"
+
+    def __repr__(self) -> str:
+        """Shown in Ray's dashboard."""
+        return self._description
 
     def open(self) -> bytes:
         """Open the store. Raises OperatingError if the directory cannot be used."""
@@ -48,6 +80,23 @@ class HistoryActor:
     def configure(self, spec: bytes) -> None:
         """Take the retention, the redacted prefixes and the backup schedule of a newer spec."""
         self._service.configure(decode_spec(spec))
+
+    def set_peers(self, peers: dict[str, Any], is_active: bool, is_one_starting: bool) -> None:
+        """The handles of the other copies that run, by name, and whether this one is the active copy."""
+        exchanges = {name: _RayPeer(handle) for name, handle in peers.items()}
+        self._service.set_peers(exchanges, is_active=is_active, is_one_starting=is_one_starting)
+
+    def exchange(self, data: bytes) -> bytes:
+        """A call of another copy."""
+        return self._service.exchange(data)
+
+    def sync(self) -> bytes:
+        """Repeat the erasures and prunings of the other copies. An encoded `api.SyncReply`."""
+        return api.encode(self._service.sync())
+
+    def discard(self) -> None:
+        """Close this copy and remove its files."""
+        self._service.discard()
 
     def member_died(self, member: int) -> None:
         """The supervisor saw a member's process end."""

@@ -57,6 +57,7 @@ class Backups:
         self._following = following
         self._reads = reads
         self._plan = plan
+        self._not_before = 0.0
         self._on_failure = on_failure
         self._making = threading.Lock()
         """A requested backup waits for a scheduled one, and the reverse."""
@@ -72,9 +73,10 @@ class Backups:
             self._thread = threading.Thread(target=self._run, name="backups", daemon=True)
             self._thread.start()
 
-    def set_plan(self, plan: BackupPlan | None) -> None:
-        """Change the schedule. A backup that is under way finishes first."""
+    def set_plan(self, plan: BackupPlan | None, not_before: float = 0.0) -> None:
+        """Change the schedule. A backup that is under way finishes first. `not_before` is monotonic time."""
         if plan != self._plan:
+            self._not_before = not_before
             self._plan = plan
             self._woken.set()
             self.start()
@@ -164,7 +166,8 @@ class Backups:
         """Until woken. The first backup is due one interval after the newest in the directory."""
         self.status = BackupStatus()
         pause = max(0.0, self._newest_ms(plan) / 1000 + plan.every_seconds - wall_ms() / 1000)
-        while not self._woken.wait(min(pause, plan.every_seconds)):
+        pause = max(min(pause, plan.every_seconds), self._not_before - time.monotonic())
+        while not self._woken.wait(pause):
             reply = self.make(plan.directory, plan.keep)
             if reply.problem:
                 self.status = BackupStatus(self.status.revision, self.status.time_ms, reply.problem)

@@ -12,9 +12,11 @@ from typing import Final
 import pyarrow.compute as compute
 
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError
+from etcray.history.copying import Copying
 from etcray.history.following import Following
 from etcray.protocol.erasing import EraseReply, EraseRequest
-from etcray.protocol.spec import ClusterSpec
+from etcray.protocol.history import SyncReply
+from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
 from etcray.runtime.state_file import ASIDE
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.errors import StorageCorruptError, StorageFullError
@@ -35,6 +37,8 @@ FRESH_SECONDS: Final = 30.0
 """How long the history may take to catch up before an erasure."""
 READERS_SECONDS: Final = 30.0
 """How long queries and backups that read the old files are waited for."""
+BUILD_SECONDS: Final = 10.0
+"""How long a copy that is being built is waited for."""
 LOOK_SECONDS: Final = 0.02
 
 _UNFINISHED: Final = "The erasure is recorded, and the history finishes it as soon as it can"
@@ -78,15 +82,37 @@ def erase_running(
     if not following.wait_for(revision, deadline, is_closed):
         return EraseReply(problem=f"nothing was erased: {following.why_not_at(revision)}")
 
-    def work() -> str:
-        problem = following.wait_until_erased()
-        following.tell_position()  # or a defragmentation would keep these rows for the history
-        readers_by = time.monotonic() + READERS_SECONDS
-        while not problem and store.replaced_parts and time.monotonic() < readers_by and not is_closed():
-            time.sleep(LOOK_SECONDS)
-        return problem
+    return _erase(request, store, lambda: _wait_until_removed(store, following, is_closed))
 
-    return _erase(request, store, work)
+
+def finish_erasures(
+    store: HistoryStore, following: Following, copying: Copying, is_closed: Callable[[], bool]
+) -> SyncReply:
+    """Wait for the erasures that this copy has recorded, but not for a long transfer from another copy."""
+    deadline = time.monotonic() + BUILD_SECONDS
+    while (doing := copying.doing) and store.is_erasing and not is_closed():
+        if time.monotonic() > deadline:
+            return SyncReply(problem=f"it is {doing}")
+        time.sleep(LOOK_SECONDS)
+    return SyncReply(
+        problem=_wait_until_removed(store, following, is_closed),
+        host=os.uname().nodename,
+        set_aside=_set_aside(store.directory),
+        files_in_use=[str(store.directory / PARTS / name) for name in store.replaced_parts],
+    )
+
+
+def _wait_until_removed(store: HistoryStore, following: Following, is_closed: Callable[[], bool]) -> str:
+    problem = following.wait_until_erased()
+    following.tell_position()  # or a defragmentation would keep these rows for the history
+    readers_by = time.monotonic() + READERS_SECONDS
+    while not problem and store.replaced_parts and time.monotonic() < readers_by and not is_closed():
+        time.sleep(LOOK_SECONDS)
+    return problem
+
+
+def _set_aside(directory: Path) -> list[str]:
+    return sorted(glob.glob(f"{glob.escape(str(directory.with_name(HISTORY_NAME)))}*{ASIDE}*"))
 
 
 def erase_directory(request: EraseRequest, directory: Path, cluster_id: str) -> EraseReply:
@@ -146,6 +172,6 @@ def _reply(store: HistoryStore, erasure: Erasure) -> EraseReply:
         before_revision=erasure.before,
         revision=erasure.revision,
         host=os.uname().nodename,
-        set_aside=sorted(glob.glob(f"{glob.escape(str(directory))}{ASIDE}*")),
+        set_aside=_set_aside(directory),
         files_in_use=[str(directory / PARTS / name) for name in store.replaced_parts],
     )

@@ -59,8 +59,9 @@ class Step(Enum):
 class Follower:
     """The state of following. `position` is the store's, told after each change."""
 
-    def __init__(self, position: int) -> None:
+    def __init__(self, position: int, copy: int = 0) -> None:
         self.position = position
+        self._copy = copy
         self.newest = position
         """What the member that answered last had."""
         self.base_revision = 0
@@ -131,12 +132,14 @@ class Follower:
 
     def request(self) -> HistoryRowsRequest:
         if self.base_revision:
-            return HistoryRowsRequest(self._base_through, HISTORY_FEED_BYTES, 0.0, self.base_revision)
-        return HistoryRowsRequest(self.position, HISTORY_FEED_BYTES, WATCH_POLL_SECONDS)
+            return HistoryRowsRequest(
+                self._base_through, HISTORY_FEED_BYTES, 0.0, self.base_revision, self._copy
+            )
+        return HistoryRowsRequest(self.position, HISTORY_FEED_BYTES, WATCH_POLL_SECONDS, 0, self._copy)
 
     def tidings(self) -> HistoryRowsRequest:
         """For the members that are not asked: they keep what follows, and nothing else."""
-        return HistoryRowsRequest(self.position, 0, 0.0, self.base_revision)
+        return HistoryRowsRequest(self.position, 0, 0.0, self.base_revision, self._copy)
 
     def answered(self, member: MemberId, reply: HistoryRowsReply, now: float) -> Step:
         """A member answered the last request. After APPEND and FINISH_BASE set `position`."""

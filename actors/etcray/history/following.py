@@ -1,18 +1,14 @@
-"""The threads that fill the store, and keep it as small as retention allows.
+"""The threads that fill the store and apply its retention.
 
-The *follower* asks members by `Follower`'s decisions and stores what they send. It is the only one that
-appends to the store. It asks for the next rows only when the last are stored, so the store's disk is what
-slows it down, never its memory. Its position moves once rows are stored, and queries wait here until it has
-reached theirs.
+- The *follower* requests rows from the members as `Follower` decides, or from another copy (`copying`), and
+  is the only thread that appends. It requests the next rows once the last are stored, so the disk limits its
+  speed, and its memory is bounded. Queries wait here for its position. It also runs erasures, so that no rows
+  arrive meanwhile.
+- The *teller* reports the position to the other members, because any of them may become the source. Members
+  that do not answer block only this thread.
+- The *forgetter* applies retention, which may take minutes.
 
-The *teller* tells the other members how far that is: each of them keeps what the history has not read,
-because any of them may be the next to be asked. Members that do not answer hold up this thread only.
-
-The *forgetter* drops what retention does not keep, which may take minutes if there is much.
-
-Erasures run in the follower thread, so that no rows arrive meanwhile. Queries wait for them.
-
-A full disk is waited out, and said: what is stored can be asked meanwhile.
+On a full disk they report the problem and retry. Stale queries still run.
 """
 
 from __future__ import annotations
@@ -26,8 +22,10 @@ from typing import Final
 
 import pyarrow as pa
 
+from etcray.history.copying import Copying
 from etcray.history.follower import Follower, Step
 from etcray.history.links import MemberLinks
+from etcray.history.peers import Peers
 from etcray.protocol.member import HistoryRowsReply, Outcome, decode_history_rows_reply, encode
 from etcray.protocol.methods import Kind
 from etcray.support.tick_clock import wall_ms
@@ -44,7 +42,7 @@ from etcray_storage.types import NOBODY, MemberId
 
 CALL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 2.0
 TELL_SECONDS: Final = 2.0
-"""As often do members look whether their tables are worth a rewrite."""
+"""The interval at which members consider rewriting their tables."""
 FORGET_SECONDS: Final = 10.0
 """Between two looks whether something is to be dropped."""
 STORAGE_SECONDS: Final = 5.0
@@ -59,11 +57,15 @@ class Following:
         store: HistoryStore,
         links: MemberLinks,
         on_failure: Callable[[BaseException], None],
+        copying: Copying | None = None,
+        number: int = 0,
     ) -> None:
+        """`number`: by which the members tell this copy from the others."""
         self._store = store
+        self._copying = copying or Copying(store, Peers())
         self._links = links
         self._on_failure = on_failure
-        self._follower = Follower(store.position)
+        self._follower = Follower(store.position, number)
         self._base: BaseBuilder | None = None
         """What is stored of the base that the follower fetches."""
         self._compacted = -1
@@ -83,7 +85,7 @@ class Following:
         self._is_damaged = False
         """A part could not be read: the follower has the store look for damage."""
         self._storage_failures = 0
-        self._clearings: list[Future[None]] = []
+        self._clearings: list[tuple[Future[None], Callable[[], None]]] = []
         """Requests to drop everything, which only the follower may do. One for each caller that waits."""
         self._threads = [
             threading.Thread(target=self._run, args=(turn,), name=name, daemon=True)
@@ -95,14 +97,14 @@ class Following:
             thread.start()
 
     def close(self) -> None:
-        """Returns once nothing appends any more. Queries that wait are sent home."""
+        """Returns once nothing appends any more. Waiting queries fail."""
         with self._moved:
             self._closed = True
             self._moved.notify_all()
         for thread in self._threads:
             if thread.is_alive():
                 thread.join()
-        for clearing in self._clearings:
+        for clearing, _ in self._clearings:
             clearing.set_result(None)
         self._drop_base()
 
@@ -176,14 +178,14 @@ class Following:
         self._is_damaged = True
         self.wake()
 
-    def clear(self) -> None:
-        """Drop the whole history, and follow again from what the members have. Returns once that is done, or
-        following is closed. Raises StorageFullError."""
+    def clear(self, then: Callable[[], None] = lambda: None) -> None:
+        """Drop all revisions, call `then`, and follow again. Returns once that is done, or following is
+        closed. Raises StorageFullError."""
         clearing: Future[None] = Future()
         with self._moved:
             if self._closed:
                 return
-            self._clearings.append(clearing)
+            self._clearings.append((clearing, then))
         clearing.result()
 
     def wake(self) -> None:
@@ -227,12 +229,14 @@ class Following:
             if self._clearings:
                 self._clear()
             if self._is_damaged:
+                self._copying.drop()
                 self._store.verify()
                 self._is_damaged = False
                 self._advance()
             if due(self._store):
                 self._erase()
-            self._follow()
+            if self._base is not None or not self._copy():
+                self._follow()
         except (StorageFullError, StorageCorruptError) as error:
             self._is_damaged = isinstance(error, StorageCorruptError)
             self._drop_base()
@@ -254,15 +258,31 @@ class Following:
     def _clear(self) -> None:
         self._drop_base()
         with self._moved:
-            clearing = self._clearings.pop()
+            clearing, then = self._clearings.pop()
             self._follower.base_revision = 0
         try:
             self._store.clear()
+            then()
         except BaseException as error:
             clearing.set_exception(error)
             raise
+        self._copying.emptied()
         self._advance()
         clearing.set_result(None)
+
+    def _copy(self) -> bool:
+        """Take a step of copying from another copy. False if there is none."""
+        pause = self._copying.step()
+        if pause is None:
+            return False
+        self.problem = ""
+        with self._moved:
+            if self._follower.position != self._store.position:
+                self._follower.position = self._store.position
+                self._moved.notify_all()
+            if pause and not self._closed:
+                self._moved.wait(pause)
+        return True
 
     def _follow(self) -> None:
         started = time.monotonic()
@@ -300,7 +320,11 @@ class Following:
             self.open_through = self._store.position if reply.is_open else 0
         elif step is Step.BEGIN_BASE:
             self._drop_base()
-            self._base = self._store.begin_base(base_revision)
+            if self._copying.catch_up():
+                with self._moved:
+                    self._follower.base_revision = 0
+            else:
+                self._base = self._store.begin_base(base_revision)
         elif step in (Step.ADD_TO_BASE, Step.FINISH_BASE):
             assert self._base is not None, "rows of a base that was not begun"
             rows = _table(reply.rows)
@@ -327,9 +351,11 @@ class Following:
             self._moved.notify_all()
 
     def _drop_base(self) -> None:
+        """And what was received from another copy."""
         base, self._base = self._base, None
         if base is not None:
             base.abort()
+        self._copying.drop()
 
     def _failed(self, member: MemberId, leader: MemberId, problem: str) -> None:
         with self._moved:

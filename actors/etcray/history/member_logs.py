@@ -50,6 +50,9 @@ class LogFetchError(Exception):
         super().__init__(message)
         self.code = code
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return LogFetchError, (self.code, str(self))
+
 
 class LogFetch:
     """For one query. Every loop ends at its deadline."""

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
+import msgspec
+
+from etcray.history.following import Following
 from etcray.protocol.history import PruneReply
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.disk_space import directory_bytes, free_bytes
 from etcray_storage.errors import StorageCorruptError, StorageFullError
-from etcray_storage.history.pruning import make_reserve, prune
+from etcray_storage.history.pruning import Pruning, make_reserve, prune, read_prunings, record_pruning
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 
@@ -43,10 +48,33 @@ def prune_store(
     )
 
 
+def new_pruning(directory: Path, keep_bytes: int | None) -> Pruning:
+    return Pruning(max([wall_ms() * 1000, *(one.id + 1 for one in read_prunings(directory))]), keep_bytes)
+
+
+def prune_running(
+    store: HistoryStore, following: Following, pruning: Pruning, is_cancelled: Callable[[], bool]
+) -> PruneReply:
+    """A cleared store records that before it follows again, or it would copy everything back from another."""
+    record = partial(_record, store.directory, pruning)
+    reply = prune_store(store, pruning.keep_bytes, partial(following.clear, record), is_cancelled)
+    if not reply.problem:
+        record()
+    return reply
+
+
+def _record(directory: Path, pruning: Pruning) -> None:
+    with suppress(StorageFullError):  # the other copies then keep their revisions
+        record_pruning(directory, pruning)
+
+
 def prune_directory(directory: Path, cluster_id: str, keep_bytes: int | None) -> PruneReply:
     """Raises DataDirectoryError, also if the history is open in another process."""
     store = HistoryStore.open(directory, cluster_id, Retention(), wall_ms)
     try:
-        return prune_store(store, keep_bytes, store.clear, lambda: False)
+        reply = prune_store(store, keep_bytes, store.clear, lambda: False)
+        if not reply.problem:
+            _record(directory, new_pruning(directory, keep_bytes))
+        return msgspec.structs.replace(reply, size_bytes=directory_bytes(directory))
     finally:
         store.close()

@@ -1,4 +1,4 @@
-"""The history of one cluster, without Ray: the store, the thread that follows, and the pool of workers.
+"""One copy of a cluster's history, without Ray.
 
 A query passes through here in its own thread:
 
@@ -18,47 +18,45 @@ import threading
 import time
 import traceback
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import msgspec
-import pyarrow as pa
 
-from etcray.history.backups import Backups
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
-from etcray.history.erasing import erase_running, follow_spec
-from etcray.history.following import Following
+from etcray.history.erasing import erase_running, finish_erasures, follow_spec
 from etcray.history.links import MemberLinks
 from etcray.history.member_logs import LogFetch
-from etcray.history.pruning import prune_store
+from etcray.history.opened import Opened
+from etcray.history.peer_link import Exchange, PeerServer
+from etcray.history.peers import NoteRequests, Peers, decode_peer_request
+from etcray.history.pruning import new_pruning, prune_running
 from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import (
     EVERYTHING,
     BackupReply,
+    CopyStatus,
     HistoryStatus,
     PruneReply,
     QueryReply,
     QueryRequest,
     RequestsNote,
+    SyncReply,
+    encode,
 )
-from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
-from etcray.support.event_log import FILE_NAME, EventLog, own_output
+from etcray.protocol.spec import ClusterSpec
+from etcray.support.event_log import FILE_NAME, own_output
 from etcray.support.quantities import show_key
-from etcray.support.tick_clock import wall_ms
+from etcray.transport.direct.handshake import credentials_of
 from etcray.transport.link import Link
-from etcray_storage.backup.writing import Origin
 from etcray_storage.disk_space import directory_bytes, free_bytes
-from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history.messages import BUSY, CANCELLED, INVALID, TIMEOUT, UNAVAILABLE, Query, QueryAnswer
 from etcray_storage.history.parts import may_be_damage
-from etcray_storage.history.pool import QueryPool
-from etcray_storage.history.pruning import make_reserve
-from etcray_storage.history.requests import REQUESTS, RequestLog
+from etcray_storage.history.receiving import extent_in
+from etcray_storage.history.removal import remove_store
 from etcray_storage.history.retention import Retention
-from etcray_storage.history.rows import REQUESTS_SCHEMA, Requests, empty_sides
-from etcray_storage.history.store import HistoryStore
 from etcray_storage.limits import (
     HISTORY_QUERIES_WAITING_MAX,
     HISTORY_QUERY_MILLISECONDS,
@@ -73,9 +71,11 @@ HISTORY_FRESH_SECONDS: Final = 10.0
 """How long a query waits until history holds what was committed when it was asked."""
 
 
-TROUBLE_SECONDS: Final = 5.0
-"""What keeps it from following for so long is worth a line in its log: a change of the leader is not."""
+TAKEOVER_SECONDS: Final = 15.0
+"""A copy that becomes active starts scheduled backups after this long, so that the restart of another copy
+leaves no stray backup on this machine."""
 
+FAILURE_FILE: Final = "last-failure.txt"
 QUERIES_MAX: Final = HISTORY_QUERY_WORKERS + HISTORY_QUERIES_WAITING_MAX
 EXIT_FATAL: Final = 70
 
@@ -87,10 +87,17 @@ class HistoryService:
         assert cluster.history is not None, f"cluster {cluster.name} has no history"
         self._cluster = cluster
         self._spec = cluster.history
+        self._directory = Path(cluster.history.directory)
+        authority, is_alone = credentials_of(cluster).authority, len(cluster.history_copies) <= 1
+        self._peers = Peers(authority, are_known=is_alone)
+        self._peer_server = PeerServer(authority, self._answer_peer)
+        self._active_from = 0.0 if is_alone else None
+        """When it may make scheduled backups; None while another copy does."""
+        self._scheduling = threading.Lock()
         self._links = MemberLinks()
         self._reads = ClusterReads(self._links)
         self._opening = threading.Lock()
-        self._opened: _Opened | None = None
+        self._opened: Opened | None = None
         self._queries: dict[str, threading.Event] = {}
         """Set: the query is cancelled."""
         self._cancelled_early: deque[str] = deque(maxlen=QUERIES_MAX)
@@ -105,8 +112,9 @@ class HistoryService:
         among them means that the process before this one is not quite gone."""
         with self._opening:
             if self._opened is None:
-                self._opened = _Opened(self._cluster, self._links, self._reads, self._fail)
+                self._opened = Opened(self._cluster, self._links, self._reads, self._peers, self._fail)
                 self._opened.following.set_members(self._links.members)
+                self._schedule_backups()
 
     def set_links(self, links: Mapping[MemberId, Link]) -> None:
         """The members; called again whenever one of them was created anew."""
@@ -123,8 +131,55 @@ class HistoryService:
         opened.store.retention = Retention(
             spec.retention_seconds, spec.retention_revisions, spec.retention_bytes
         )
-        opened.backups.set_plan(spec.backups)
+        self._schedule_backups()
         follow_spec(opened.store, newer)
+
+    def set_peers(self, peers: Mapping[str, Exchange], *, is_active: bool, is_one_starting: bool) -> None:
+        """The other copies that run, the best source first. Only the active copy makes scheduled backups."""
+        self._peers.set(peers, is_one_starting=is_one_starting)
+        if not is_active:
+            self._active_from = None
+        elif self._active_from is None:
+            self._active_from = time.monotonic() + TAKEOVER_SECONDS
+        self._schedule_backups()
+        if (opened := self._opened) is not None:
+            opened.syncing.wake()
+
+    def _schedule_backups(self) -> None:
+        with self._scheduling:
+            opened, active_from = self._opened, self._active_from
+            if opened is not None:
+                plan = None if active_from is None else self._spec.backups
+                opened.backups.set_plan(plan, active_from or 0.0)
+
+    def exchange(self, data: bytes) -> bytes:
+        """A call of another copy; see `peer_link`."""
+        return self._peer_server.exchange(data)
+
+    def _answer_peer(self, data: bytes) -> bytes:
+        opened, request = self._opened, decode_peer_request(data)
+        if opened is None:
+            return b""
+        if isinstance(request, NoteRequests):
+            opened.note_requests(request.note)
+            return encode(None)
+        return opened.syncing.answer(request)
+
+    def sync(self) -> SyncReply:
+        """Repeat the erasures and prunings of the other copies now, and wait for them."""
+        opened = self._opened
+        if opened is None:
+            return SyncReply(problem="it is starting")
+        problem = opened.syncing.sync()
+        reply = finish_erasures(
+            opened.store, opened.following, opened.copying, lambda: self._opened is not opened
+        )
+        return msgspec.structs.replace(reply, problem=problem or reply.problem)
+
+    def discard(self) -> None:
+        """Close this copy and remove its files. Raises OperatingError."""
+        self.close()
+        remove_store(self._directory, (FILE_NAME, f"{FILE_NAME}.1", FAILURE_FILE))
 
     def member_died(self, member: MemberId) -> None:
         if self._opened is not None:
@@ -142,11 +197,10 @@ class HistoryService:
             opened.close()
 
     def _fail(self, error: BaseException) -> None:
-        """What is in memory and what is on disk may disagree: end, and let the next process look. Nobody
-        but those who ask at this moment will notice."""
+        """Memory and disk may disagree now: exit, so that the next process checks the files."""
         text = "".join(traceback.format_exception(error))
         try:
-            details = Path(self._spec.directory) / "last-failure.txt"
+            details = self._directory / FAILURE_FILE
             details.write_text(text)
             if self._opened is not None:
                 reason = f"{type(error).__name__}: {error}"
@@ -191,7 +245,7 @@ class HistoryService:
         )
 
     def _run(
-        self, opened: _Opened, request: QueryRequest, started: float, cancelled: threading.Event
+        self, opened: Opened, request: QueryRequest, started: float, cancelled: threading.Event
     ) -> QueryAnswer:
         readable, readable_through = request.readable, request.readable_through
         if request.is_as_last_heard:
@@ -215,7 +269,7 @@ class HistoryService:
                 return _CANCELLED
             if opened.store.is_erasing:
                 return QueryAnswer(UNAVAILABLE, f"{following.why_not_at(present.revision)}. Retry later", 0)
-            return _behind(following.position, following.problem, present)
+            return _behind(following.position, following.problem or opened.copying.doing, present)
         remaining_ms = int((deadline - time.monotonic()) * 1000)
         if remaining_ms <= 0:
             return QueryAnswer(TIMEOUT, f"the query timed out after {timeout_ms} ms, before it could run", 0)
@@ -262,15 +316,12 @@ class HistoryService:
         return {row["name"] or row["id"]: MemberId(int(row["id"], 16)) for row in listed.members.to_pylist()}
 
     def note_requests(self, note: RequestsNote) -> None:
-        """Keep what was asked at a gateway. Raises OperatingError if that cannot be."""
-        opened = self._opened
-        if opened is None or opened.requests is None or not opened.keeps_requests or not note.asked:
-            return
-        times, *others = zip(*note.asked, strict=True)
-        columns = [times, [note.gateway] * len(times), *others]
-        opened.requests.append(pa.table(columns, schema=REQUESTS_SCHEMA))
+        """Add to the audit log, also of the other copies. Raises OperatingError."""
+        if (opened := self._opened) is not None:
+            opened.note_requests(note)
+            self._peers.note_requests(note)
 
-    def cancel(self, query_id: str, opened: _Opened | None = None) -> bool:
+    def cancel(self, query_id: str, opened: Opened | None = None) -> bool:
         """Stop a query; False if there is none of that id: it has ended, or will not begin."""
         opened = opened or self._opened
         with self._queries_lock:
@@ -311,9 +362,8 @@ class HistoryService:
         opened = self._opened
         if opened is None:
             return PruneReply(problem="the history is starting: try again in a moment")
-        reply = prune_store(
-            opened.store, keep_bytes, opened.following.clear, lambda: self._opened is not opened
-        )
+        pruning = new_pruning(self._directory, keep_bytes)
+        reply = prune_running(opened.store, opened.following, pruning, lambda: self._opened is not opened)
         if not reply.problem:
             opened.log.note("pruned", revision=reply.first_revision, size_bytes=reply.size_bytes)
         return reply
@@ -326,7 +376,7 @@ class HistoryService:
             return HistoryStatus(
                 process_id=os.getpid(), revision=0, first_revision=0, lag_revisions=0, is_following=False,
                 source=NOBODY, rows=0, parts=0, size_bytes=0, queries=running, query_count=count,
-                problem="it is not open", damage=[],
+                problem="it is not open", damage=[], copy=CopyStatus(building="opening"),
             )  # fmt: skip
         store, following = opened.store.status(), opened.following
         return HistoryStatus(
@@ -342,95 +392,16 @@ class HistoryService:
             free_bytes=_free_bytes(opened.store.directory),
             queries=running,
             query_count=count,
-            problem=following.problem or following.forget_problem,
+            problem=opened.problem,
             damage=store.damage,
             gaps=[(gap.first, gap.last) for gap in store.gaps],
-            backup=opened.backups.status if self._spec.backups is not None else None,
+            backup=opened.backups.status if self._spec.backups and self._active_from is not None else None,
+            copy=CopyStatus(
+                building=opened.copying.doing,
+                is_erasing=opened.store.is_erasing,
+                dropped_through=extent_in(opened.store).dropped_through,
+            ),
         )
-
-
-class _Opened:
-    """What exists between `open` and `close`."""
-
-    def __init__(
-        self,
-        cluster: ClusterSpec,
-        links: MemberLinks,
-        reads: ClusterReads,
-        on_failure: Callable[[BaseException], None],
-    ) -> None:
-        spec = cluster.history
-        assert spec is not None, f"cluster {cluster.name} has no history"
-        directory = Path(spec.directory)
-        try:
-            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        except OSError as error:
-            raise DataDirectoryError(f"cannot create {directory}: {error.strerror}") from error
-        retention = Retention(spec.retention_seconds, spec.retention_revisions, spec.retention_bytes)
-        self.store = HistoryStore.open(directory, f"{cluster.cluster_id:x}", retention, wall_ms)
-        self.requests: RequestLog | None = None
-        self.keeps_requests = spec.audit_bytes is not None
-        try:
-            if self.keeps_requests or (directory / REQUESTS).is_dir():  # those of before can be asked, too
-                self.requests = RequestLog(directory, spec.audit_bytes or sys.maxsize)
-            make_reserve(self.store)
-            follow_spec(self.store, cluster)
-            self.pool = QueryPool(directory)
-        except BaseException:
-            self.store.close()
-            raise
-        self.following = Following(self.store, links, on_failure)
-        self.following.start()
-        named = Origin(cluster.name, f"{cluster.cluster_id:x}")
-        self.backups = Backups(named, self.store, self.following, reads, spec.backups, on_failure)
-        self.backups.start()
-        self._backup_told = self.backups.status
-        self._well_at = time.monotonic()
-        self._is_in_trouble = False
-        self._damage_count = 0
-        """What the log was told."""
-        self.log = EventLog(directory / FILE_NAME, HISTORY_NAME)
-        self.log.note("opened", process=os.getpid(), revision=self.store.position, output=own_output())
-        self.log.start(self._look)
-
-    def close(self) -> None:
-        self.backups.close()
-        self.following.close()
-        self.pool.close()
-        with self.store.forgetting:  # a cancelled pruning ends first
-            self.store.close()
-        if self.requests is not None:
-            self.requests.close()
-        self.log.note("closed")
-        self.log.close()
-
-    def requests_now(self) -> Requests:
-        if self.requests is None:
-            return empty_sides().requests
-        return self.requests.snapshot()._replace(are_kept=self.keeps_requests)
-
-    def _look(self) -> None:
-        """For the log: what keeps it from its work for more than a moment, and what was found damaged."""
-        for damage in self.store.damage[self._damage_count :]:
-            self._damage_count += 1
-            self.log.note("trouble", reason=damage)
-        backup = self.backups.status
-        if backup != self._backup_told and backup.problem:
-            self.log.note("trouble", reason=f"no backup: {backup.problem}")
-        elif backup != self._backup_told:
-            self.log.note("backed_up", revision=backup.revision)
-            if backup.warning:
-                self.log.note("trouble", reason=backup.warning)
-        self._backup_told = backup
-        problem, now = self.following.problem or self.following.forget_problem, time.monotonic()
-        if not problem:
-            self._well_at = now
-        is_in_trouble = now - self._well_at > TROUBLE_SECONDS
-        if is_in_trouble and not self._is_in_trouble:
-            self.log.note("trouble", reason=problem)
-        elif self._is_in_trouble and not is_in_trouble:
-            self.log.note("trouble_over", revision=self.following.position)
-        self._is_in_trouble = is_in_trouble
 
 
 _NOBODY_KNOWS: Final = (

@@ -1,17 +1,18 @@
-"""Asking the history for a backup. It writes to a directory on its own machine."""
+"""Asking the active copy of the history for a backup. It writes to a directory on its own machine."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.protocol.history import BackupReply, decode_backup_reply
-from etcray.protocol.spec import history_actor_name
-from etcray.protocol.status import ClusterStatus
+from etcray.protocol.spec import HISTORY_NAME, history_actor_name, supervisor_actor_name
+from etcray.protocol.status import ClusterStatus, decode_status
 from etcray.runtime import ray_runtime
+from etcray.runtime.ray_runtime import STATUS_SECONDS
 
 HISTORY_START_SECONDS: Final = 60.0
 
@@ -26,11 +27,19 @@ def wait_for_history(status: Callable[[], ClusterStatus]) -> None:
         time.sleep(0.1)
 
 
+def _active_copy(cluster: str) -> Any:
+    """Its handle, or None."""
+    supervisor = ray_runtime.find_actor(supervisor_actor_name(cluster))
+    answers = ray_runtime.wait_for([supervisor.status.remote()] if supervisor else [], STATUS_SECONDS)
+    history = decode_status(answers[0]).history if answers else None
+    return ray_runtime.find_actor(history_actor_name(cluster, history.name if history else HISTORY_NAME))
+
+
 def back_up(cluster: str, directory: str, keep: int | None = None) -> BackupReply:
     """Needs a connection to Ray. Waits until the backup is complete. Raises CommandFailedError."""
     if keep is not None and keep < 1:
         raise OptionsError(f"--keep must be at least 1, not {keep}")
-    history = ray_runtime.find_actor(history_actor_name(cluster))
+    history = _active_copy(cluster)
     if history is None:
         raise CommandFailedError(
             f"the history of cluster {cluster} is not running, and backups need it: see `etcray status`. "

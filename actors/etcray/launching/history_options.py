@@ -1,4 +1,4 @@
-"""The options of the history: its retention, its redacted prefixes, its audit log and its backups."""
+"""The options of the history: its copies, retention, redacted prefixes, audit log and backups."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import msgspec
 from etcray.errors import OptionsError
 from etcray.launching.option_table import BackupOptions, LaunchOptions
 from etcray.protocol.spec import HISTORY_NAME, BackupPlan, ClusterSpec, HistorySpec
+from etcray.support.job_paths import lasting
 from etcray.support.quantities import OFF, settled, show_bytes
 
 AUDIT_BYTES_MIN: Final = 1 << 20
@@ -36,6 +37,8 @@ def check(options: LaunchOptions, *, has_history: bool) -> None:
             raise OptionsError(f"--{name} must be above 0, or {OFF} to keep everything")
         if limit is not None and not has_history:
             raise OptionsError(f"--{name} cannot be used with --no-history")
+    if options.history_replicas is not None and not has_history:
+        raise OptionsError("--history-replicas cannot be used with --no-history")
     _check_audit(options, has_history)
     if _redacted((), options.history_redact) and not has_history:
         raise OptionsError("--history-redact cannot be used with --no-history")
@@ -80,7 +83,7 @@ def with_history(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> 
 
 
 def compose_history(options: LaunchOptions, spec: ClusterSpec, directory: Path) -> HistorySpec | None:
-    """The stored history, updated by the options. It always runs on the machine of the first member."""
+    """The stored history, updated by the options. Its first copy starts on the first member's machine."""
     if not (spec.has_history if options.history is None else options.history):
         return None
     stored = spec.history or spec.history_before or HistorySpec(directory="")
@@ -91,6 +94,7 @@ def compose_history(options: LaunchOptions, spec: ClusterSpec, directory: Path) 
         retention_revisions=options.history_retention_revisions,
         retention_bytes=options.history_retention_bytes,
         audit_bytes=options.audit,
+        replicas=options.history_replicas,
         redact=_redacted(stored.redact, options.history_redact),
     )
     backups = _plan(options.backups, stored.backups)
@@ -111,4 +115,4 @@ def _plan(chosen: BackupOptions, stored: BackupPlan | None) -> BackupPlan | None
 
 
 def _absolute(path: str) -> str:
-    return str(Path(path).expanduser().absolute())
+    return str(lasting(path))

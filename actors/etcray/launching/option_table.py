@@ -20,7 +20,15 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from etcray.launching import option_types as types
 from etcray.launching.option_types import AUTO, SWITCH, Option, integer, option, text
-from etcray.protocol.spec import DEFAULT_AUTH, DEFAULT_TIMING, ClusterSpec, GatewaySpec, Placement
+from etcray.protocol.spec import (
+    DEFAULT_AUTH,
+    DEFAULT_TIMING,
+    HISTORY_REPLICAS,
+    HISTORY_REPLICAS_MAX,
+    ClusterSpec,
+    GatewaySpec,
+    Placement,
+)
 from etcray.protocol.tuning import KNOBS
 from etcray.support.quantities import OFF, Limit, show_bytes, show_seconds
 from etcray_storage import versions
@@ -49,7 +57,7 @@ class BackupOptions:
 
     directory: str | None = option(
         text("DIR", OFF),
-        "Make scheduled backups in this directory, on the machine that runs the history; off stops them.",
+        "Make scheduled backups in this directory, on the active history copy's machine; off stops them.",
         OFF,
         name="backup-dir",
         changeable=True,
@@ -330,6 +338,13 @@ class LaunchOptions:
         f"read them, for at most {show_seconds(HISTORY_UNREAD_SECONDS_MAX)} and "
         f"{show_bytes(HISTORY_UNREAD_BYTES_MAX)}.",
         setting="has_history",
+    )
+    history_replicas: int | None = option(
+        integer(),
+        "Number of copies of the history, each on another node that has a member.",
+        str(HISTORY_REPLICAS),
+        within=(1, HISTORY_REPLICAS_MAX),
+        changeable=True,
     )
     history_retention_seconds: Limit = option(
         types.AGE_LIMIT,

@@ -7,6 +7,7 @@ same call again finds the epoch ahead of the directory, and finishes.
 
 from __future__ import annotations
 
+import math
 import socket
 from contextlib import closing
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ import msgspec
 
 from etcray.errors import OptionsError
 from etcray.member.recovery import founders_of
+from etcray.protocol.history_copies import copy_directories
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, MemberSpec, NodePin, derive_cluster_id
 from etcray.runtime import state_file
 from etcray_storage import recover
@@ -112,6 +114,7 @@ class Recovery:
         and only the revisions that both are sure to share are copied back. A history that cannot be used does
         not hold up the recovery."""
         history = self._directory / HISTORY_NAME
+        self._keep_one_copy(history, old_id, new_id)
         if not (history / NAME).exists():
             return
         chosen = prospect.chosen
@@ -149,6 +152,25 @@ class Recovery:
         except (OperatingError, OSError) as error:
             self.notes.append(f"It could not be copied, and is rebuilt from the member: {error}")
 
+    def _keep_one_copy(self, history: Path, old_id: str, new_id: str) -> None:
+        """The most complete copy on this machine becomes the first. The others are of the old cluster."""
+        copies = copy_directories(self._directory)
+        elsewhere = [
+            f"{copy.name} on {copy.pin.name}"
+            for copy in self._spec.history_copies
+            if copy.pin is not None and self._directory / copy.name not in copies
+        ]
+        if elsewhere:
+            self.notes.append(f"Copies of the history that are no longer used: {', '.join(elsewhere)}")
+        if copies in ([], [history]):
+            return
+        best = max(copies, key=lambda copy: _known_revisions(copy, old_id, new_id))
+        for copy in copies:
+            if copy != best:
+                self.notes.append(f"Another copy of the history is kept in {_set_aside(copy)}")
+        best.rename(history)
+        state_file.sync(self._directory)
+
     def _in_new_epoch(self, chosen: Survivor) -> ClusterSpec:
         old = self._spec
         epoch = old.epoch + 1
@@ -168,12 +190,26 @@ class Recovery:
             version=old.version + 1,
             formed=True,
             members=(member,),
+            history_copies=(),
         )
 
     def _cluster_ids(self) -> list[ClusterId]:
         """Those of all epochs up to now, by epoch."""
         spec = self._spec
         return [derive_cluster_id(spec.name, spec.token, epoch) for epoch in range(spec.epoch + 1)]
+
+
+def _known_revisions(copy: Path, old_id: str, new_id: str) -> float:
+    """How many a copy of the history has; infinite if an interrupted recovery has chosen it."""
+    try:
+        if msgspec.json.decode(read_checked(copy / NAME), type=Manifest).cluster_id == new_id:
+            return math.inf
+        with closing(HistoryStore.open(copy, old_id, Retention(), lambda: 0)) as store:
+            return store.position - sum(gap.last - gap.first + 1 for gap in store.manifest.gaps)
+    except DataDirectoryInUseError:
+        raise
+    except (OperatingError, OSError, msgspec.MsgspecError):
+        return -1
 
 
 def _set_aside(directory: Path) -> Path:

@@ -18,7 +18,7 @@ from etcray.protocol.spec import (
     member_actor_name,
     supervisor_actor_name,
 )
-from etcray.protocol.status import ActorReport, ClusterStatus, GatewayReport, MemberReport
+from etcray.protocol.status import ActorReport, ClusterStatus, GatewayReport, HistoryReport, MemberReport
 from etcray.runtime import ray_runtime
 
 LOOK_SECONDS: Final = 0.2
@@ -62,8 +62,9 @@ def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None]) -> No
         key = gateway.name.removeprefix("gateway").removeprefix("-")
         if _is_listed(cluster.status(), gateway):
             _replace(cluster, gateway, gateway_actor_name(cluster.name, key), seconds, tell)
-    if status.history is not None:
-        _replace(cluster, status.history, history_actor_name(cluster.name), seconds, tell)
+    for copy in reversed(status.histories):  # the standbys first
+        if copy.phase == "serving" or copy is status.history:
+            _replace(cluster, copy, history_actor_name(cluster.name, copy.name), seconds, tell)
 
 
 def _check(status: ClusterStatus) -> None:
@@ -83,6 +84,10 @@ def _replace(
     _end(cluster, old.name, actor, tell)
 
     def is_back(status: ClusterStatus) -> bool:
+        if isinstance(old, HistoryReport) and old.is_usable and old.role == "standby":
+            is_usable = {copy.name: copy.is_usable for copy in status.histories}
+            if not is_usable.get(old.name):  # it has to serve while the active copy restarts
+                return False
         return not _is_listed(status, old) or any(
             now.name == old.name and now.process_id not in earlier and _is_there(now) for now in status.actors
         )

@@ -10,7 +10,7 @@ import msgspec
 from etcray.launching import client_auth, client_tls
 from etcray.launching.option_table import OPTIONS
 from etcray.launching.upkeep import PERIODIC, REVISION
-from etcray.protocol.spec import BackupPlan, ClusterSpec, HistorySpec
+from etcray.protocol.spec import HISTORY_REPLICAS, BackupPlan, ClusterSpec, HistorySpec
 from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray.supervisor.placement import ANY
 from etcray.support.quantities import OFF, show_bytes, show_seconds
@@ -58,6 +58,7 @@ def _retention(history: HistorySpec | None) -> dict[str, str]:
         "history-retention-age": OFF if seconds is None else show_seconds(seconds),
         "history-retention-revisions": OFF if revisions is None else str(revisions),
         "history-retention-bytes": OFF if size is None else show_bytes(size),
+        "history-replicas": str(history.replicas if history else HISTORY_REPLICAS),
         "history-redact": ",".join(history.redact if history else ()),
         "audit": OFF if audit is None else show_bytes(audit),
         **_backups(history.backups if history else None),

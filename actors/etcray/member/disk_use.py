@@ -12,8 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from etcray.protocol.history_copies import copy_directories
 from etcray.protocol.member import BACKUPS, HISTORY, MEMBERS, OTHER
-from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
+from etcray.protocol.spec import ClusterSpec
 from etcray_storage.disk_space import directory_bytes, is_nearly_full
 
 MEASURE_SECONDS: Final = 5.0
@@ -38,7 +39,7 @@ def measure(member_directory: Path, spec: ClusterSpec, free_bytes: int) -> dict[
         return size
 
     sizes = {
-        HISTORY: size_here([cluster / HISTORY_NAME]),
+        HISTORY: size_here(copy_directories(cluster)),
         MEMBERS: size_here(tables.parent for tables in cluster.glob("*/tables")),
         BACKUPS: size_here([Path(backups.directory)] if backups else []),
     }

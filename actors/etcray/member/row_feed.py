@@ -1,4 +1,4 @@
-"""All revisions, for the copy of them that the history actor keeps.
+"""All revisions, for the copies of them that the history actors keep.
 
 A copy that is far behind gets pieces from the tables; one that is close gets what is staged for them, from
 memory, and waits here for the next revision. No queue is kept for a copy: its position comes with each
@@ -6,7 +6,7 @@ request, it asks for the next piece when it has stored the last one, and so it c
 put costs hardly changes: the tables are given the very same Arrow rows.
 
 A compaction forbids reads of the past at once, but its rows go when the tables are rewritten, later. A
-rewrite leaves what the copy has not read (`CopyProgress`), within limits: so it does not lose what clients
+rewrite leaves what a copy has not read (`CopyProgress`), within limits: so it does not lose what clients
 compact behind it. `complete_from` says from where on nothing has gone. It is read after the rows, and moves
 before rows go, so that a rewrite in between cannot take rows unnoticed. A copy that was away for too long
 begins anew with a *base*: what the compaction at `complete_from` left of all revisions up to it.
@@ -32,31 +32,43 @@ from etcray_storage.mvcc.schema import REVISIONS_ARROW
 from etcray_storage.mvcc.space import NOTHING_UNREAD
 from etcray_storage.types import NOBODY, MemberId
 
-HISTORY_FEEDS_MAX: Final = 4
-"""Copies of the history that one member serves at once: one, and what is left of its predecessors."""
+HISTORY_FEEDS_MAX: Final = 8
+"""Requests for rows that one member serves at once: of the copies, and of their processes that just ended."""
+
+COPY_LIVE_SECONDS: Final = 30.0
+"""A copy that is silent for this long while another one is heard no longer holds rows back."""
 
 
 NOTHING: Final = FeedRows(REVISIONS_ARROW.empty_table(), 0)
 
 
 class CopyProgress:
-    """How far the copy has read, as this member was told last: by its requests, which go to all members now
-    and then. What follows is kept for it, for as long as it is heard of."""
+    """How far each copy has read, by its requests, which go to all members now and then. Thread-safe.
+
+    Rows are kept for the live copies: one that returns later catches up from another. If all are silent, rows
+    are kept for those that were live last."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._through = 0
-        self._told_at = clock()
+        self._started_at = clock()
+        self._told: dict[int, tuple[int, float]] = {}
+        """By copy: its position, and when it was told."""
+        self._lock = threading.Lock()
 
-    def tell(self, through: int) -> None:
+    def tell(self, through: int, copy: int = 0) -> None:
         """It may go back: the copy was lost, and begins anew."""
-        self._through, self._told_at = through, self._clock()
+        with self._lock:
+            now = self._clock()
+            live = {other: told for other, told in self._told.items() if told[1] >= now - COPY_LIVE_SECONDS}
+            self._told = live | {copy: (through, now)}
 
     @property
     def read_through(self) -> int:
         """For `Tables.maintain`."""
-        is_lost = self._clock() > self._told_at + HISTORY_UNREAD_SECONDS_MAX
-        return NOTHING_UNREAD if is_lost else self._through
+        positions, times = zip(*self._told.values() or [(0, self._started_at)], strict=True)
+        return (
+            NOTHING_UNREAD if self._clock() > max(times) + HISTORY_UNREAD_SECONDS_MAX else int(min(positions))
+        )
 
 
 class RowFeed:
@@ -75,7 +87,7 @@ class RowFeed:
         A member without a leader sends the asker elsewhere: it may be cut off, and not learn of new
         revisions for as long as that lasts."""
         request = decode_history_rows_request(encoded_request)
-        self.progress.tell(request.base_revision or request.after_revision)
+        self.progress.tell(request.base_revision or request.after_revision, request.copy)
         if not request.bytes_max:
             return self._none(Outcome.ANSWERED)
         if not self._calls.acquire(blocking=False):

@@ -38,6 +38,8 @@ class EraseReply(msgspec.Struct, frozen=True, kw_only=True):
     """Earlier copies of the history that were set aside, and were not changed."""
     files_in_use: list[str] = []
     """Old files that a running query or backup still reads."""
+    other_places: list[str] = []
+    """Where other copies of the history still have the values, and until when."""
 
 
 class StoredErasure(msgspec.Struct, frozen=True, kw_only=True):

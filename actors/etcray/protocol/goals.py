@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import msgspec
 
 from etcray.errors import MembershipError, OptionsError
+from etcray.protocol.history_copies import copy_number
 from etcray.protocol.spec import HISTORY_NAME, NAME, VOTERS
 from etcray.protocol.status import ClusterStatus, MemberReport
 from etcray_storage.commands import CommandKind
@@ -86,10 +87,10 @@ def find_member(status: ClusterStatus, which: str | int) -> MemberReport:
 
 def check_new_name(status: ClusterStatus, name: str) -> None:
     """Raises OptionsError if no member can have that name, MembershipError if one has it."""
-    if not NAME.fullmatch(name) or name == HISTORY_NAME:
+    if not NAME.fullmatch(name) or copy_number(name) is not None:
         raise OptionsError(
             f"{name!r} is not a valid member name: use letters, digits, '.', '_' and '-', and not "
-            f"{HISTORY_NAME!r}"
+            f"{HISTORY_NAME!r} or '{HISTORY_NAME}-NUMBER'"
         )
     if any(member.name == name for member in status.members):
         raise MembershipError(f"a member {name} already exists")

@@ -9,6 +9,9 @@ import msgspec
 EVERYTHING: Final = (b"\0", b"")
 """All keys, as an interval."""
 
+SILENT_SECONDS: Final = 5.0
+"""A copy that has not answered for so long is not used. Ray may take a minute to declare its node dead."""
+
 
 class QueryRequest(msgspec.Struct, frozen=True, kw_only=True):
     """One SQL statement of a user."""
@@ -117,6 +120,27 @@ class RequestsNote(msgspec.Struct, frozen=True, array_like=True):
     asked: list[Asked]
 
 
+class CopyStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """What the supervisor needs to choose among the copies."""
+
+    building: str = ""
+    """What it does before it can follow the members; empty once it does."""
+    is_erasing: bool = False
+    dropped_through: int = 0
+    """The end of its first gap, if retention or pruning made it."""
+
+
+class SyncReply(msgspec.Struct, frozen=True, kw_only=True):
+    """Of a copy that was asked to repeat the erasures and prunings of the others."""
+
+    problem: str = ""
+    """Why it has not finished; empty if it has."""
+    host: str = ""
+    set_aside: list[str] = []
+    files_in_use: list[str] = []
+    """Both as in `EraseReply`."""
+
+
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """What history says of itself."""
 
@@ -149,6 +173,8 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """None: there is no schedule."""
     free_bytes: int | None = None
     """On its disk; None if that is not known."""
+    copy: CopyStatus | None = None
+    """None from a version that has no copies."""
 
 
 encode = msgspec.msgpack.Encoder().encode
@@ -156,5 +182,6 @@ decode_query_request = msgspec.msgpack.Decoder(QueryRequest).decode
 decode_query_reply = msgspec.msgpack.Decoder(QueryReply).decode
 decode_backup_reply = msgspec.msgpack.Decoder(BackupReply).decode
 decode_prune_reply = msgspec.msgpack.Decoder(PruneReply).decode
+decode_sync_reply = msgspec.msgpack.Decoder(SyncReply).decode
 decode_requests_note = msgspec.msgpack.Decoder(RequestsNote).decode
 decode_status = msgspec.msgpack.Decoder(HistoryStatus).decode

@@ -327,6 +327,8 @@ class HistoryRowsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False)
     base_revision: int = 0
     """Above 0: only the rows of the revisions up to this one. It is the member's `complete_from`, as it said
     before, so these are what a compaction at it leaves."""
+    copy: int = 0
+    """Which copy of the history asks."""
 
 
 class HistoryRowsReply(msgspec.Struct, frozen=True, array_like=True, gc=False):

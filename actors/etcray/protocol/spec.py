@@ -158,23 +158,25 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
 
 HISTORY_NAME: Final = "history"
 """Of the history actor, and of its directory beside the members'."""
+HISTORY_REPLICAS: Final = 2
+HISTORY_REPLICAS_MAX: Final = 3
 
 
 class BackupPlan(msgspec.Struct, frozen=True, kw_only=True):
     """Backups that the history makes by itself."""
 
     directory: str
-    """Absolute, on the machine of the history."""
+    """Absolute, on the machine of the active copy."""
     every_seconds: int
     keep: int | None = None
     """So many of the newest; None: all."""
 
 
 class HistorySpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The history actor."""
+    """The settings of the history, which all of its copies share."""
 
     directory: str
-    """Absolute. May be lost: it is filled again from the members."""
+    """Absolute. Of the first copy; each actor is given its own."""
     pin: NodePin | None = None
     """As a member's."""
     retention_seconds: int | None = None
@@ -190,6 +192,15 @@ class HistorySpec(msgspec.Struct, frozen=True, kw_only=True):
     redact: tuple[str, ...] = ()
     """Prefixes whose values the history does not store."""
     erasures: tuple[StoredErasure, ...] = ()
+    replicas: int = HISTORY_REPLICAS
+    """So many copies are kept, if as many nodes have members."""
+
+
+class HistoryCopy(msgspec.Struct, frozen=True, kw_only=True):
+    """One history actor. Its directory has its name, and is beside the members'."""
+
+    name: str
+    pin: NodePin | None = None
 
 
 class Timing(msgspec.Struct, frozen=True, kw_only=True):
@@ -346,6 +357,10 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     """None: the cluster runs without; its directory stays for a later launch,"""
     history_before: HistorySpec | None = None
     """and so does its retention: as the launch before this one had it."""
+    history_copies: tuple[HistoryCopy, ...] = ()
+    """Kept by the supervisor; empty while there is only the first. Use `history_copies.copies_of`."""
+    last_history_copy: int = 1
+    """The highest number in the name of a copy so far."""
     formed: bool = False
     """True once every member has opened its directory. From then on a member whose directory is
     empty has lost what it promised and must not vote: its actor refuses to open it."""
@@ -470,8 +485,8 @@ def gateway_actor_name(cluster: str, key: str) -> str:
     return f"{cluster}/gateway/{key}"
 
 
-def history_actor_name(cluster: str) -> str:
-    return f"{cluster}/history"
+def history_actor_name(cluster: str, copy: str = HISTORY_NAME) -> str:
+    return f"{cluster}/{copy}"
 
 
 def supervisor_actor_name(cluster: str) -> str:

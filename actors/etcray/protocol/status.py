@@ -94,9 +94,15 @@ class GatewayReport(ActorReport, frozen=True, kw_only=True):
 
 
 class HistoryReport(ActorReport, frozen=True, kw_only=True):
-    """The history actor; what it holds is from its last answer."""
+    """One copy of the history; what it holds is from its last answer."""
 
     directory: str
+    role: str = "active"
+    """`active` serves SQL and makes the backups, a `standby` can take over, and a `lost` one was replaced."""
+    is_usable: bool = False
+    """It is built, has caught up to within seconds, and answers."""
+    building: str = ""
+    """What it does before it can follow the members; empty once it does."""
     revision: int = 0
     """Complete through this revision."""
     first_revision: int = 0
@@ -161,14 +167,14 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """A leader is known to a majority of the members, and every gateway serves; in a joined Ray with one on
     each machine, all that it began with have tried to, and one does."""
     ready: bool
-    """It serves, and no alarm refuses what clients write."""
+    """It serves, no alarm refuses what clients write, and the history is not down."""
     leader: MemberId
     """0 if there is none."""
     endpoints: tuple[str, ...]
     members: tuple[MemberReport, ...]
     gateways: tuple[GatewayReport, ...]
     history: HistoryReport | None
-    """None for a cluster without one. It has no part in `ready`."""
+    """The active copy, or the first if none runs. None for a cluster without a history."""
     supervisor: SupervisorReport
     alarms: tuple[AlarmReport, ...] = ()
     warning: str = ""
@@ -192,11 +198,23 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """None: clients speak without."""
     authority: str = ""
     """The certificate of who issues the gateways' certificates, in PEM, if the cluster does that itself."""
+    history_standbys: tuple[HistoryReport, ...] = ()
+    lost_histories: tuple[HistoryReport, ...] = ()
+    """Copies that were replaced, and whose directories may still exist."""
+    is_history_down: bool = False
+    """No copy can answer queries or make backups. The first seconds of a start do not count."""
+    history_warning: str = ""
+    """That fewer copies are complete than could be; empty otherwise."""
+
+    @property
+    def histories(self) -> list[HistoryReport]:
+        """The active copy first."""
+        return [] if self.history is None else [self.history, *self.history_standbys]
 
     @property
     def actors(self) -> list[ActorReport]:
         """All that are kept alive."""
-        return [*self.members, *self.gateways, *([self.history] if self.history is not None else [])]
+        return [*self.members, *self.gateways, *self.histories]
 
 
 def as_json(status: ClusterStatus) -> dict[str, Any]:
@@ -210,7 +228,7 @@ def as_json(status: ClusterStatus) -> dict[str, Any]:
         member["leader"] = f"{member['leader']:x}" if member["leader"] else None
     for alarm in content["alarms"]:
         alarm["member"] = f"{alarm['member']:x}"
-    shown = [*content["members"], *content["gateways"], content["history"]]
+    shown = [*content["members"], *content["gateways"], content["history"], *content["history_standbys"]]
     for actor, report in zip(shown, status.actors, strict=False):
         actor["explanation"] = report.explanation
     return content

@@ -11,8 +11,7 @@ Guarantees
   member with a new id and directory, on the node with the fewest members. Replacements go through the log one
   at a time, and never make a quorum harder to reach.
 - A drained node's leader hands over at once. Its member is replaced only if that keeps the spread.
-- Members are spread again when nodes join or return.
-- The requested number of read replicas is kept, on the nodes with the fewest members.
+- Members are spread again when nodes join or return. The requested number of read replicas is kept.
 - The supervisor's own crash loses nothing. It is detached, Ray restarts it with its original arguments, and
   it rediscovers the actors, the membership and the progress of any replacement.
 
@@ -28,6 +27,7 @@ Modules
     gateways    one on each machine of a joined Ray cluster, including new machines
     idle_machines  pure: which machines go without a gateway, so that Ray can scale them away
     autoscaling observes how Ray's nodes are used, and requests nodes for members from the autoscaler
+    histories   keeps the history's copies, and one of them active; `history_plan` (pure) decides
     placement   matches nodes against pins and options; `gateway_plan` hosts and ports for gateways
     reconciler  pure: from the observed state (`facts`) to the next step
     spread      pure: where a new member goes, which one moves, which failure would cost the quorum

@@ -15,6 +15,7 @@ from etcray.protocol.status import ClusterStatus, encode_status
 from etcray.supervisor.autoscaling import Autoscaling
 from etcray.supervisor.forecast import foresee
 from etcray.supervisor.gateways import GatewayKeeper
+from etcray.supervisor.histories import HistoryKeeper
 from etcray.supervisor.keeper import Keeper, News
 from etcray.supervisor.machines import Machines
 from etcray.supervisor.membership import MembershipKeeper, Wish
@@ -70,6 +71,7 @@ class Supervisor:
         self._gateways = GatewayKeeper(self._keeper, self._spec_store, machines, self._log.note)
         self._autoscaling = Autoscaling(self._spec_store.spec, machines, self._log.note)
         self._metrics = RayMetrics(metrics)
+        self._histories = HistoryKeeper(self._keeper, self._spec_store, machines, self._log.note)
         self._settings = SettingsKeeper(self._keeper, self._spec_store)
         self._stopping = threading.Event()
         self._stop_lock = threading.Lock()
@@ -149,6 +151,7 @@ class Supervisor:
         try:
             self._keeper.find_living()
             while not self._stopping.is_set():
+                self._histories.turn()  # first, so that the keeper introduces the copy that is active now
                 self._keeper.turn()
                 self._membership.turn()
                 self._autoscaling.turn(self._keeper, self._spec_store.spec)
@@ -169,11 +172,13 @@ class Supervisor:
     def _hear(self, news: News) -> None:
         self._membership.hear(news)
         self._settings.hear(news)
+        self._histories.hear(news)  # last: it may dismiss the actor
 
     def _make_report(self) -> ClusterStatus:
         membership = self._membership
         doing = "; ".join(filter(None, (membership.described, self._autoscaling.described)))
         report = make_report(self._keeper, self._spec_store.spec, doing, membership.next_name)
+        report = self._histories.complete(report)
         return msgspec.structs.replace(report, quorum_warning=membership.quorum_warning)
 
     def _look(self) -> None:

@@ -295,7 +295,9 @@ class Keeper:
             return
         addresses = {int(m.spec.id): m.address(self._cluster().transport) for m in members_of(self.watched)}
         members = {member: address for member, address in addresses.items() if address is not None}
-        history = next((w.handle for w in serving if isinstance(w, WatchedHistory)), None)
+        history = next(
+            (w.handle for w in serving if isinstance(w, WatchedHistory) and w.role == "active"), None
+        )
         pinned = [member for member in members_of(self.watched) if member.pin is not None]
         incarnations = {int(member.spec.id): member.minimum.incarnation for member in pinned}
         known = Known(members, history, client_urls(self.gateways()), incarnations)

@@ -23,7 +23,8 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
     names = {int(member.spec.id): member.name for member in members_of(keeper.watched)}
     reports = [watched.report(_common(keeper, watched, now), names) for watched in keeper.watched.values()]
     gateways = tuple(report for report in reports if isinstance(report, GatewayReport))
-    histories = (report for report in reports if isinstance(report, HistoryReport))
+    copies = [report for report in reports if isinstance(report, HistoryReport)]
+    histories = sorted((one for one in copies if one.role != "lost"), key=lambda one: one.role != "active")
     leader = find_leader(keeper)
     serving = leader != NOBODY and _are_there_for_clients(keeper, spec)
     statuses = [m.status for m in members_of(keeper.watched) if m.status is not None]
@@ -37,7 +38,9 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
         endpoints=tuple(dict.fromkeys(gateway.endpoint for gateway in keeper.gateways())),
         members=_listed(keeper, [report for report in reports if isinstance(report, MemberReport)]),
         gateways=gateways,
-        history=next(histories, None),
+        history=next(iter(histories or copies), None),
+        history_standbys=tuple(histories[1:]),
+        lost_histories=tuple(one for one in copies if one.role == "lost"),
         supervisor=SupervisorReport(process_id=os.getpid(), ray_node=keeper.node, node=keeper.node_name),
         alarms=alarms,
         warning="" if alarms else warn_of_space(statuses) or _warn_of_history(keeper),
@@ -54,10 +57,10 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
 
 
 def _warn_of_history(keeper: Keeper) -> str:
-    for watched in keeper.watched.values():
-        if isinstance(watched, WatchedHistory) and watched.status is not None:
-            return warn_of_history(watched.spec.directory, watched.status)
-    return ""
+    copies = [
+        one for one in keeper.watched.values() if isinstance(one, WatchedHistory) and one.role != "lost"
+    ]
+    return next(filter(None, (warn_of_history(c.directory, c.status) for c in copies if c.status)), "")
 
 
 def _authority_of(spec: ClusterSpec) -> str:

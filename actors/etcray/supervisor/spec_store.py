@@ -19,6 +19,7 @@ from etcray.protocol.spec import (
     ClusterSpec,
     Founder,
     GatewaySpec,
+    HistoryCopy,
     HistorySpec,
     MemberSpec,
     Upkeep,
@@ -110,6 +111,10 @@ class SpecStore:
         if members != self.spec.members:
             with suppress(DataDirectoryError):  # on a full disk; the members get their copies all the same
                 self._change(members=members)
+
+    def record_history(self, copies: tuple[HistoryCopy, ...], last_number: int) -> None:
+        with suppress(DataDirectoryError):  # as in `record`
+            self._change(history_copies=copies, last_history_copy=last_number)
 
     def configure(self, upkeep: Upkeep, history: HistorySpec | None) -> None:
         """Raises DataDirectoryError if it cannot be stored; nothing is changed then."""

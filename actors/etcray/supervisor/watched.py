@@ -17,11 +17,13 @@ import msgspec
 from etcray.protocol.gateway import GatewayCounters, GatewayStatus
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.history import decode_status as decode_history_status
+from etcray.protocol.history_copies import copies_of
 from etcray.protocol.member import MemberStatus, decode_status
 from etcray.protocol.spec import (
     HISTORY_NAME,
     ClusterSpec,
     GatewaySpec,
+    HistoryCopy,
     HistorySpec,
     MemberSpec,
     NodePin,
@@ -63,7 +65,7 @@ class Known:
     members: dict[int, Address]
     """By their ids."""
     history: Any
-    """None while it does not serve."""
+    """The active copy; None while there is none."""
     client_urls: tuple[str, ...]
     """Where clients find the gateways."""
     incarnations: dict[int, int] = field(default_factory=dict)
@@ -284,19 +286,29 @@ class WatchedGateway(Watched):
 
 
 class WatchedHistory(Watched):
-    """The history actor: its directory decides where it lives."""
+    """One copy of the history: its directory decides where it lives."""
 
     options: ClassVar[dict[str, Any]] = {"max_concurrency": HISTORY_CONCURRENCY}
     is_let_go: ClassVar[bool] = True
 
-    def __init__(self, cluster: str, spec: HistorySpec) -> None:
-        super().__init__(HISTORY_NAME, history_actor_name(cluster), spec.pin, 0)
+    def __init__(self, cluster: str, spec: HistorySpec, copy: HistoryCopy | None = None) -> None:
+        copy = copy or HistoryCopy(name=HISTORY_NAME, pin=spec.pin)
+        super().__init__(copy.name, history_actor_name(cluster, copy.name), copy.pin, 0)
         self.spec = spec
-        self.directory = spec.directory
+        self.directory = f"{spec.directory.rpartition('/')[0]}/{copy.name}"
         self.status: HistoryStatus | None = None
+        self.role = "standby"
+        self.is_usable = False
+        """Both are set by `histories`; see `HistoryReport`."""
+
+    @property
+    def knows_copies(self) -> bool:
+        """False for the process of an older version."""
+        return self.status is not None and self.status.copy is not None
 
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
-        return (encode_spec(cluster),)
+        own = msgspec.structs.replace(cluster.history or self.spec, directory=self.directory)
+        return (encode_spec(msgspec.structs.replace(cluster, history=own)),)
 
     def opened(self, answer: Any) -> None:
         self.answered(answer)
@@ -306,10 +318,12 @@ class WatchedHistory(Watched):
 
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> HistoryReport:
         told = _told(HistoryReport, self.spec, self.status)
+        told |= {"directory": self.directory, "role": self.role, "is_usable": self.is_usable}
         if self.spec.backups is not None:
             told["backup_directory"] = self.spec.backups.directory
         if self.status is not None:
             told |= {"source": names.get(self.status.source, ""), "note": self.status.problem}
+            told["building"] = self.status.copy.building if self.status.copy else ""
             newest = self.status.backup
             if newest is not None:
                 told |= {f"backup_{name}": value for name, value in msgspec.structs.asdict(newest).items()}
@@ -346,7 +360,7 @@ def watched_of(cluster: ClusterSpec) -> list[Watched]:
         WatchedGateway(cluster.name, gateway, has_history=has_history) for gateway in cluster.gateways
     ]
     if cluster.history is not None:
-        watched.append(WatchedHistory(cluster.name, cluster.history))
+        watched += [WatchedHistory(cluster.name, cluster.history, copy) for copy in copies_of(cluster)]
     return watched
 
 

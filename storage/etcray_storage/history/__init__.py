@@ -44,10 +44,9 @@ PostgreSQL port `postgres_dialect` translates to DuckDB's spellings and `postgre
 `json_paths` and `kubernetes_view` are parts of `schema`. `raft_log` defines the table function over the
 members' logs. `exported` defines the tables in a stock DuckDB, over an export.
 
-Out of scope
-------------
-Merging parts: a query about one key reads each of them. Repair: a damaged part and all later ones are dropped
-and fetched again; whatever the members have compacted by then becomes a gap.
+Between copies of the history, `copying` merges erasures and `receiving` moves parts; `removal` deletes one.
+Parts are not merged, so a query about one key reads each of them. A damaged part and all later ones are
+dropped and fetched again; whatever neither the members nor another copy have by then becomes a gap.
 """
 
 from etcray_storage.history.base import BaseBuilder

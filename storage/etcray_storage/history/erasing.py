@@ -13,7 +13,7 @@ in the range.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from itertools import count, takewhile
 from operator import methodcaller
 from pathlib import Path
@@ -22,13 +22,13 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 import pyarrow.compute as compute
-import pyarrow.parquet as parquet
 
 from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.history.copying import with_missed
 from etcray_storage.history.erasures import NO_LIMIT, Erasure, within_limit, without_values
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.merge import KEYS_SCHEMA, newest_of_each, sorted_by_key
-from etcray_storage.history.parts import why_damaged, write_part
+from etcray_storage.history.parts import row_groups, why_damaged, write_part
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.history.store import HistoryStore, Snapshot
 
@@ -83,6 +83,16 @@ def adopt(store: HistoryStore, erasures: Sequence[Erasure]) -> None:
             store.amend(erasures=tuple(one for _, one in sorted((known | missing).items())))
 
 
+def adopt_missed(store: HistoryStore, others: Sequence[Erasure]) -> bool:
+    """Record what another copy has removed and this one has not. True if there is any. Raises
+    StorageFullError."""
+    with store.changing:
+        merged = with_missed(store.manifest.erasures, others)
+        if is_changed := merged != store.manifest.erasures:
+            store.amend(erasures=merged)
+    return is_changed
+
+
 def _next_id(store: HistoryStore, now_ms: int) -> int:
     """Not before the newest row, whose time is of the leader's clock: `raft_log()` compares them."""
     snapshot = store.snapshot()
@@ -99,7 +109,7 @@ def revision_at(snapshot: Snapshot, time_ms: int) -> int:
         for path, part in zip(snapshot.parts, snapshot.sealed, strict=True)
         if part.time_ms_max >= time_ms
     ]
-    tables = _row_groups(Path(late[0]), ["main", "time_ms"]) if late else snapshot.tail
+    tables = row_groups(Path(late[0]), ["main", "time_ms"]) if late else snapshot.tail
     mains = (table["main"].filter(compute.greater_equal(table["time_ms"], time_ms)) for table in tables)
     return int(min((compute.min(main).as_py() for main in mains if len(main)), default=snapshot.position + 1))
 
@@ -124,7 +134,7 @@ def erase_due(store: HistoryStore, is_cancelled: Callable[[], bool] = lambda: Fa
 def current_rows(snapshot: Snapshot, erasure: Erasure) -> pa.Table:
     """The newest row at the erasure's revision of each key in its range, in KEYS_SCHEMA, ordered by key."""
     newest = KEYS_SCHEMA.empty_table()
-    sources = [_row_groups(Path(path), KEYS_SCHEMA.names, erasure) for path in snapshot.parts]
+    sources = [row_groups(Path(path), KEYS_SCHEMA.names, erasure) for path in snapshot.parts]
     for tables in (*sources, (table.select(KEYS_SCHEMA.names) for table in snapshot.tail)):
         found = [
             table.filter(
@@ -152,19 +162,21 @@ def _erase(store: HistoryStore, erasure: Erasure, is_cancelled: Callable[[], boo
             _rewrite(store, part, erasure, kept, is_cancelled)
     if not is_cancelled():
         with store.changing:
-            store.amend(erasures=_changed(store, erasure, state="done"))
+            before = next(one.before for one in store.manifest.erasures if one.id == erasure.id)
+            if before <= erasure.before:  # otherwise another copy's record has extended it meanwhile
+                store.amend(erasures=_changed(store, erasure, state="done"))
 
 
 def _rewrite(
     store: HistoryStore, part: Part, erasure: Erasure, kept: pa.Table, is_cancelled: Callable[[], bool]
 ) -> None:
     path = store.directory / PARTS / part.name
-    removed = sum(_count(rows, erasure, kept) for rows in _row_groups(path, ROWS_SCHEMA.names, erasure))
+    removed = sum(_count(rows, erasure, kept) for rows in row_groups(path, ROWS_SCHEMA.names, erasure))
     if not removed:
         return
     if why := why_damaged(store.directory, part, thorough=True):  # a new checksum would hide the damage
         raise StorageCorruptError(why)
-    groups = takewhile(lambda _: not is_cancelled(), _row_groups(path, ROWS_SCHEMA.names))
+    groups = takewhile(lambda _: not is_cancelled(), row_groups(path, ROWS_SCHEMA.names))
     tables = (without_values(rows, _mask(rows, erasure, kept)) for rows in groups)
     names = (f"{number:08}{part.name[8:]}" for number in count(int(part.name[:8]) + 1))
     name = next(name for name in names if not path.with_name(name).exists())
@@ -205,17 +217,3 @@ def _mask(rows: pa.Table, erasure: Erasure, kept: pa.Table) -> pa.ChunkedArray:
     near = kept.slice(start, bisect_right(kept["key"], bounds["max"], key=_as_py) - start)
     kept_main = near["main"].take(compute.index_in(rows["key"], near["key"].combine_chunks()))
     return compute.and_not(mask, compute.equal(rows["main"], kept_main).fill_null(False))
-
-
-def _row_groups(path: Path, columns: list[str], within: Erasure | None = None) -> Iterator[pa.Table]:
-    """Those that may have keys in the range of `within`, or all. Raises StorageCorruptError."""
-    try:
-        with parquet.ParquetFile(path, pre_buffer=False) as file:
-            place = file.schema_arrow.get_field_index("key")
-            for number in range(file.num_row_groups):
-                keys = file.metadata.row_group(number).column(place).statistics
-                is_known = keys is not None and keys.has_min_max
-                if within is None or not is_known or within.overlaps(keys.min, keys.max + b"\0"):
-                    yield file.read_row_group(number, columns, use_threads=False)
-    except (pa.ArrowException, OSError) as error:
-        raise StorageCorruptError(f"{path.name} cannot be read: {error}") from error

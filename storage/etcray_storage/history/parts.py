@@ -30,6 +30,8 @@ import pyarrow.parquet as parquet
 from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import translated
+from etcray_storage.errors import StorageCorruptError
+from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import PARTS, Manifest, Part, publish
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.limits import HISTORY_ROW_GROUP_ROWS, MIB
@@ -175,6 +177,20 @@ def why_damaged(directory: Path, part: Part, thorough: bool) -> str:
             raise  # the system's own, which says nothing of what the file holds
         return f"{part.name} cannot be read: {e}"
     return ""
+
+
+def row_groups(path: Path, columns: list[str], within: Erasure | None = None) -> Iterator[pa.Table]:
+    """Those that may have keys in the range of `within`, or all. Raises StorageCorruptError."""
+    try:
+        with parquet.ParquetFile(path, pre_buffer=False) as file:
+            place = file.schema_arrow.get_field_index("key")
+            for number in range(file.num_row_groups):
+                keys = file.metadata.row_group(number).column(place).statistics
+                is_known = keys is not None and keys.has_min_max
+                if within is None or not is_known or within.overlaps(keys.min, keys.max + b"\0"):
+                    yield file.read_row_group(number, columns, use_threads=False)
+    except (pa.ArrowException, OSError) as error:
+        raise StorageCorruptError(f"{path.name} cannot be read: {error}") from error
 
 
 def may_be_damage(query_error: str) -> bool:

@@ -2,18 +2,62 @@
 
 Pruning is retention by size. It has to write the state at the cut before it can remove anything, so the
 history's directory holds a reserve (`Ballast`) that is released when the disk has no other space.
+
+Each pruning is recorded in `prunings.json`, so that the other copies of the history can repeat it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
 
 from etcray_storage.disk_space import Ballast, free_bytes
-from etcray_storage.errors import StorageFullError
+from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.history.manifest import read_checked, write_checked
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.limits import BALLAST_BYTES, DISK_FREE_ENOUGH_BYTES
+
+PRUNINGS: Final = "prunings.json"
+PRUNINGS_MAX: Final = 16
+"""The newest are remembered."""
+
+
+class Pruning(msgspec.Struct, frozen=True):
+    """One request to prune."""
+
+    id: int
+    """Its time in microseconds."""
+    keep_bytes: int | None
+    """None: everything was dropped."""
+
+
+class _Prunings(msgspec.Struct, frozen=True):
+    format: int
+    prunings: tuple[Pruning, ...]
+
+
+def read_prunings(directory: Path) -> tuple[Pruning, ...]:
+    """Oldest first. Without a readable file there are none, and those of other copies are repeated."""
+    try:
+        return msgspec.json.decode(read_checked(directory / PRUNINGS), type=_Prunings).prunings
+    except (OSError, StorageCorruptError, msgspec.MsgspecError):
+        return ()
+
+
+def record_pruning(directory: Path, pruning: Pruning) -> None:
+    """Raises StorageFullError."""
+    prunings = sorted({*read_prunings(directory), pruning}, key=lambda one: one.id)
+    write_checked(directory / PRUNINGS, _Prunings(1, tuple(prunings[-PRUNINGS_MAX:])))
+
+
+def missed_prunings(own: Sequence[Pruning], others: Sequence[Pruning]) -> list[Pruning]:
+    forgotten_before = own[0].id if len(own) >= PRUNINGS_MAX else 0
+    return [one for one in others if one not in own and one.id > forgotten_before]
 
 
 def make_reserve(store: HistoryStore) -> None:

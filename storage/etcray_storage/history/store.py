@@ -6,7 +6,7 @@ import fcntl
 import os
 import threading
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
@@ -27,7 +27,7 @@ from etcray_storage.history.manifest import FORMAT, NAME, PARTS, Manifest, Part,
 from etcray_storage.history.merge import in_groups_by_key, newest_rows, side_by_side, without_deletions
 from etcray_storage.history.parts import remove_unlisted, why_damaged, write_part
 from etcray_storage.history.retention import Retention, gaps_after_cut, parts_to_drop
-from etcray_storage.history.rows import ROWS_SCHEMA, Gap, HistoryBatch
+from etcray_storage.history.rows import ROWS_SCHEMA, Compaction, Gap, HistoryBatch
 from etcray_storage.history.tail import Tail, above
 from etcray_storage.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
 from etcray_storage.syncing import sync_directory
@@ -39,7 +39,7 @@ HISTORY_COMPACTIONS_MAX: Final = 10_000
 COPIED_TAIL_PART: Final = 1 / 8
 """Of its limit: a larger tail is sealed before the history is copied."""
 
-_LOCK: Final = "LOCK"
+LOCK: Final = "LOCK"
 _NUMBER: Final = "[0-9]" * 8
 """A glob for the sequence number in a file name."""
 
@@ -123,7 +123,7 @@ class HistoryStore:
         """
         try:
             (directory / PARTS).mkdir(parents=True, exist_ok=True)
-            lock = os.open(directory / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            lock = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as e:
             raise DataDirectoryError(
                 f"{directory} cannot be used: {e.strerror}; give another directory, or make it writable"
@@ -234,16 +234,27 @@ class HistoryStore:
         name = f"{self._manifest.sequence:08}-{first}-{last}.parquet"
         return write_part(in_groups_by_key(self._tail.tables), self.directory, name, first, last)
 
-    def commit(self, parts: tuple[Part, ...], gaps: tuple[Gap, ...], position: int) -> None:
-        """Let these parts, and an empty tail behind them, be the history: at once.
+    def commit(
+        self,
+        parts: tuple[Part, ...],
+        gaps: tuple[Gap, ...],
+        position: int,
+        *,
+        erasures: tuple[Erasure, ...] | None = None,
+        compactions: Sequence[Compaction] = (),
+    ) -> None:
+        """Atomically make these parts and an empty tail the history. Erasures and compactions stay unless
+        they are given.
 
         1. A crash before the manifest is replaced leaves files that it does not name; the next start
            removes them, and the old tail has all rows. 2. A crash after it leaves the old tail, which is
            removed in the same way. The new tail is complete before the manifest names it.
         """
         old = self._tail
-        noted = (*self._manifest.compactions, *old.compactions)[-HISTORY_COMPACTIONS_MAX:]
-        erasures = at_position(self._manifest.erasures, position)
+        noted = tuple(compactions or (*self._manifest.compactions, *old.compactions))[
+            -HISTORY_COMPACTIONS_MAX:
+        ]
+        erasures = at_position(self._manifest.erasures if erasures is None else erasures, position)
         manifest = Manifest(
             FORMAT, self._manifest.cluster_id, self._manifest.sequence + 1, parts, gaps, noted, erasures
         )

@@ -109,7 +109,8 @@ function addButtons() {
 /** @param {Overview} overview */
 function showState(overview) {
   const { serving, ready, members } = overview;
-  const word = !serving ? "is not serving" : ready ? "serves" : "serves, but refuses writes";
+  const lack = overview.alarms.some((alarm) => alarm.refuses) ? "refuses writes" : "SQL and backups are down";
+  const word = !serving ? "is not serving" : ready ? "serves" : `serves, but ${lack}`;
   const revision = Math.max(...members.map((member) => member.revision));
   /** @type {[string, string, string?][]} */
   const facts = [

@@ -91,11 +91,14 @@ export function makeActors() {
 /** @typedef {{ node: string, actors: { name: string, about: string, look: string }[] }} Place */
 
 /** @param {Overview} overview @returns {Place[]} */
-function placesOf({ members, gateways, history, supervisor }) {
+function placesOf({ members, gateways, history, history_standbys, supervisor }) {
   const all = [
     ...members.map((one) => ({ ...one, about: roleOf(one) })),
     ...gateways.map((one) => ({ ...one, about: one.endpoint + (one.is_this ? ", this page" : "") })),
-    ...(history ? [{ ...history, about: `${count(history.rows)} revisions, ${bytes(history.size_bytes)}${lagOf(history.lag_revisions)}` }] : []),
+    ...(history ? [history, ...history_standbys] : []).map((one) => ({
+      ...one,
+      about: one.building || `${one === history ? "" : "standby, "}${count(one.rows)} revisions, ${bytes(one.size_bytes)}${lagOf(one.lag_revisions)}`,
+    })),
     { ...supervisor, name: "supervisor", about: "", phase: "serving", explanation: "", restarts: 0, silent_seconds: 0 },
   ];
   /** @type {Map<string, Place>} */

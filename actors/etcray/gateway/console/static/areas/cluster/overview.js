@@ -24,7 +24,7 @@
 /** @typedef {Actor & { endpoint: string, is_this: boolean }} Gateway */
 /**
  * @typedef {Actor & { revision: number, first_revision: number, lag_revisions: number, is_following: boolean,
- *   note: string, rows: number, size_bytes: number, directory: string }} HistoryActor
+ *   note: string, rows: number, size_bytes: number, directory: string, building: string }} HistoryActor
  */
 /** @typedef {{ stage: string, what: string, times: number, median_ms: number, p99_ms: number }} Latency */
 /** @typedef {{ time: string, actor: string, event: string } & Record<string, string | number>} LogEvent */
@@ -48,6 +48,8 @@
  * @property {Member[]} members
  * @property {Gateway[]} gateways
  * @property {HistoryActor | null} history
+ * @property {HistoryActor[]} history_standbys
+ * @property {boolean} is_history_down
  * @property {{ process_id: number, node: string, ray_node: string }} supervisor
  * @property {Latency[]} latency
  * @property {LogEvent[] | null} events Null: they are not for this reader.

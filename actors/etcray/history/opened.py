@@ -1,0 +1,138 @@
+"""What a copy of the history has while it is open: its store, its threads and its log."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import pyarrow as pa
+
+from etcray.history.backups import Backups
+from etcray.history.cluster_reads import ClusterReads
+from etcray.history.copying import Copying
+from etcray.history.erasing import follow_spec
+from etcray.history.following import Following
+from etcray.history.links import MemberLinks
+from etcray.history.peers import Peers
+from etcray.history.syncing import Syncing
+from etcray.protocol.history import RequestsNote
+from etcray.protocol.history_copies import copy_name, copy_number
+from etcray.protocol.spec import ClusterSpec
+from etcray.support.event_log import FILE_NAME, EventLog, own_output
+from etcray.support.tick_clock import wall_ms
+from etcray_storage.backup.writing import Origin
+from etcray_storage.errors import DataDirectoryError
+from etcray_storage.history.pool import QueryPool
+from etcray_storage.history.pruning import make_reserve
+from etcray_storage.history.requests import REQUESTS, RequestLog
+from etcray_storage.history.retention import Retention
+from etcray_storage.history.rows import REQUESTS_SCHEMA, Requests, empty_sides
+from etcray_storage.history.store import HistoryStore
+
+TROUBLE_SECONDS: Final = 5.0
+"""A problem is logged once it has lasted this long, which a change of the leader does not."""
+
+
+class Opened:
+    """Its backup schedule is empty until `backups.set_plan`."""
+
+    def __init__(
+        self,
+        cluster: ClusterSpec,
+        links: MemberLinks,
+        reads: ClusterReads,
+        peers: Peers,
+        on_failure: Callable[[BaseException], None],
+    ) -> None:
+        spec = cluster.history
+        assert spec is not None, f"cluster {cluster.name} has no history"
+        directory = Path(spec.directory)
+        try:
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        except OSError as error:
+            raise DataDirectoryError(f"cannot create {directory}: {error.strerror}") from error
+        retention = Retention(spec.retention_seconds, spec.retention_revisions, spec.retention_bytes)
+        self.store = HistoryStore.open(directory, f"{cluster.cluster_id:x}", retention, wall_ms)
+        self.requests: RequestLog | None = None
+        self.keeps_requests = spec.audit_bytes is not None
+        try:
+            if self.keeps_requests or (directory / REQUESTS).is_dir():  # those of before can be asked, too
+                self.requests = RequestLog(directory, spec.audit_bytes or sys.maxsize)
+            make_reserve(self.store)
+            follow_spec(self.store, cluster)
+            self.pool = QueryPool(directory)
+        except BaseException:
+            self.store.close()
+            raise
+        number = copy_number(directory.name) or 0
+        self.log = EventLog(directory / FILE_NAME, copy_name(number))
+        self.log.note("opened", process=os.getpid(), revision=self.store.position, output=own_output())
+        self.copying = Copying(self.store, peers)
+        self.following = Following(self.store, links, on_failure, self.copying, number)
+        self.syncing = Syncing(self.store, self.following, self.copying, peers, on_failure)
+        self.copying.note = self.syncing.note = self.log.note
+        self.following.start()
+        self.syncing.start()
+        named = Origin(cluster.name, f"{cluster.cluster_id:x}")
+        self.backups = Backups(named, self.store, self.following, reads, None, on_failure)
+        self._backup_told = self.backups.status
+        self._well_at = time.monotonic()
+        self._is_in_trouble = False
+        self._damage_count = 0
+        """What the log was told."""
+        self.log.start(self._look)
+
+    def close(self) -> None:
+        self.backups.close()
+        self.syncing.close()
+        self.following.close()
+        self.pool.close()
+        with self.store.forgetting:  # a cancelled pruning ends first
+            self.store.close()
+        if self.requests is not None:
+            self.requests.close()
+        self.log.note("closed")
+        self.log.close()
+
+    @property
+    def problem(self) -> str:
+        return self.following.problem or self.following.forget_problem or self.syncing.problem
+
+    def note_requests(self, note: RequestsNote) -> None:
+        """Raises OperatingError."""
+        if self.requests is not None and self.keeps_requests and note.asked:
+            times, *others = zip(*note.asked, strict=True)
+            columns = [times, [note.gateway] * len(times), *others]
+            self.requests.append(pa.table(columns, schema=REQUESTS_SCHEMA))
+
+    def requests_now(self) -> Requests:
+        if self.requests is None:
+            return empty_sides().requests
+        return self.requests.snapshot()._replace(are_kept=self.keeps_requests)
+
+    def _look(self) -> None:
+        """Log damage, backups, and problems that last."""
+        for damage in self.store.damage[self._damage_count :]:
+            self._damage_count += 1
+            self.log.note("trouble", reason=damage)
+        backup = self.backups.status
+        if backup != self._backup_told and backup.problem:
+            self.log.note("trouble", reason=f"no backup: {backup.problem}")
+        elif backup != self._backup_told and backup.revision:
+            self.log.note("backed_up", revision=backup.revision)
+            if backup.warning:
+                self.log.note("trouble", reason=backup.warning)
+        self._backup_told = backup
+        problem, now = self.problem, time.monotonic()
+        if not problem:
+            self._well_at = now
+        is_in_trouble = now - self._well_at > TROUBLE_SECONDS
+        if is_in_trouble and not self._is_in_trouble:
+            self.log.note("trouble", reason=problem)
+        elif self._is_in_trouble and not is_in_trouble:
+            self.log.note("trouble_over", revision=self.following.position)
+        self._is_in_trouble = is_in_trouble

@@ -1,0 +1,27 @@
+"""Removing a copy of the history that is no longer needed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from etcray_storage.disk_space import BALLAST
+from etcray_storage.engine import translated
+from etcray_storage.history.manifest import FORMAT, NAME, PARTS, Manifest
+from etcray_storage.history.parts import remove_unlisted
+from etcray_storage.history.pruning import PRUNINGS
+from etcray_storage.history.store import LOCK
+
+
+def remove_store(directory: Path, other_names: Iterable[str]) -> None:
+    """Remove the files of a closed store and those with the other names, and the directory if that leaves it
+    empty. The audit log stays: it may have records that no other copy has."""
+    with translated(f"remove {directory}"):
+        if (directory / PARTS).is_dir():
+            remove_unlisted(directory, Manifest(FORMAT, "", sequence=0))
+        for name in (NAME, PRUNINGS, f"{PRUNINGS}.new", BALLAST, LOCK, *other_names):
+            (directory / name).unlink(missing_ok=True)
+    for path in (directory / PARTS, directory):
+        with suppress(OSError):
+            path.rmdir()

@@ -1,0 +1,335 @@
+"""Copies of the history with real members: building, catching up, and requests that a copy missed."""
+
+import threading
+from contextlib import ExitStack, contextmanager
+
+import msgspec
+import pytest
+
+from etcray.history import copying, follower, opened, service, syncing
+from etcray.history.peer_link import PeerLink, PeerServer, PeerUnreachableError
+from etcray.history.service import HistoryService
+from etcray.member import row_feed
+from etcray.protocol.erasing import EraseRequest
+from etcray.protocol.history import RequestsNote
+from etcray.protocol.spec import BackupPlan, ClientTls, HistoryCopy, HistorySpec
+from etcray.runtime import authority
+from etcray_storage.backup.files import read_backups
+from etcray_storage.commands import Batch, CommandKind
+from etcray_storage.history import receiving
+from etcray_storage.history.erasures import NO_LIMIT
+from etcray_storage.proto.rpc_pb2 import CompactionRequest
+from tests.history.local_history import LocalLink, Workload
+from tests.history.model import all_rows
+from tests.history.searching import files_with, secret
+from tests.history.test_secrets import restored
+from tests.member.local_cluster import LocalCluster, wait_for
+
+pytestmark = pytest.mark.slow
+
+A, B, C = "history", "history-2", "history-3"
+OLD, NEW = secret("old"), secret("new")
+
+
+class Copies:
+    """Plays the supervisor: the first running copy is active."""
+
+    def __init__(self, cluster, directory):
+        self.cluster, self.directory = cluster, directory
+        self.work = Workload(cluster, 5)
+        self.running = {}
+        self.settings, self.security = {}, {}
+        self.traffic = []
+        self.on_call = lambda: None
+        self._sequence = 0
+        cluster.open_session(3)
+
+    def spec(self, name):
+        history = HistorySpec(directory=str(self.directory / name), **self.settings)
+        copies = tuple(HistoryCopy(name=one) for one in (A, B))
+        spec = self.cluster.spec
+        return msgspec.structs.replace(spec, history=history, history_copies=copies, **self.security)
+
+    def start(self, name):
+        started = self.running[name] = HistoryService(self.spec(name))
+        started.open()
+        started.set_links({one.id: LocalLink(self.cluster, one.id) for one in self.cluster.spec.members})
+        self._introduce()
+        return started
+
+    def stop(self, *names):
+        for name in names or list(self.running):
+            self.running.pop(name).close()
+        self._introduce()
+
+    def configure(self, **settings):
+        self.settings |= settings
+        for name, one in self.running.items():
+            one.configure(self.spec(name))
+
+    def put(self, key, value):
+        self._sequence += 1
+        self.cluster.put(3, self._sequence, key, value)
+
+    def store(self, name):
+        return self.running[name]._opened.store
+
+    def settle(self):
+        def is_settled():
+            statuses = [one.status() for one in self.running.values()]
+            is_busy = any(one.copy.building or one.copy.is_erasing for one in statuses)
+            return (not is_busy and {one.revision for one in statuses} == {revision}) or None
+
+        revision = self.cluster.leader().status().revision
+        wait_for(is_settled, f"all copies at revision {revision}")
+
+    def compact(self):
+        """Until the members have dropped everything but the current state."""
+        self.settle()
+        member = self.cluster.leader()
+        revision = member.status().revision
+        self._sequence += 1
+        request = CompactionRequest(revision=revision).SerializeToString()
+        self.cluster.propose(Batch(3, self._sequence, 0, bytes([CommandKind.COMPACT]), [request]))
+
+        def is_dropped():
+            for one in self.running.values():
+                one._opened.following.tell_position()
+            member.defragment()
+            return member._opened.tables.complete_from == revision or None
+
+        wait_for(is_dropped, "the members to drop their rows")
+
+    def _introduce(self):
+        for name, one in self.running.items():
+            peers = {other: self._exchange(peer) for other, peer in self.running.items() if other != name}
+            one.set_peers(peers, is_active=name == next(iter(self.running)), is_one_starting=False)
+
+    def _exchange(self, peer):
+        def exchange(data, seconds):
+            self.on_call()
+            self.traffic += [data, answer := peer.exchange(data)]
+            return answer
+
+        return exchange
+
+
+@pytest.fixture
+def copies(tmp_path, monkeypatch):
+    monkeypatch.setattr(opened, "QueryPool", lambda directory: ExitStack())  # no query runs
+    monkeypatch.setattr(follower, "WATCH_POLL_SECONDS", 0.02)
+    monkeypatch.setattr(follower, "PACE_SECONDS", 0.02)
+    monkeypatch.setattr(row_feed, "COPY_LIVE_SECONDS", 0.0)
+    monkeypatch.setattr(receiving, "PIECE_BYTES", 1000)
+    monkeypatch.setattr(copying, "RETRY_SECONDS", 0.02)
+    monkeypatch.setattr(copying, "DAMAGE_SECONDS", 0.02)
+    monkeypatch.setattr(syncing, "SYNC_SECONDS", 0.1)
+    with LocalCluster(tmp_path / "members", nodes=1) as cluster, ExitStack() as stack:
+        played = Copies(cluster, tmp_path / "copies")
+        stack.callback(played.stop)
+        yield played
+
+
+def rows_and_gaps(copies, name):
+    return all_rows(copies.store(name)), copies.running[name].status().gaps
+
+
+@contextmanager
+def held_transfer(copies, name):
+    """Starts a copy, and holds its transfer once it has received a whole part."""
+    is_held, goes_on = threading.Event(), threading.Event()
+
+    def hold():
+        if threading.current_thread().name == "follower" and any(parts.glob("5*.parquet")):
+            is_held.set()
+            goes_on.wait(60)
+
+    parts, copies.on_call = copies.directory / name / "parts", hold
+    try:
+        copies.start(name)
+        assert is_held.wait(60)
+        yield
+    finally:
+        goes_on.set()
+
+
+def test_a_new_copy_and_one_that_was_down_get_the_revisions_that_the_members_have_dropped(copies):
+    copies.start(A)
+    copies.work.run(60)
+    copies.compact()
+    copies.start(B)
+    copies.work.run(20)
+    copies.settle()
+    assert rows_and_gaps(copies, B) == (all_rows(copies.store(A)), [])
+    assert len(all_rows(copies.store(B))) == len(copies.work.changes)
+
+    copies.stop(A)
+    copies.work.run(40)
+    copies.compact()
+    copies.start(A)
+    copies.settle()
+    copies.stop(B)
+    copies.stop(A)
+    copies.start(A)
+    copies.settle()
+    assert len(all_rows(copies.store(A))) == len(copies.work.changes)
+    assert copies.running[A].status().gaps == []
+    assert len(copies.store(A).snapshot().compactions) == 2
+    assert copies.running[A].status().damage == []
+
+
+def test_a_copy_that_returns_repairs_the_gap_of_one_that_was_built_without_it(copies):
+    copies.start(A)
+    copies.work.run(40)
+    copies.compact()
+    copies.stop(A)
+    copies.start(B)
+    copies.settle()
+    assert copies.running[B].status().gaps
+    copies.start(A)
+    wait_for(lambda: not copies.running[B].status().gaps or None, "the repair")
+    copies.settle()
+    assert rows_and_gaps(copies, B) == rows_and_gaps(copies, A)
+
+
+def test_erasures_and_redactions_reach_a_copy_that_was_down(copies, tmp_path):
+    copies.start(A)
+    copies.start(B)
+    for key, value in ((b"/e", OLD), (b"/e", b"current"), (b"/r/a", OLD), (b"/kept/a", OLD)):
+        copies.put(key, value)
+    copies.settle()
+    copies.stop(B)
+    assert copies.running[A].erase(EraseRequest(key=b"/e")).erased_values == 1
+    copies.configure(redact=("/kept/", "/r/"))
+    copies.put(b"/r/a", OLD)
+    copies.put(b"/r/a", NEW)
+    copies.put(b"/kept/a", NEW)
+    copies.settle()
+    copies.configure(redact=("/kept/",))
+    assert {name.split("/")[0] for name in files_with(OLD, copies.directory)} == {B}
+
+    assert not copies.start(B).sync().problem
+    copies.settle()
+    assert files_with(b"canary", copies.directory) == []
+    copies.start(C)
+    copies.settle()
+    assert files_with(b"canary", copies.directory) == []
+    records = sorted((one.key, one.kind, one.before) for one in copies.store(C).manifest.erasures)
+    assert records == [(b"/e", "erase", 6), (b"/kept/", "redact", NO_LIMIT), (b"/r/", "redact", 9)]
+    assert not copies.running[C].backup(str(tmp_path / "backups")).problem
+    with restored(tmp_path / "backups", tmp_path / "restored") as (keys, _, _):
+        assert keys == {b"/e": b"current", b"/r/a": NEW, b"/kept/a": NEW}
+
+
+@pytest.mark.parametrize("request_", ["erase", "redact", "prune"])
+def test_a_request_reaches_the_files_that_a_copy_has_received_so_far(copies, request_):
+    source = copies.start(A)
+    for value in (OLD, NEW, NEW):
+        copies.put(b"/s/a", value)
+        copies.settle()
+        copies.store(A).seal()
+    copies.compact()
+    with held_transfer(copies, B):
+        assert files_with(OLD, copies.directory / B)
+        assert "copying from history: " in copies.running[B].status().copy.building
+        if request_ == "erase":
+            assert not source.erase(EraseRequest(key=b"/s/a")).problem
+        elif request_ == "redact":
+            copies.configure(redact=("/s/",))
+        else:
+            assert not source.prune(0).problem
+    assert not copies.running[B].sync().problem
+    copies.settle()
+    wait_for(lambda: not files_with(OLD, copies.directory) or None, "no file with the secret")
+    assert rows_and_gaps(copies, B) == rows_and_gaps(copies, A)
+
+
+def test_pruning_everything_reaches_a_copy_that_was_down_and_nothing_is_copied_back(copies):
+    copies.start(A)
+    copies.start(B)
+    copies.start(C)
+    copies.put(b"/a", OLD)
+    copies.put(b"/a", NEW)
+    copies.settle()
+    copies.stop(C)
+    copies.compact()
+    assert not copies.running[A].prune(None).problem
+    assert not copies.running[B].sync().problem
+    copies.start(C)
+    copies.settle()
+    assert files_with(OLD, copies.directory) == []
+    assert [one.status().gaps for one in copies.running.values()] == [[(1, 2)]] * 3
+
+
+def test_a_damaged_part_is_not_copied_and_its_source_is_told(copies):
+    copies.start(A)
+    copies.work.run(30)
+    copies.settle()
+    copies.store(A).seal()
+    (part,) = (copies.directory / A / "parts").iterdir()
+    part.chmod(0o600)
+    with part.open("r+b") as file:
+        file.seek(100)
+        file.write(b"damage")
+    copies.start(B)
+    wait_for(lambda: copies.running[A].status().damage or None, "the source to find the damage")
+    copies.settle()
+    assert len(all_rows(copies.store(A))) == len(copies.work.changes)
+    assert rows_and_gaps(copies, B) == rows_and_gaps(copies, A)
+
+
+def test_only_the_active_copy_makes_backups_and_every_copy_gets_its_audit_records(
+    copies, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(service, "TAKEOVER_SECONDS", 0.0)
+    copies.settings = {"audit_bytes": 1 << 20}
+    first, second = copies.start(A), copies.start(B)
+    copies.put(b"/a", b"1")
+    for name, one in copies.running.items():
+        copies.settings["backups"] = BackupPlan(directory=str(tmp_path / f"of-{name}"), every_seconds=3600)
+        one.configure(copies.spec(name))
+    wait_for(lambda: first.status().backup.revision or None, "a backup of the active copy")
+    first.note_requests(RequestsNote("gateway0", [(1, "ann", "here", "Put", b"/a", b"", 1, 1, 1, "OK")]))
+    assert second.status().backup is None
+    assert not (tmp_path / f"of-{B}").exists()
+    copies.put(b"/a", b"2")
+    copies.stop(A)
+    wait_for(lambda: second.status().backup.revision or None, "a backup after the failover")
+    assert [backup.revision for backup in read_backups(tmp_path / f"of-{B}")[0]] == [3]
+    assert second._opened.requests_now().rows["user_name"].to_pylist() == ["ann"]
+
+    (copies.directory / B / "parts" / "mine.txt").write_text("not etcray's")
+    second.discard()
+    left = [str(path.relative_to(copies.directory / B)) for path in (copies.directory / B).rglob("*.*")]
+    assert sorted(left) == ["parts/mine.txt", "requests/tail.arrow"]
+
+
+@pytest.mark.skipif(not authority.can_make(), reason="openssl is not on PATH")
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_with_tls_for_clients_no_key_passes_between_copies_in_the_clear(copies, has_tls):
+    if has_tls:
+        copies.security = {
+            "client_tls": ClientTls(cert_file="c", key_file="k"),
+            "authority": authority.found("c"),
+        }
+    copies.start(A)
+    copies.put(b"/a-visible-key", b"1")
+    copies.compact()
+    copies.start(B)
+    copies.settle()
+    assert (b"/a-visible-key" in b"".join(copies.traffic)) != has_tls
+    assert len(all_rows(copies.store(B))) == 1
+
+
+@pytest.mark.skipif(not authority.can_make(), reason="openssl is not on PATH")
+def test_a_link_survives_a_restart_of_its_peer_and_another_clusters_link_is_refused():
+    own, large = authority.found("own"), bytes(range(256)) * 10_000
+    servers = [PeerServer(own, lambda request: request[::-1])]
+    link = PeerLink(own, lambda data, seconds: servers[-1].exchange(data))
+    assert link.call(large, 60) == large[::-1]
+    servers.append(PeerServer(own, lambda request: b"restarted"))
+    with pytest.raises(PeerUnreachableError):
+        link.call(b"?", 60)
+    assert link.call(b"?", 60) == b"restarted"
+    with pytest.raises(PeerUnreachableError):
+        PeerLink(authority.found("other"), link.exchange).call(b"?", 60)

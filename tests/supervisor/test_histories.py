@@ -1,0 +1,215 @@
+"""How the supervisor keeps the history's copies. Ray, the actors and the clock are played by this test."""
+
+import asyncio
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from etcray.cli.screen import describe
+from etcray.gateway import history_channel
+from etcray.gateway.history_channel import RayHistoryChannel
+from etcray.gateway.sql import SqlApi
+from etcray.member.member import Member
+from etcray.protocol.history import CopyStatus, HistoryStatus, QueryReply, QueryRequest, encode
+from etcray.protocol.spec import HistorySpec, NodePin, Timing
+from etcray.supervisor import keeper as keeping
+from etcray.supervisor.histories import HistoryKeeper
+from etcray.supervisor.keeper import Keeper, News
+from etcray.supervisor.machines import Machines
+from etcray.supervisor.report import make_report
+from etcray.supervisor.spec_store import SpecStore
+from etcray.supervisor.watched import members_of, watched_of
+from tests.member.local_cluster import make_spec
+
+A, B, C = "history", "history-2", "history-3"
+
+
+def pin(node):
+    return NodePin(hostname=node, address=node)
+
+
+class Played:
+    """Three members; the copies that `run` answer once a second."""
+
+    def __init__(self, directory, monkeypatch, nodes=("n1", "n2", "n3")):
+        for name, value in {
+            "own_node": "head",
+            "find_actor": None,
+            "end_actor": None,
+            "wait_for": [],
+        }.items():
+            monkeypatch.setattr(keeping.ray_runtime, name, lambda *_, value=value: value)
+        spec = make_spec(directory, 3, Timing())
+        members = [msgspec.structs.replace(m, pin=pin(n)) for m, n in zip(spec.members, nodes, strict=True)]
+        history = HistorySpec(directory=str(directory / A), pin=pin("n1"))
+        self.store = SpecStore(msgspec.structs.replace(spec, members=tuple(members), history=history))
+        self.keeper = Keeper(watched_of(self.store.spec), {}, lambda: self.store.spec, lambda news: None)
+        self.now, self.revision = self.keeper.clock(), 10
+        self.keeper.clock = lambda: self.now
+        self.calls, self.answers = [], {}
+        self.keeper.call = lambda watched, call, *arguments: self.calls.append((watched.name, call))
+        self.machines = Machines()
+        self.machines.living = tuple({"NodeID": node} for node in nodes)
+        self.histories = HistoryKeeper(self.keeper, self.store, self.machines, lambda *_, **__: None)
+        self._member_status = Member(spec, "m1").status()
+        for member in members_of(self.keeper.watched):
+            self._open(member)
+
+    def _open(self, watched):
+        method = SimpleNamespace(remote=lambda: None)
+        watched.placed_on, watched.gone_since = watched.pin.hostname, None
+        watched.handle = SimpleNamespace(__ray_call__=method, discard=method, stop=method)
+        self.keeper.supervision.created(watched.name, self.now)
+        self.keeper.supervision.opened(watched.name, self.now)
+
+    def run(self, name, **answer):
+        if not self.keeper.is_serving(self.keeper.watched[name]):
+            self._open(self.keeper.watched[name])
+        self.answers[name] = answer
+
+    def lose(self, name):
+        self.answers.pop(name, None)
+        self.keeper.supervision.died(name, "its node is gone", self.now)
+        self.keeper.watched[name].gone_since = self.now
+
+    def configure(self, **settings):
+        self.store.configure(
+            self.store.spec.upkeep, msgspec.structs.replace(self.store.spec.history, **settings)
+        )
+
+    def wait(self, seconds):
+        for _ in range(seconds):
+            self.now, self.revision = self.now + 1, self.revision + 1
+            for member in members_of(self.keeper.watched):
+                member.status = msgspec.structs.replace(self._member_status, revision=self.revision)
+            for name, answer in self.answers.items():
+                self._answer(name, answer)
+            self.histories.turn()
+            for name, call in self.calls:
+                self.histories.hear(News(name, 1, call, None, None))
+                if call == "discard":
+                    del self.answers[name]
+            self.calls.clear()
+        report = make_report(self.keeper, self.store.spec, "", "")
+        return self.histories.complete(msgspec.structs.replace(report, serving=True, ready=True))
+
+    def _answer(self, name, answer):
+        fields = {one.name: 0 for one in msgspec.structs.fields(HistoryStatus) if one.required}
+        fields |= {"revision": self.revision, "problem": "", "damage": [], "copy": CopyStatus()}
+        self.keeper.watched[name].status = HistoryStatus(**fields | answer)
+        self.keeper.supervision.answered(name, self.now)
+
+
+def places(status):
+    return [(copy.name, copy.node) for copy in status.histories]
+
+
+@pytest.fixture
+def played(tmp_path, monkeypatch):
+    """With two complete copies."""
+    played = Played(tmp_path, monkeypatch)
+    assert played.wait(2).ready
+    played.run(A)
+    assert places(played.wait(2)) == [(A, "n1"), (B, "n2")]
+    played.run(B)
+    assert not played.wait(70).history_warning
+    return played
+
+
+def test_a_silent_copy_is_passed_over_then_replaced_and_one_is_removed_when_it_returns(played):
+    del played.answers[A]
+    status = played.wait(6)
+    assert (status.history.name, status.ready) == (B, True)
+    assert "only 1 of 2 copies" in "\n".join(describe(status, ""))
+    played.lose(A)
+    assert places(played.wait(50)) == [(B, "n2"), (A, "n1")]
+    status = played.wait(15)
+    assert places(status) == [(B, "n2"), (C, "n3")]
+    assert "history on n1 was replaced" in "\n".join(describe(status, ""))
+    assert [copy.name for copy in played.store.spec.history_copies] == [A, B, C]
+    played.run(C)
+    played.run(A, revision=5)
+    assert places(played.wait(20)) == [(B, "n2"), (C, "n3")], "it returned far behind, and is not needed"
+    assert [copy.name for copy in played.store.spec.history_copies] == [B, C]
+
+
+def test_the_first_copy_is_active_again_once_it_has_caught_up(played):
+    played.lose(A)
+    assert played.wait(1).history.name == B
+    played.run(A, copy=CopyStatus(building="copying"))
+    assert played.wait(20).history.name == B
+    played.run(A)
+    assert places(played.wait(2)) == [(A, "n1"), (B, "n2")]
+
+
+def test_the_status_is_not_ready_while_no_copy_can_answer(played):
+    played.run(A, revision=played.revision, problem="the disk is full")
+    assert played.wait(12).history.name == B
+    played.lose(B)
+    status = played.wait(1)
+    assert (status.ready, status.is_history_down) == (False, True)
+    lines = describe(status, "")
+    assert "SQL and backups are down" in lines[0]
+    assert [line for line in lines if "the disk is full" in line or "history-2 is down" in line] != []
+
+
+def test_a_copy_is_neither_removed_nor_passed_over_while_it_alone_has_some_revisions(played):
+    played.run(A, gaps=[(1, 7)])
+    played.run(B, gaps=[(20, 30)])
+    played.configure(replicas=1)
+    assert len(played.wait(20).histories) == 2
+    played.run(B)
+    assert places(played.wait(5)) == [(B, "n2")]
+
+
+def test_the_last_copy_leaves_a_drained_node_at_once_but_one_of_two_waits(played):
+    played.machines.ending = frozenset({"n1"})
+    assert places(played.wait(20)) == [(B, "n2"), (A, "n1")]
+    played.machines.ending = frozenset({"n1", "n2"})
+    played.wait(2)
+    played.run(C)
+    assert played.wait(5).history.node == "n3"
+
+
+def test_a_copy_leaves_a_node_that_has_no_member(played):
+    member = played.keeper.watched["m2"]
+    member.pin, member.placed_on = pin("n3"), "n3"
+    played.wait(35)
+    played.run(C)
+    assert places(played.wait(6)) == [(A, "n1"), (C, "n3")]
+
+
+@pytest.mark.parametrize(("nodes", "answer"), [(("n1",) * 3, {}), (("n1", "n2", "n3"), {"copy": None})])
+def test_one_machine_and_an_older_version_keep_one_copy(tmp_path, monkeypatch, nodes, answer):
+    played = Played(tmp_path, monkeypatch, nodes)
+    played.run(A, **answer)
+    assert places(played.wait(100)) == [(A, "n1")]
+    assert played.store.spec.version == 0
+
+
+def test_a_query_to_a_lost_machine_is_repeated_at_the_next_active_copy(monkeypatch):
+    monkeypatch.setattr(history_channel, "PROBE_SECONDS", 0.01)
+
+    async def run():
+        asked = asyncio.Event()
+
+        async def hang(*_):
+            asked.set()
+            await asyncio.Event().wait()
+
+        async def answer(*_):
+            return encode(QueryReply(rows=7))
+
+        def channel_to(call):
+            method = SimpleNamespace(remote=call)
+            return RayHistoryChannel(SimpleNamespace(query=method, status=method), ConnectionError)
+
+        api, lost = SqlApi(None), channel_to(hang)
+        asking = asyncio.create_task(api._ask(lost, QueryRequest(query_id="q", sql="")))
+        await asked.wait()
+        api.channel = channel_to(answer)
+        lost.retire()
+        return await asyncio.wait_for(asking, 60)
+
+    assert asyncio.run(run()).rows == 7
