@@ -128,10 +128,12 @@ class Churn:
         return status
 
     def settle(self, count: int = 3) -> Status:
-        """Wait until so many voters are spread evenly over the live workers, and all else serves."""
+        """Wait until so many voters are spread evenly over the live workers, the history has two copies,
+        and all else serves."""
 
         def is_settled(status: Status) -> bool:
-            actors = [*status["members"], *status["gateways"], status["history"]]
+            histories = [status["history"], *status["history_standbys"]]
+            actors = [*status["members"], *status["gateways"], *histories]
             load = Counter(self.voter_hosts(status))
             counts = [load[number] for number in self.live - {1}]
             return (
@@ -139,6 +141,7 @@ class Churn:
                 and not status["membership"]
                 and all(one["phase"] == "serving" and self.host_of(one) in self.live for one in actors)
                 and set(status["endpoints"]) == {f"{self.hosts.addresses[n]}:2379" for n in self.live}
+                and len({one["node"] for one in histories if one["is_usable"] and not one["gaps"]}) >= 2
                 and sum(counts) == len(voters(status)) == count
                 and max(counts) - min(counts) <= 1
             )

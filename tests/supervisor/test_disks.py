@@ -246,9 +246,11 @@ def test_the_keeper_passes_over_a_refused_clone_and_stores_where_the_original_op
     directory = Path(member.directory).parent
     directory.mkdir()
     state_file.save(directory, ray.spec)
+    member.is_drained = True
     SpecStore(ray.spec).record([member])
     stored = state_file.load(directory, "test").members[0]
     assert (stored.pin.hostname, stored.minimum) == (
         "original",
         MinimumState(incarnation=2, term=4, index=30),
     )
+    assert WatchedMember("test", stored, 0).is_drained, "a new supervisor waits for it, too"

@@ -164,7 +164,7 @@ class LaunchOptions:
     )
     replace_after: float | None = option(
         types.SECONDS,
-        "Replace a member after its Ray node has been gone this long; 0 disables replacement.",
+        "Replace a member whose directory has been missing this long; 0 also disables moving members.",
         setting="replace_after_seconds",
     )
     members_on: str | Sequence[str] | None = option(

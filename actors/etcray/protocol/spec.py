@@ -77,6 +77,8 @@ class MemberSpec(msgspec.Struct, frozen=True, kw_only=True):
     """For reads only; it never votes."""
     minimum: MinimumState = MinimumState()
     """Kept only for members with a pin."""
+    is_drained: bool = False
+    """Its last node was drained: it is replaced only onto a node that keeps the spread."""
 
 
 class Founder(msgspec.Struct, frozen=True, kw_only=True):

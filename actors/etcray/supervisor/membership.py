@@ -201,13 +201,15 @@ class MembershipKeeper:
     def _note_nodes(self) -> None:
         """What has to be remembered of a node after it is gone, or after a member has failed on it."""
         now, label = self._keeper.clock(), self._spec_store.spec.placement.zone_label
+        ending = self._machines.ending  # before `living`, which drops a node first
         zones = {node["NodeID"]: str(node.get("Labels", {}).get(label, "")) for node in self._machines.living}
         members = members_of(self._keeper.watched)
         self._zones = {one.name: zones.get(one.placed_on, self._zones.get(one.name, "")) for one in members}
         self._joined_at = {node: self._joined_at.get(node, now) for node in zones}
         self._unfit_until = {node: until for node, until in self._unfit_until.items() if until > now}
         for member in members:
-            member.is_drained |= member.placed_on in self._machines.ending
+            if member.placed_on in zones:
+                member.is_drained = member.placed_on in ending
             charge = self._keeper.supervision.charges[member.name]
             has_failed = charge.phase is Phase.REFUSED or charge.deaths_in_a_row >= UNFIT_DEATHS
             if member.spec.joining and not member.has_opened and has_failed and member.ray_node:
@@ -215,7 +217,9 @@ class MembershipKeeper:
 
     def _store_minimums(self) -> None:
         members, now = members_of(self._keeper.watched), self._keeper.clock()
-        missing = frozenset(member.name for member in members if member.gone_since is not None)
+        missing = frozenset(
+            member.name for member in members if member.gone_since is not None or member.is_drained
+        )
         if now >= self._store_at or not missing <= self._missing:
             self._store_at = now + STORE_SECONDS
             self._spec_store.record(members)

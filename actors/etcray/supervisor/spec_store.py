@@ -97,12 +97,16 @@ class SpecStore:
         self._copied.pop(name, None)
 
     def record(self, watched: Iterable[WatchedMember]) -> None:
-        """Store where the members last opened, and their minimum state. One that has opened has a directory,
-        which must never be empty again."""
+        """Store where the members last opened, their minimum state, and drains. One that has opened has a
+        directory, which must never be empty again."""
         known = {one.name: one for one in watched}
         members = tuple(
             msgspec.structs.replace(
-                member, pin=one.home, minimum=one.minimum, joining=member.joining and not one.has_opened
+                member,
+                pin=one.home,
+                minimum=one.minimum,
+                is_drained=one.is_drained,
+                joining=member.joining and not one.has_opened,
             )
             if (one := known.get(member.name)) is not None
             else member

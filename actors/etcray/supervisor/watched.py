@@ -186,6 +186,7 @@ class WatchedMember(Watched):
         self.is_quarantined = False
         """It refused to open because its disk is damaged, or lost what it had promised."""
         self.directory = spec.data_directory
+        self.is_drained = spec.is_drained
         self.minimum = spec.minimum
         """See `minimum_state`."""
 
