@@ -70,7 +70,8 @@ class Writer:
             time.sleep(0.002)  # the next batch has a later millisecond
 
     def revision(self) -> int:
-        return self._cluster.leader().status().revision
+        """By a linearizable read: a new leader's status may lack what it has not applied yet."""
+        return read(self._cluster, 0, end=b"").revisions[0]
 
     def send(self, commands: list[tuple[CommandKind, Any]]) -> None:
         self._sequence += 1
@@ -108,8 +109,8 @@ class Writer:
         return [*puts.values(), lone]
 
 
-def read(cluster: LocalCluster, revision: int) -> ReadReply:
-    request = RangeRequest(key=b"\0", range_end=b"\0", revision=revision).SerializeToString()
+def read(cluster: LocalCluster, revision: int, end: bytes = b"\0") -> ReadReply:
+    request = RangeRequest(key=b"\0", range_end=end, revision=revision).SerializeToString()
 
     def attempt() -> ReadReply | None:
         try:

@@ -15,7 +15,7 @@ from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.history.pool import QueryPool
 from tests.history.endless import ENDLESS
 from tests.history.local_history import Workload, ask_sql, rows_from, serving_history
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, wait_for
 
 
 @pytest.fixture(scope="module")
@@ -247,7 +247,7 @@ def test_the_status_tells_how_far_it_is(
 @pytest.mark.slow
 def test_writers_and_readers_at_once_never_see_less_than_they_wrote(tmp_path: Path) -> None:
     with (
-        LocalCluster(tmp_path / "members", nodes=3) as cluster,
+        LocalCluster(tmp_path / "members", nodes=3, timing=STEADY) as cluster,
         serving_history(cluster, tmp_path / "history") as service,
     ):
         workload = Workload(cluster, 24)
