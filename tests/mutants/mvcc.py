@@ -368,10 +368,10 @@ MUTANTS = (
             ),
             Edit(
                 "Tables._write",
-                "        with engine.transaction(size_bytes, self._file.wal_bytes()):\n",
+                "        self._file.will_write(large_bytes)\n",
                 "        with self._staged_lock:\n"
                 "            self._staged = self._staged[len(staged) :]\n"
-                "        with engine.transaction(size_bytes, self._file.wal_bytes()):\n",
+                "        self._file.will_write(large_bytes)\n",
             ),
         ),
         (_TABLES + "::test_staged_rows_are_found_before_during_and_after_the_write",),
@@ -387,7 +387,7 @@ MUTANTS = (
         "S6",
         (
             Edit(
-                "CurrentFile.checkpoint",
+                "CurrentFile._reopening_if_full",
                 "            if not self._file.is_usable():\n",
                 "            if False:\n",
             ),
