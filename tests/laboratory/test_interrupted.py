@@ -68,7 +68,7 @@ def wait_for_points(path: Path, count: int, process: subprocess.Popen[bytes]) ->
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGINT])
+@pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_sweep_goes_on_where_it_was(tmp_path: Path, how: signal.Signals) -> None:
     require_etcd()
     path, data = tmp_path / "results.duckdb", tmp_path / "data"
@@ -76,11 +76,12 @@ def test_an_interrupted_sweep_goes_on_where_it_was(tmp_path: Path, how: signal.S
     with subprocess.Popen(arguments(path, data), stderr=subprocess.DEVNULL) as sweep:
         wait_for_points(path, 2, sweep)
         sweep.send_signal(how)
-        assert sweep.wait(WAIT_SECONDS_MAX) == (130 if how == signal.SIGINT else -signal.SIGKILL)
+        assert sweep.wait(WAIT_SECONDS_MAX) == (-signal.SIGKILL if how == signal.SIGKILL else 130)
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     while processes_below(data):
         assert time.monotonic() < deadline, f"{processes_below(data)} outlive the laboratory"
         time.sleep(0.05)
+    assert how == signal.SIGKILL or not os.listdir(data)
     (before,) = read_runs(path)
     assert 2 <= len(before.points) < len(SIZES)
     assert before.finished_at is None

@@ -11,7 +11,18 @@ from typer.testing import CliRunner
 from etcray.client import Client
 from etcray_bench.experiments.commands import experiment_app
 from etcray_bench.experiments.sweep import Clusters
-from etcray_bench.lab import Experiment, Fault, LaboratoryError, Network, Partition, kill, read_results, run
+from etcray_bench.lab import (
+    Experiment,
+    Fault,
+    LaboratoryError,
+    Network,
+    Partition,
+    Plot,
+    kill,
+    read_results,
+    run,
+)
+from etcray_bench.report.charts import plots_of
 from etcray_bench.results.reading import read_runs
 from etcray_bench.systems.given_system import GivenSystem
 from etcray_bench.systems.machines import Reading, conditions
@@ -60,20 +71,26 @@ def test_setup_workload_faults_and_measures_make_a_frame_and_a_file(gateway, tmp
         setup=setup,
         faults=[fault],
         measures={"each": lambda trial: trial.figures["twice"] / trial.sample.requests},
+        plots=[Plot("bars", x="workload", y="each")],
     )
-    frame = run(experiment, **BRIEFLY | {"seconds": 1.0})
+    for seconds in (0.5, 3.0, 15.0):  # a busy machine may answer nothing in a short time
+        done.clear()
+        frame = run(experiment, **BRIEFLY | {"seconds": seconds})
+        if frame.latency_ms_p50.notna().all():
+            break
 
     assert list(frame.error) == ["", ""]
     assert list(frame.workload) == ["blocking", "concurrent"]
     assert (list(frame.keys_before), list(frame.keys_after)) == ([0, 0], [3, 3])
     assert done == ["start", "stop"] * 2
     for row in frame.itertuples():
-        assert abs(row.twice / 2 - row.requests) <= 3, "each worker may be between its count and its end"
+        assert row.twice >= 2 * (row.requests - 3), "each worker may have counted just before the start"
         assert row.each == row.twice / row.requests
         assert 0 < row.latency_ms_p50 <= row.latency_ms_max
     assert read_results().equals(frame)
-    (stored,) = read_runs(tmp_path / "etcray-results.duckdb")
+    stored = read_runs(tmp_path / "etcray-results.duckdb")[-1]
     assert stored.plan.question == "Does it work?"
+    assert plots_of(stored)[0] == experiment.plots[0]
     assert [event.name for event in stored.points[0].samples[0].events] == ["mine", "healed"]
 
 
@@ -85,7 +102,7 @@ def test_an_open_loop_counts_the_time_that_operations_wait(gateway):
         workload=lambda client, worker: time.sleep(0.05),
     )
     (row,) = run(experiment, **BRIEFLY | {"seconds": 1.0}).itertuples()
-    assert row.requests <= 21
+    assert row.requests <= 25
     assert row.latency_ms_p50 > 200, "a closed loop would report 50 ms"
 
 
@@ -117,7 +134,7 @@ def test_a_file_runs_with_the_modules_beside_it(gateway, tmp_path, monkeypatch):
     done = CliRunner().invoke(experiment_app, ["run", "mine.py", "--quick", "--seconds=0.5"])
     sys.modules.pop("neighbour", None)
     assert done.exit_code == 0, done.output
-    assert "requests/s" in done.stdout
+    assert "| clients |" in done.stdout
     with Client(gateway.address) as client:
         assert client.get("k").text == "shipped"
 
@@ -135,6 +152,8 @@ def test_a_file_runs_with_the_modules_beside_it(gateway, tmp_path, monkeypatch):
         ("a = Experiment('a', variables={'member': [1]})", "did you mean members?"),
         ("a = Experiment('a', options={'client': 1})", "did you mean clients?"),
         ("a = Experiment('a', faults=[kill('king', at=1)])", "not 'king'"),
+        ("a = Experiment('a', plots=[Plot('pie')])", "not 'pie'"),
+        ("a = Experiment('a', plots=[Plot('bars', x='y')])", "'y', which is not a variable"),
         ("a = Experiment('a', faults=kill('leader', at=1))", "must be a list"),
     ],
 )

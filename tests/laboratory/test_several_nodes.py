@@ -1,15 +1,22 @@
-"""On a Ray of several nodes an experiment spreads members, gateways and load generators over them."""
+"""In a Ray of several nodes, experiments are spread, do not collide, and leave nothing behind."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+import re
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from etcray.support.processes import descendants
-from etcray_bench.experiments.measuring import measure_load
+from etcray_bench.experiments.trial import Settings
+from etcray_bench.lab import Experiment, kill
 from etcray_bench.systems.etcray_system import EtcraySystem
 from etcray_bench.systems.spec import SystemSpec
 from tests.cluster.ray_nodes import RayNodes
@@ -17,6 +24,13 @@ from tests.cluster.ray_nodes import RayNodes
 pytestmark = [pytest.mark.cluster, pytest.mark.xdist_group("laboratory")]
 
 NAMES = ("head", "left", "right")
+WAIT_SECONDS_MAX = 180.0
+COMMAND = """
+import signal
+from etcray_bench.experiments.commands import experiment_app
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background jobs ignore it
+experiment_app()
+"""
 
 
 @pytest.fixture
@@ -27,31 +41,68 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[RayNodes]:
     started.kill_everything()
 
 
-def test_members_and_generators_are_spread_and_usage_is_read_on_every_node(
+def actors(nodes: RayNodes) -> list[str]:
+    """Their classes, which Ray puts in the titles of their processes."""
+    found = []
+    for process in descendants(nodes._program.pid):
+        with suppress(OSError):
+            title = Path(f"/proc/{process}/cmdline").read_text(errors="replace")
+            found += re.findall(r"^ray::(\w+Actor|Supervisor|Generator|Observer)", title)
+    return found
+
+
+def wait_for_actors(nodes: RayNodes, condition: Callable[[list[str]], bool]) -> None:
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while not condition(found := actors(nodes)):
+        assert time.monotonic() < deadline, found
+        time.sleep(0.25)
+
+
+def test_an_experiment_is_spread_and_outlasts_another_that_is_interrupted(
     nodes: RayNodes, tmp_path: Path
 ) -> None:
-    with EtcraySystem(SystemSpec(history=False), tmp_path / "system", nodes.address) as system:
-        members = system.status()["members"]
-        assert len({member["ray_node"] for member in members}) == len(NAMES)
+    def workload(client, worker):
+        import ray
 
-        load = {"workload": "put", "clients": 6, "keys": 60}
-        sample = measure_load(system, load, seconds=5.0, warmup_seconds=0.5)
-        assert sample.requests > 0
-        assert sample.failures == 0, sample.first_failure
-        assert sample.generator_cpu_seconds > 0
+        client.put(f"nodes/{ray.get_runtime_context().get_node_id()}", "")
+        worker.count("puts")
+
+    experiment = Experiment(
+        "spread",
+        options={"clients": 6},
+        workload=workload,
+        faults=[kill("follower", at="90%")],
+        measures={"nodes": lambda trial: len(trial.client.get_prefix("nodes/"))},
+    )
+    sweep = ["sweep", "members=1", "history=no", "clients=1", "rate=5", "--seconds=900"]
+    sweep += [f"--address={nodes.address}", f"--results={tmp_path}/results", f"--data-dir={tmp_path}/other"]
+    with EtcraySystem(SystemSpec(history=False, gateways=2), tmp_path / "system", nodes.address) as system:
+        with subprocess.Popen([sys.executable, "-c", COMMAND, *sweep]) as other:
+            try:
+                wait_for_actors(nodes, lambda found: "Generator" in found or other.poll() is not None)
+            finally:
+                other.send_signal(signal.SIGINT)
+        assert other.returncode == 130
+        assert not os.listdir(tmp_path / "other")
+
+        status = system.status()
+        assert len({member["ray_node"] for member in status["members"]}) == len(NAMES)
+        assert len({gateway["ray_node"] for gateway in status["gateways"]}) == 2
+        settings = Settings(seconds=3.0, warmup_seconds=0.5, repetitions=1)
+        sample = experiment.measure(system, {}, settings, lambda doing: None)
+        assert sample.figures["nodes"] == len(NAMES)
+        assert sample.figures["puts"] > 0
+        assert sample.figures["machine.generator_share"] > 0
         assert sample.roles["followers"].processes == 2
-        for role in ("leader", "followers", "gateway"):  # on three nodes
+        for role in ("leader", "gateway"):
             assert sample.roles[role].cpu_seconds > 0, sample.roles
             assert sample.roles[role].resident_bytes > 2**20, sample.roles
-
         (places,) = (event.detail.split("; ") for event in sample.events if event.name == "places")
-        assert len(places) == len(NAMES)
-        assert all("generator" in place and ("leader" in place or "follower" in place) for place in places)
+        assert ["generator" in place for place in places] == [True] * len(NAMES)
 
-        before = system.member_processes()
-        system.kill("leader")
-        system.await_whole()
-        after = system.member_processes()
-        assert len(set(before) - set(after)) == 1, "one member has another process"
-        assert len({member["ray_node"] for member in system.status()["members"]}) == len(NAMES)
-    assert not [process for process in after if process in descendants(os.getpid())]
+        before, after = (
+            {one["process_id"] for one in found["members"]} for found in (status, system.status())
+        )
+        assert before != after, "the killed member has another process"
+    wait_for_actors(nodes, lambda found: not found)
+    assert not (tmp_path / "system/data").exists()

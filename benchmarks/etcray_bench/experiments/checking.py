@@ -62,8 +62,9 @@ def check(experiment: Experiment, points: Sequence[PointValues], settings: Setti
         if settings.address:
             raise LaboratoryError(f"{experiment.name} runs on this machine only: leave out --address")
         return
-    if experiment.plots and not experiment.is_built_in:
-        raise LaboratoryError("reports choose the plots of your experiment themselves: leave out `plots`")
+    for plot in experiment.plots:
+        if unknown := {plot.x, *plot.lines} - {"", *points[0]}:
+            raise LaboratoryError(f"a plot names {min(unknown)!r}, which is not a variable")
     functions = (experiment.options, experiment.faults, experiment.network, experiment.setup)
     has_code = any(map(callable, functions)) or not isinstance(experiment.workload, str)
     if not (has_code or experiment.measures or experiment.faults or type(experiment) is not Experiment):

@@ -82,6 +82,7 @@ def shown(value: Value) -> str:
     return f"{value:,}" if isinstance(value, int) else str(value)
 
 
+KINDS: Final = ("scaling", "bars", "heatmap", "tradeoff", "percentiles", "timeline", "distribution", "ratios")
 LABELS: Final = {"latency_ms_p50": "p50, ms", "latency_ms_p99": "p99, ms"}
 
 
@@ -90,7 +91,7 @@ class Plot:
     """How samples are drawn; `report.plots` has a function for each kind."""
 
     kind: str
-    """scaling, tradeoff, percentiles, timeline, distribution, bars, ratios or heatmap."""
+    """One of `KINDS`."""
     _: KW_ONLY
     x: str = ""
     """The variable on the horizontal axis."""
@@ -105,6 +106,11 @@ class Plot:
     """linear: proportional to x. flat: independent of x. Drawn from the first point."""
 
     def __post_init__(self) -> None:
+        if self.kind not in KINDS:
+            raise LaboratoryError(f"the kind of a plot must be one of {', '.join(KINDS)}, not {self.kind!r}")
+        if self.kind == "heatmap" and not (self.x and self.lines):
+            raise LaboratoryError("a heat map needs two variables: x and lines")
+        object.__setattr__(self, "lines", (self.lines,) if isinstance(self.lines, str) else tuple(self.lines))
         object.__setattr__(self, "y_label", self.y_label or LABELS.get(self.y, self.y.replace("_", " ")))
 
     @property
@@ -148,7 +154,7 @@ class Experiment:
     caption: str = ""
     """What a reader of the plots must know besides."""
     plots: Sequence[Plot] = ()
-    """Of built-in experiments. Reports choose the plots of all others from the results."""
+    """Empty: reports choose them from the results."""
     measures_alone: bool = False
     """It starts what it measures by itself, in `measure_alone`."""
     command: str = ""
@@ -353,6 +359,7 @@ class Experiment:
                 on_edge=on_edge,
                 own=None if function is None else (pickled(function), dict(trial.point)),
                 events=schedule.events,
+                has_faults=bool(faults),
                 limits=lambda: throttling.limited(system.processes(), self.options_at(point)),
             )
         if faults or partitions:

@@ -1,7 +1,6 @@
 """Many keys in the store: does it serve as fast as an empty one, and how much memory do they take?"""
 
-from etcray_bench.lab import Experiment, LaboratoryError, Plot, Trial
-from etcray_bench.processes import resident_bytes
+from etcray_bench.lab import Experiment, Plot, Trial
 
 KEYS = Experiment(
     "keys",
@@ -19,9 +18,7 @@ KEYS = Experiment(
 
 
 def _member_memory(trial: Trial) -> dict[str, float]:
-    sizes = [resident_bytes(process) / 2**20 for process in trial.system.member_processes()]
-    if trial.settings.address and not all(sizes):
-        raise LaboratoryError("a member's memory cannot be read: its process runs on another machine")
+    sizes = [use.resident_bytes / 2**20 for use in trial.system.member_usage()]
     return {"member_resident_mib": max(sizes), "member_resident_mib_least": min(sizes)}
 
 

@@ -46,6 +46,7 @@ def measure_load(
     on_edge: Callable[[], None] = lambda: None,
     own: tuple[bytes, Mapping[str, Any]] | None = None,
     events: Sequence[Event] = (),
+    has_faults: bool = False,
     limits: Callable[[], AbstractContextManager[object]] = nullcontext,
 ) -> Sample:
     """Run a load and verify it. Raises LoadError.
@@ -71,7 +72,7 @@ def measure_load(
         of_seconds = f" {progress.seconds:.0f} of {progress.of_seconds:.0f} s" if progress.of_seconds else ""
         tell(f"{progress.phase}{of_seconds}{rate}")
 
-    with RaftWatcher(system) as raft:
+    with RaftWatcher(system, polls=has_faults or load.tolerate_failures) as raft:
         if own is None:
             prepared = prepare(load, hear)
             with limits():
@@ -111,10 +112,13 @@ def _figures_of(result: LoadResult, parts: Sequence[Part]) -> dict[str, float]:
 
 
 class RaftWatcher:
-    """Reads the log's index at both edges of the measured time, and looks for elections between them."""
+    """Reads the log's index at both edges of the measured time, and looks for elections between them.
 
-    def __init__(self, system: System) -> None:
-        self._system = system
+    A status request includes a linearizable read, which delays writes on a slow network. So it `polls` only
+    where elections are expected; any other election is noticed at the end."""
+
+    def __init__(self, system: System, *, polls: bool) -> None:
+        self._system, self._polls = system, polls
         self._thread = threading.Thread(target=self._poll, name="elections", daemon=True)
         self._ended = threading.Event()
         self._term = 0
@@ -127,7 +131,7 @@ class RaftWatcher:
             self.__exit__()
         with self._system.client() as client:
             self.indexes.append(self._read(client))
-        if len(self.indexes) == 1:
+        if len(self.indexes) == 1 and self._polls:
             self._thread.start()
 
     def _read(self, client: Client) -> int:
@@ -135,6 +139,7 @@ class RaftWatcher:
         if status.leader and status.raft_term > self._term:
             if self._term:
                 detail = f"member {status.leader:x}, term {status.raft_term}"
+                detail += "" if self._polls else ", at an unknown time before this"
                 self.elections.append(Event(at_seconds=time.perf_counter(), name=ELECTION, detail=detail))
             self._term = status.raft_term
         return status.raft_index

@@ -6,7 +6,7 @@ import hashlib
 import secrets
 import tempfile
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -134,7 +134,10 @@ def _plan_of(experiment: Experiment, points: Sequence[PointValues], settings: Se
     if experiment.is_built_in:
         return plan
     question = experiment.question or experiment.name
-    return replace(plan, question=question, caption=experiment.caption, digest=_digest(experiment))
+    plots = tuple(map(asdict, experiment.plots))
+    return replace(
+        plan, question=question, caption=experiment.caption, plots=plots, digest=_digest(experiment)
+    )
 
 
 def _names(names: Sequence[str]) -> tuple[str, ...]:

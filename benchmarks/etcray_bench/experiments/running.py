@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
+from threading import current_thread, main_thread
 from typing import Final
 
 from etcray.client.retry import parse_endpoints
@@ -85,10 +88,16 @@ def _run_and_print(
 
 
 def _carry_out(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], request: Request) -> Run:
-    try:
-        return carry_out(experiment, chosen, request)
-    except KeyboardInterrupt:
-        sys.exit(EXIT_INTERRUPTED)
+    """SIGTERM and SIGHUP stop the clusters as Ctrl-C does, unless they are ignored, as under nohup."""
+    with ExitStack() as stack:
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) == signal.SIG_DFL and current_thread() is main_thread():
+                signal.signal(number, signal.default_int_handler)
+                stack.callback(signal.signal, number, signal.SIG_DFL)
+        try:
+            return carry_out(experiment, chosen, request)
+        except KeyboardInterrupt:
+            sys.exit(EXIT_INTERRUPTED)
 
 
 def versus_etcd(

@@ -154,8 +154,8 @@ class Clusters(AbstractContextManager["Clusters"]):
     def discard(self, spec: SystemSpec) -> None:
         """Stop it and remove its data, if it runs."""
         if spec in self._running:
-            self._tell(f"stopping {spec.name}")
-            self._running.pop(spec)[1].close()
+            with self._running.pop(spec)[1]:  # also if the terminal is gone
+                self._tell(f"stopping {spec.name}")
 
     def __enter__(self) -> Self:
         return self

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment, Plot
@@ -68,10 +68,12 @@ def charts_of(run: Run) -> list[Chart]:
 
 
 def plots_of(run: Run) -> list[Plot]:
-    """Those that a built-in experiment declares, or else chosen from the variables and measures. Either way
+    """Those that the experiment declares, or else chosen from the variables and measures. Either way
     two variables get a heat map, and faults or elections a timeline."""
     experiment, varied = built_in(run), varied_in(run)
-    declared = [plot for plot in (experiment.plots if experiment else ()) if plot.x in ("", *names_of(run))]
+    stored: Sequence[Mapping[str, Any]] = run.plan.plots
+    wanted = experiment.plots if experiment else [Plot(**fields) for fields in stored]
+    declared = [plot for plot in wanted if plot.x in ("", *names_of(run))]
     plots = [
         _plot(plot.kind, P99, lines=plot.lines) if plot.kind == "percentiles" else plot for plot in declared
     ]

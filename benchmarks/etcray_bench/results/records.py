@@ -122,6 +122,8 @@ class Plan:
     question: str = ""
     """Empty for a built-in experiment."""
     caption: str = ""
+    plots: tuple[Mapping[str, str | tuple[str, ...]], ...] = ()
+    """The fields of each `Plot` that a user's experiment declares."""
     higher_is_better: tuple[str, ...] = ()
     lower_is_better: tuple[str, ...] = ()
     """Names of figures."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from signal import Signals
@@ -77,11 +77,15 @@ class EtcraySystem(System):
         roles = {**_roles_in(self._status), "ray": [Process(one) for one in heard["ray"]]}
         self._roles = {role: processes for role, processes in roles.items() if processes}
 
-    def usage(self) -> Mapping[str, RoleUse]:
+    def _usage(self, groups: Mapping[str, Sequence[Process]]) -> Mapping[str, RoleUse]:
         if not self._address:
-            return super().usage()
-        found = self.ask("usage", roles=self._roles)["usage"]
-        return {role: RoleUse(**use) for role, use in found.items()}
+            return super()._usage(groups)
+        return {name: RoleUse(**use) for name, use in self.ask("usage", roles=groups)["usage"].items()}
+
+    def private_bytes(self) -> Mapping[str, int]:
+        if self._address:
+            raise SystemFailedError("private memory is measured on this machine only: leave out --address")
+        return super().private_bytes()
 
     def readings(self, load: Load) -> list[Reading]:
         if not self._address:
@@ -96,7 +100,7 @@ class EtcraySystem(System):
         status = self._status
         parts = [(one["role"], one["node"]) for one in status["members"]]
         parts += [("gateway", one["node"]) for one in status["gateways"]]
-        parts += [("history", status["history"]["node"])] if status["history"] else []
+        parts += [("history", one["node"]) for one in _histories_in(status)]
         parts += [("generator", node) for node in self._generators]
         nodes = sorted({node for _, node in parts})
         return "; ".join(f"{node}: {', '.join(role for role, at in parts if at == node)}" for node in nodes)
@@ -173,6 +177,10 @@ class EtcraySystem(System):
         self._host.close()
 
 
+def _histories_in(status: Mapping[str, Any]) -> list[Any]:
+    return [one for one in (status["history"], *status.get("history_standbys", ())) if one]
+
+
 def _roles_in(status: Mapping[str, Any]) -> dict[str, list[Process]]:
     """Of two members that claim to lead, the one with the higher term does. Learners come last."""
     members = sorted(status["members"], key=lambda member: member["learner"])
@@ -181,7 +189,7 @@ def _roles_in(status: Mapping[str, Any]) -> dict[str, list[Process]]:
         "leader": leaders,
         "followers": [one for one in members if one not in leaders],
         "gateway": status["gateways"],
-        "history": [status["history"]] if status["history"] else [],
+        "history": _histories_in(status),
         "supervisor": [status["supervisor"]],
     }
     return {

@@ -81,7 +81,16 @@ class System(ABC):
     def usage(self) -> Mapping[str, RoleUse]:
         """By role: CPU seconds since the processes began, and memory now. The roles are those of the last
         `look`, so that two calls cover the same processes."""
-        return {role: use_of(processes) for role, processes in self.processes().items()}
+        return self._usage(self._roles)
+
+    def member_usage(self) -> list[RoleUse]:
+        """Of each member, now."""
+        self.look()
+        members = [one for role in ("leader", "followers") for one in self._roles.get(role, ())]
+        return list(self._usage({str(number): [one] for number, one in enumerate(members)}).values())
+
+    def _usage(self, groups: Mapping[str, Sequence[Process]]) -> Mapping[str, RoleUse]:
+        return {name: use_of([one.id for one in processes]) for name, processes in groups.items()}
 
     def readings(self, load: Load) -> list[Reading]:
         """Of the machines that run the cluster and the generators of this load."""
@@ -91,11 +100,6 @@ class System(ABC):
     def private_bytes(self) -> Mapping[str, int]:
         """By role: the memory that its processes share with no other. Only where they run on this machine."""
         return {role: sum(map(private_bytes, processes)) for role, processes in self.processes().items()}
-
-    def member_processes(self) -> Sequence[int]:
-        """Of all members, now."""
-        self.look()
-        return [one.id for role in ("leader", "followers") for one in self._roles.get(role, ())]
 
     def places(self) -> str:
         """What runs on which node, in words; empty if everything is on this machine."""
