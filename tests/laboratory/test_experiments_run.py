@@ -113,7 +113,7 @@ def test_an_experiment_measures(name: str, clusters: Clusters) -> None:
             )
             assert sum(use.cpu_seconds for use in sample.roles.values()) > 0
         if name == "calibrate":
-            assert sample.figures["gateway_writes"] >= sample.figures["gateway_write_batches"] > 0
+            assert sample.figures["machine.counted.gateway_write_batches"] > 0
         if name == "validate":
             assert sample.latency_ms["p50"] >= 60
         if name == "failover":

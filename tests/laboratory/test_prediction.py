@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.experiments.calibration import CALIBRATE, HELD_OUT
+from etcray_bench.experiments.calibration import CALIBRATE, COUNTED, HELD_OUT
 from etcray_bench.experiments.commands import experiment_app
 from etcray_bench.experiments.geo import GEO
 from etcray_bench.network import Network
@@ -140,7 +140,9 @@ def counted(truth, clients, value_bytes, *, other_cores=0.0, factor=1.0, rate=No
         "leader_cpu_seconds": cpu * factor,
         "leader_syncs": batches,
         "leader_sync_seconds": batches * truth.sync_seconds,
-        "machine.other_cores": other_cores,
+    }
+    figures = {COUNTED + name: value for name, value in figures.items()} | {
+        "machine.other_cores": other_cores
     }
     ray = {"ray": RoleUse(processes=3, cpu_seconds=0.1, resident_bytes=0)}
     return options, replace(sample(rate, figures=figures), roles=ray, generator_cpu_seconds=0.0)

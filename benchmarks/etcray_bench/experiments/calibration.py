@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from statistics import median
+from collections.abc import Iterator, Mapping
 from typing import Final
 from weakref import WeakSet
 
 from etcray_bench.lab import Experiment, Plot, Trial
-from etcray_bench.report.tables import Table
-from etcray_bench.results.records import Point, Value
+from etcray_bench.results.records import Value
+from etcray_bench.systems import machines
 from etcray_bench.systems.system import System
 
+COUNTED: Final = f"{machines.PREFIX}counted."
+"""Before the names of the figures that a fit reads. Reports do not show them."""
 SETTLE_SECONDS: Final = 2.0
 """A new cluster still preallocates its logs and starts the history."""
 
@@ -32,7 +33,7 @@ def _count(trial: Trial) -> Iterator[None]:
     trial.at_edges.append(lambda: edges.append(trial.system.counts()))
     yield
     before, after = edges
-    trial.figures |= {name: after[name] - before[name] for name in after.keys() & before.keys()}
+    trial.figures |= {COUNTED + name: after[name] - before[name] for name in after.keys() & before.keys()}
 
 
 def _load_of(name: str) -> dict[str, Value]:
@@ -52,22 +53,7 @@ _LOADS: Final = {
 """By members and gateways. Between them, they vary each kind of work apart from the others."""
 
 
-class Calibrate(Experiment):
-    def summary(self, points: Sequence[Point]) -> Table:
-        """Without the counts, which are for the fit."""
-        rows = [
-            [
-                *map(str, point.variables.values()),
-                f"{median(one.requests_per_second for one in samples):,.0f}",
-            ]
-            for point in points
-            if (samples := point.samples)
-        ]
-        names = list(points[0].variables) if points else []
-        return Table("", [*names, "requests/s"], rows, len(names))
-
-
-CALIBRATE = Calibrate(
+CALIBRATE = Experiment(
     "calibrate",
     "What do calls, batches, requests and bytes cost each role?",
     points=[

@@ -8,13 +8,14 @@ from typing import Final
 
 from etcray.support.quantities import OFF
 from etcray_bench.errors import LaboratoryError
+from etcray_bench.experiments.calibration import CALIBRATE, COUNTED
 from etcray_bench.prediction.configuration import configuration_of
 from etcray_bench.prediction.costs import Model
 from etcray_bench.prediction.fitting import Observation, fit
 from etcray_bench.results.records import ELECTION, Run, Sample, Variables, canonical
 from etcray_bench.systems import machines
 
-EXPERIMENT: Final = "calibrate"
+EXPERIMENT: Final = CALIBRATE.name
 OTHER_CORES_MAX: Final = 0.25
 """A repetition is disturbed if other processes used more."""
 
@@ -55,8 +56,8 @@ def _observation(options: Variables, samples: Sequence[Sample], cores: int) -> O
     counts: Counter[str] = Counter()
     for sample in samples:
         ray = sum(use.cpu_seconds for role, use in sample.roles.items() if role in ("ray", "supervisor"))
-        counts.update({**sample.figures, "generator_cpu_seconds": sample.generator_cpu_seconds})
-        counts.update({"ray_cpu_seconds": ray})
+        counts.update({name.removeprefix(COUNTED): value for name, value in sample.figures.items()})
+        counts.update({"generator_cpu_seconds": sample.generator_cpu_seconds, "ray_cpu_seconds": ray})
     closed = {name: value for name, value in options.items() if name != "rate"}
     return Observation(
         configuration=configuration_of({**closed, "machines": "shared", "cores": cores}),
