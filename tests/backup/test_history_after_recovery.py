@@ -10,7 +10,10 @@ import msgspec
 import pytest
 
 from etcray.launching.recovery import Recovery
+from etcray.protocol.spec import HistoryCopy, NodePin
 from etcray.runtime import state_file
+from etcray_storage.history.retention import Retention
+from etcray_storage.history.store import HistoryStore
 from tests.history.local_history import rows_from, serving_history
 from tests.member.local_cluster import LocalCluster
 
@@ -58,3 +61,19 @@ def test_the_history_follows_the_survivor(stopped, tmp_path, lost, is_damaged, k
         cluster.put(3, 3, b"after", b"3")
         assert [key for (key,) in rows_from(service, KEYS)] == [*keys, "after"]
         assert service.backup(str(tmp_path / "b")).revision == len(keys) + 2
+
+
+def test_the_most_complete_copy_on_this_machine_becomes_the_history(stopped, tmp_path) -> None:
+    directory = shutil.copytree(stopped, tmp_path / "test", ignore=shutil.ignore_patterns("BALLAST"))
+    old = state_file.load(directory, "test")
+    (directory / "history").rename(directory / "history-2")
+    HistoryStore.open(directory / "history", f"{old.cluster_id:x}", Retention(), lambda: 0).close()
+    pin = NodePin(hostname="far", address="10.0.0.9")
+    copies = tuple(HistoryCopy(name=name, pin=pin) for name in ("history", "history-2", "history-3"))
+    state_file.save(directory, msgspec.structs.replace(old, history_copies=copies, version=old.version + 1))
+    with closing(Recovery(directory, "test")) as recovery:
+        spec = recovery.carry_out(recovery.look())
+    assert "no longer used: history-3 on 10.0.0.9" in recovery.notes[0]
+    assert sorted(path.name for path in directory.glob("history*")) == ["history", "history.removed-1"]
+    with closing(HistoryStore.open(directory / "history", f"{spec.cluster_id:x}", Retention(), int)) as store:
+        assert (store.position, spec.history_copies) == (3, ())

@@ -6,14 +6,16 @@ from contextlib import ExitStack, contextmanager
 import msgspec
 import pytest
 
-from etcray.history import copying, follower, opened, service, syncing
+from etcray.cli import history_erase
+from etcray.history import copying, follower, following, opened, service, syncing
 from etcray.history.peer_link import PeerLink, PeerServer, PeerUnreachableError
 from etcray.history.service import HistoryService
 from etcray.member import row_feed
 from etcray.protocol.erasing import EraseRequest
 from etcray.protocol.history import RequestsNote
-from etcray.protocol.spec import BackupPlan, ClientTls, HistoryCopy, HistorySpec
-from etcray.runtime import authority
+from etcray.protocol.spec import BackupPlan, ClientTls, HistoryCopy, HistorySpec, NodePin
+from etcray.runtime import authority, state_file
+from etcray_storage import disk_space
 from etcray_storage.backup.files import read_backups
 from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.history import receiving
@@ -125,7 +127,7 @@ def copies(tmp_path, monkeypatch):
     monkeypatch.setattr(copying, "DAMAGE_SECONDS", 0.02)
     monkeypatch.setattr(syncing, "SYNC_SECONDS", 0.1)
     with LocalCluster(tmp_path / "members", nodes=1) as cluster, ExitStack() as stack:
-        played = Copies(cluster, tmp_path / "copies")
+        played = Copies(cluster, tmp_path / cluster.spec.name)
         stack.callback(played.stop)
         yield played
 
@@ -259,6 +261,40 @@ def test_pruning_everything_reaches_a_copy_that_was_down_and_nothing_is_copied_b
     copies.settle()
     assert files_with(OLD, copies.directory) == []
     assert [one.status().gaps for one in copies.running.values()] == [[(1, 2)]] * 3
+
+
+def test_a_copy_is_not_built_on_a_disk_without_space_for_it(copies, monkeypatch):
+    monkeypatch.setattr(following, "STORAGE_SECONDS", 0.02)
+    copies.start(A)
+    copies.work.run(10)
+    copies.compact()
+    with monkeypatch.context() as patched:
+        patched.setattr(disk_space, "free_bytes", lambda path: 0)
+        second = copies.start(B)
+        wait_for(lambda: "no space left" in second.status().problem or None, "the problem")
+        assert (second.status().revision, copies.store(A).status().parts) == (1, 0)
+    copies.settle()
+    assert rows_and_gaps(copies, B) == rows_and_gaps(copies, A)
+
+
+def test_an_erasure_in_a_stopped_cluster_covers_its_copies_here_and_later_the_others(copies, tmp_path):
+    for name in (A, B, C):
+        copies.start(name)
+    copies.put(b"/a", OLD)
+    copies.put(b"/a", NEW)
+    copies.settle()
+    copies.stop()
+    pin = NodePin(hostname="far", address="10.0.0.9")
+    listed = tuple(HistoryCopy(name=name, pin=pin) for name in (A, B, C))
+    state_file.save(copies.directory, msgspec.structs.replace(copies.spec(A), history_copies=listed))
+    (copies.directory / C).rename(tmp_path / C)
+    reply = history_erase._in_directory(EraseRequest(key=b"/a"), str(tmp_path), copies.directory.name)
+    assert [place.partition(",")[0] for place in reply.other_places] == ["history-3 on 10.0.0.9"]
+    assert files_with(OLD, copies.directory) == []
+    (tmp_path / C).rename(copies.directory / C)
+    copies.start(A)
+    assert not copies.start(C).sync().problem
+    assert files_with(OLD, copies.directory) == []
 
 
 def test_a_damaged_part_is_not_copied_and_its_source_is_told(copies):

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from etcray.member.member import Member
-from etcray.member.row_feed import CopyProgress
+from etcray.member.row_feed import COPY_LIVE_SECONDS, CopyProgress
 from etcray.protocol import member as api
 from etcray.protocol.spec import HistorySpec, Timing
 from etcray_storage.limits import HISTORY_UNREAD_SECONDS_MAX
@@ -126,6 +126,20 @@ def test_a_copy_that_is_not_heard_of_for_long_is_not_waited_for() -> None:
     assert progress.read_through == NOTHING_UNREAD
     progress.tell(7)
     assert progress.read_through == 7
+    progress.tell(3)
+    assert progress.read_through == 3
+
+
+def test_rows_are_kept_for_the_slowest_live_copy_and_for_the_last_ones_while_all_are_silent() -> None:
+    now = 5.0
+    progress = CopyProgress(lambda: now)
+    progress.tell(3)
+    progress.tell(9, copy=2)
+    assert progress.read_through == 3
+    now += COPY_LIVE_SECONDS + 1
+    assert progress.read_through == 3
+    progress.tell(12, copy=2)
+    assert progress.read_through == 12
     progress.tell(3)
     assert progress.read_through == 3
 

@@ -39,6 +39,7 @@ def test_any_machine_shows_the_logs_of_all(hosts: Hosts) -> None:
         "member2",
         "member3",
         "history",
+        "history-2",
         "supervisor",
         "gateway-10.99.0.1",
         "gateway-10.99.0.2",

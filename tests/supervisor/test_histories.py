@@ -7,9 +7,14 @@ import msgspec
 import pytest
 
 from etcray.cli.screen import describe
+from etcray.errors import OptionsError
 from etcray.gateway import history_channel
 from etcray.gateway.history_channel import RayHistoryChannel
 from etcray.gateway.sql import SqlApi
+from etcray.launching.option_table import LaunchOptions
+from etcray.launching.options import check_options
+from etcray.launching.reconfiguring import reconfigured
+from etcray.launching.settings import changes
 from etcray.member.member import Member
 from etcray.protocol.history import CopyStatus, HistoryStatus, QueryReply, QueryRequest, encode
 from etcray.protocol.spec import HistorySpec, NodePin, Timing
@@ -186,6 +191,18 @@ def test_one_machine_and_an_older_version_keep_one_copy(tmp_path, monkeypatch, n
     played.run(A, **answer)
     assert places(played.wait(100)) == [(A, "n1")]
     assert played.store.spec.version == 0
+
+
+def test_the_number_of_copies_is_checked_and_can_be_changed(played):
+    spec = reconfigured(played.store.spec, LaunchOptions(history_replicas=3))
+    assert list(changes(played.store.spec, spec))[-1] == "--history-replicas is now 3; it was 2"
+    for wrong in (
+        {"history_replicas": 0},
+        {"history_replicas": 4},
+        {"history_replicas": 2, "history": False},
+    ):
+        with pytest.raises(OptionsError, match="--history-replicas"):
+            check_options(LaunchOptions(**wrong))
 
 
 def test_a_query_to_a_lost_machine_is_repeated_at_the_next_active_copy(monkeypatch):

@@ -67,6 +67,8 @@ class Backups:
         self._thread: threading.Thread | None = None
         self.status = BackupStatus()
         """Of scheduled backups."""
+        self.attempts = 0
+        """Scheduled backups that have ended, well or not."""
 
     def start(self) -> None:
         if self._plan is not None and self._thread is None:
@@ -173,6 +175,7 @@ class Backups:
                 self.status = BackupStatus(self.status.revision, self.status.time_ms, reply.problem)
             else:
                 self.status = BackupStatus(reply.revision, reply.time_ms, warning="; ".join(reply.warnings))
+            self.attempts += 1
             pause = min(RETRY_SECONDS, plan.every_seconds) if reply.problem else plan.every_seconds
 
     def _newest_ms(self, plan: BackupPlan) -> int:

@@ -80,6 +80,7 @@ class Opened:
         named = Origin(cluster.name, f"{cluster.cluster_id:x}")
         self.backups = Backups(named, self.store, self.following, reads, None, on_failure)
         self._backup_told = self.backups.status
+        self._attempts_told = 0
         self._well_at = time.monotonic()
         self._is_in_trouble = False
         self._damage_count = 0
@@ -119,14 +120,14 @@ class Opened:
         for damage in self.store.damage[self._damage_count :]:
             self._damage_count += 1
             self.log.note("trouble", reason=damage)
-        backup = self.backups.status
+        attempts, backup = self.backups.attempts, self.backups.status
         if backup != self._backup_told and backup.problem:
             self.log.note("trouble", reason=f"no backup: {backup.problem}")
-        elif backup != self._backup_told and backup.revision:
+        elif attempts != self._attempts_told and backup.revision and not backup.problem:
             self.log.note("backed_up", revision=backup.revision)
             if backup.warning:
                 self.log.note("trouble", reason=backup.warning)
-        self._backup_told = backup
+        self._backup_told, self._attempts_told = backup, attempts
         problem, now = self.problem, time.monotonic()
         if not problem:
             self._well_at = now
