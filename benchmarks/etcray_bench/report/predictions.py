@@ -36,7 +36,7 @@ def sentences(run: Run) -> list[str]:
             within = f"{sum(error <= target for error in errors)} of {counted(len(errors), 'point')}"
             text = (
                 f"the predicted {Quantity.of(measure).subject} is within {100 * target:.0f} % of the "
-                f"measurement at {within}; the largest error is {100 * max(errors):.0f} %"
+                f"measurement at {within}; the largest error is {100 * max(errors):,.0f} %"
             )
             found.append(sentence(text))
     if outside := sum(bool(prediction.extrapolated) for prediction in run.predictions):

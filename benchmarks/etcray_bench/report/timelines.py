@@ -35,8 +35,8 @@ def typical(samples: Sequence[Sample]) -> Sample | None:
 
 
 def rate_between(sample: Sample, begin: float, end: float) -> float | None:
-    """Requests per second in the slices that lie within; None if none does."""
-    inside = [one for one in sample.series if begin <= one.at_seconds <= end - one.slice_seconds + 1e-9]
+    """Requests per second in the slices whose middle lies within; None if there is none."""
+    inside = [one for one in sample.series if begin <= one.at_seconds + one.slice_seconds / 2 < end]
     seconds = sum(one.slice_seconds for one in inside)
     return sum(one.requests for one in inside) / seconds if seconds else None
 
