@@ -79,13 +79,13 @@ class Cluster(Membership):
     ) -> None:
         """For `launch` and `connect`."""
         self._set_up(name, session.address, launched)
-        self._connection = supervisor, session
+        self._connection: tuple[Any, RaySession] | None = supervisor, session
+        """The supervisor and the session; None in a copy that has not been used yet."""
 
     def _set_up(self, name: str, address: str, launched: launching.Launched | None) -> None:
         self.name = name
         self._address = address
-        self._connection: tuple[Any, RaySession] | None = None
-        """The supervisor and the session; None in a copy that has not been used yet."""
+        self._connection = None
         self._launched = launched
         self._asked: Any = None
         """The call of a `look` that had no answer in time."""
