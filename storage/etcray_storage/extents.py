@@ -44,7 +44,8 @@ def continues(own: Extent, other: Extent) -> int | None:
         return None
     if own.position == EVERYTHING or other.dropped_through >= own.position:
         return EVERYTHING
-    if any(first <= own.position <= last for first, last in other.gaps):
+    gaps = [gap for gap in other.gaps if gap != (1, own.position)]  # a first state has no deletions
+    if any(first <= own.position <= last for first, last in gaps):
         return None  # the deletions at the end of that gap are relative to another state
     return own.position
 

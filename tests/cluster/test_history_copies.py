@@ -107,7 +107,10 @@ def test_sql_and_backups_outlive_the_machine_of_the_history(hosts):
     wait_for(lambda: not copies_with_the_secret(), "the erasure in the copy that returned")
     assert ask(CONTENT) == [[2, 0]]
 
-    # 4. Surplus copies are removed.
+    # 4. A rolling restart, during which the copies may move; then the surplus copies are removed.
+    restarted = hosts.run(1, "etcray", "restart", "--name", "jobs")
+    assert "restarting history" in restarted
+    print(restarted)
     hosts.run(1, "sh", "-c", f"PATH={PROGRAMS}:$PATH; {example('history-replicas.md', 'config set')}")
     wait_for(lambda: len(list(hosts.directory.glob("host*/data/jobs/history*"))) == 1, "one copy")
     assert ask(CONTENT) == [[2, 0]]

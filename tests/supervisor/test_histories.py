@@ -25,6 +25,7 @@ from etcray.supervisor.machines import Machines
 from etcray.supervisor.report import make_report
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.watched import members_of, watched_of
+from etcray_storage.extents import EVERYTHING, Extent, continues
 from tests.member.local_cluster import make_spec
 
 A, B, C = "history", "history-2", "history-3"
@@ -63,7 +64,7 @@ class Played:
 
     def _open(self, watched):
         method = SimpleNamespace(remote=lambda: None)
-        watched.placed_on, watched.gone_since = watched.pin.hostname, None
+        watched.placed_on, watched.gone_since, watched.has_opened = watched.pin.hostname, None, True
         watched.handle = SimpleNamespace(__ray_call__=method, discard=method, stop=method)
         self.keeper.supervision.created(watched.name, self.now)
         self.keeper.supervision.opened(watched.name, self.now)
@@ -191,6 +192,31 @@ def test_one_machine_and_an_older_version_keep_one_copy(tmp_path, monkeypatch, n
     played.run(A, **answer)
     assert places(played.wait(100)) == [(A, "n1")]
     assert played.store.spec.version == 0
+
+
+def test_a_copy_that_never_opened_is_not_waited_for(tmp_path, monkeypatch):
+    played = Played(tmp_path, monkeypatch)
+    played.lose(A)
+    status = played.wait(8)
+    assert places(status)[-1] == (B, "n2")
+    played.run(B)
+    assert places(played.wait(2)) == [(B, "n2"), (C, "n3")]
+
+
+@pytest.mark.parametrize(
+    ("other", "after"),
+    [
+        (Extent(50), 10),
+        (Extent(10), None),
+        (Extent(50, ((11, 20),)), 10),
+        (Extent(50, ((5, 10),)), None),
+        (Extent(50, ((1, 10),)), 10),
+        (Extent(50, ((1, 20),)), None),
+        (Extent(50, ((1, 20),), dropped_through=20), EVERYTHING),
+    ],
+)
+def test_a_copy_is_continued_only_from_a_state_that_both_know(other, after):
+    assert continues(Extent(10), other) == after
 
 
 def test_the_number_of_copies_is_checked_and_can_be_changed(played):

@@ -18,7 +18,7 @@ from etcray.protocol.spec import (
     member_actor_name,
     supervisor_actor_name,
 )
-from etcray.protocol.status import ActorReport, ClusterStatus, GatewayReport, HistoryReport, MemberReport
+from etcray.protocol.status import ActorReport, ClusterStatus, HistoryReport, MemberReport
 from etcray.runtime import ray_runtime
 
 LOOK_SECONDS: Final = 0.2
@@ -62,8 +62,9 @@ def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None]) -> No
         key = gateway.name.removeprefix("gateway").removeprefix("-")
         if _is_listed(cluster.status(), gateway):
             _replace(cluster, gateway, gateway_actor_name(cluster.name, key), seconds, tell)
-    for copy in reversed(status.histories):  # the standbys first
-        if copy.phase == "serving" or copy is status.history:
+    for name in [copy.name for copy in reversed(status.histories)]:  # the standbys first
+        copy = next((now for now in cluster.status().histories if now.name == name), None)
+        if copy is not None and copy.phase in ("opening", "serving"):
             _replace(cluster, copy, history_actor_name(cluster.name, copy.name), seconds, tell)
 
 
@@ -86,7 +87,7 @@ def _replace(
     def is_back(status: ClusterStatus) -> bool:
         if isinstance(old, HistoryReport) and old.is_usable and old.role == "standby":
             is_usable = {copy.name: copy.is_usable for copy in status.histories}
-            if not is_usable.get(old.name):  # it has to serve while the active copy restarts
+            if not is_usable.get(old.name, True):  # it has to serve while the active copy restarts
                 return False
         return not _is_listed(status, old) or any(
             now.name == old.name and now.process_id not in earlier and _is_there(now) for now in status.actors
@@ -96,8 +97,9 @@ def _replace(
 
 
 def _is_listed(status: ClusterStatus, actor: ActorReport) -> bool:
-    """A gateway may be stopped during the restart, because its machine is idle or gone."""
-    return not isinstance(actor, GatewayReport) or any(now.name == actor.name for now in status.gateways)
+    """A gateway may be stopped during the restart, because its machine is idle or gone, and a surplus copy of
+    the history may be removed."""
+    return isinstance(actor, MemberReport) or any(now.name == actor.name for now in status.actors)
 
 
 def _is_there(actor: ActorReport) -> bool:

@@ -14,7 +14,7 @@ import msgspec
 
 from etcray.protocol.history import SILENT_SECONDS
 from etcray.protocol.history_copies import copies_of, copy_name
-from etcray.protocol.spec import HistoryCopy, NodePin
+from etcray.protocol.spec import HISTORY_NAME, HistoryCopy, NodePin
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime.ray_runtime import call_if_present, problem_of
 from etcray.supervisor.history_plan import SeenCopy, choose_active, place_to_add, ranked, surplus
@@ -55,6 +55,8 @@ class HistoryKeeper:
         self._now = keeper.clock()
         self._starts_until = self._now + START_SECONDS
         self._has_served = False
+        self._new = set() if spec_store.spec.formed else {HISTORY_NAME}
+        """Copies that had no directory when this supervisor first knew them."""
         self._active = ""
         self._seen: list[SeenCopy] = []
         self._revisions: deque[tuple[float, int]] = deque()
@@ -165,6 +167,8 @@ class HistoryKeeper:
         cannot_open = charge.phase is Phase.REFUSED or charge.deaths_in_a_row >= DEATHS_MAX
         is_away = watched.gone_since is not None or cannot_open or (watched.name, "away") in self._since
         away_seconds = self._lasted(watched, "away", is_away and not has_process)
+        is_empty = watched.name in self._new and not watched.has_opened  # nothing is worth waiting for
+        patience = SILENT_SECONDS if is_empty else self._spec_store.spec.replace_after_seconds
         is_alone = has_process and place not in places.values()
         return SeenCopy(
             name=watched.name,
@@ -177,8 +181,7 @@ class HistoryKeeper:
             is_current=watched.is_usable and is_steady and has_caught_up,
             is_draining=has_process and watched.placed_on in self._machines.ending,
             is_alone=self._lasted(watched, "alone", is_alone) >= ALONE_SECONDS,
-            is_lost=0 < self._spec_store.spec.replace_after_seconds <= away_seconds
-            and (charge.phase is not Phase.OPENING or cannot_open),
+            is_lost=0 < patience <= away_seconds and (charge.phase is not Phase.OPENING or cannot_open),
         )
 
     # --- actions ------------------------------------------------------------------------------
@@ -240,11 +243,13 @@ class HistoryKeeper:
         watched = WatchedHistory(spec.name, spec.history, copy)
         watched.move_to(homes[pin], pin, (str(node["NodeID"]) for node in self._machines.living))
         keeper.adopt(watched)
+        self._new.add(copy.name)
         self._note("history_added", who=copy.name, node=pin.name)
 
     def _remove(self, name: str) -> None:
         self._keeper.dismiss(name, seconds=0.0)
         self._since = {key: since for key, since in self._since.items() if key[0] != name}
+        self._new.discard(name)
         self._told.pop(name, None)
         self._calls.pop(name, None)
         self._discarding = ""
