@@ -57,7 +57,8 @@ def write(service: str) -> None:
 
     def report() -> None:
         if select.select([sys.stdin], [], [], 0.1)[0]:
-            sys.stdin.readline()
+            if not sys.stdin.readline():
+                sys.exit()
             print(json.dumps({"count": count, "longest": round(longest, 1)}), flush=True)
 
     while True:

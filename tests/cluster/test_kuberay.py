@@ -8,6 +8,7 @@ import os
 import re
 import shlex
 import shutil
+import time
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -103,6 +104,7 @@ def test_the_command_that_starts_etcray_is_understood(documents):
 
 
 HEAD, WORKERS, CLIENT = 1, (2, 3, 4), 5
+START_SECONDS = 150.0
 DRIVER = ("python", "-m", "tests.cluster.kuberay_programs")
 
 
@@ -140,16 +142,25 @@ class Pods:
         return Observer(program)
 
     def wait_for_members(self, observer: Observer, *numbers: int) -> dict[str, Any]:
-        """Until each of these workers has a member that is ready, and passes its readiness probe."""
+        """Until each of these workers has a member that is ready, and passes its readiness probe; and the
+        history's two copies are on workers."""
         addresses = sorted(self.hosts.addresses[number] for number in numbers)
 
         def are_ready() -> bool:
             status = observer.status()
             ready = [one["node"] for one in status["members"] if one["ready"] and not one["learner"]]
             gateways = {one["node"] for one in status["gateways"] if one["phase"] == "serving"}
-            return status["ready"] and sorted(ready) == addresses and gateways >= set(addresses)
+            copies = {
+                one["node"] for one in (status["history"], *status["history_standbys"]) if one["is_usable"]
+            }
+            has_history = len(copies & set(addresses)) >= len(addresses) - 1
+            return (
+                status["ready"] and has_history and sorted(ready) == addresses and gateways >= set(addresses)
+            )
 
-        wait_for(are_ready, f"members on {addresses}")
+        deadline = time.monotonic() + START_SECONDS
+        while not are_ready():
+            assert time.monotonic() < deadline, observer.status()
         self.hosts.run(CLIENT, *DRIVER, "probe", *addresses)
         return observer.status()
 
@@ -203,4 +214,3 @@ def test_every_pod_restarts_with_a_new_address_and_nothing_is_lost(pods):
     assert {one["id"] for one in last["members"]} == {one["id"] for one in first["members"]}
     print("after the head:", told := written.status())
     hosts.run(CLIENT, *DRIVER, "check", hosts.addresses[WORKERS[0]], str(told["count"]))
-    assert observer.status()["history"]["node"] != hosts.addresses[HEAD], "it has no volume"

@@ -77,7 +77,7 @@ class NodeUsage:
     idle_seconds: float
     """0 while any task or actor runs there, or the node holds objects."""
     uses_resources: bool
-    """Tasks, actors, placement groups or objects take some. etcray's own actors take none."""
+    """Tasks, actors, placement groups or objects take some. Gateways take none."""
 
 
 def node_usage() -> dict[str, NodeUsage]:
