@@ -14,7 +14,7 @@ from functools import partial
 from itertools import cycle
 from typing import Any, Final
 
-from etcray.client import Client, EtcrayError
+from etcray.client import EtcrayError, calls
 from etcray_bench.load import (
     Checked,
     Load,
@@ -31,9 +31,17 @@ from etcray_bench.load.result import together
 from etcray_bench.results.records import ELECTION, PLACES, Event, RoleUse, Sample, Slice
 from etcray_bench.systems import machines
 from etcray_bench.systems.system import System
+from etcray_storage.proto import rpc_pb2
 
 POLL_SECONDS: Final = 0.2
 """How often the Raft term is read, and so how late an election may be marked."""
+READ_TERM: Final = calls.Call(
+    "/etcdserverpb.KV/Range",
+    rpc_pb2.RangeRequest(key=b"term", serializable=True).SerializeToString(),
+    lambda answer: int(rpc_pb2.RangeResponse.FromString(answer).header.raft_term),
+    writes=False,
+)
+"""One member answers this by itself. A status request would wait for those that are cut off."""
 
 
 def measure_load(
@@ -64,8 +72,9 @@ def measure_load(
     def at_edge() -> None:
         usages.append(system.usage())
         readings.append(system.readings(load))
-        on_edge()
-        raft.edge()
+        steps = (raft.edge, on_edge)
+        for step in steps if len(usages) == 1 else reversed(steps):  # no fault is active at raft.edge
+            step()
 
     def hear(progress: Progress) -> None:
         rate = f", {progress.operations_per_second:,.0f}/s" if progress.operations_per_second else ""
@@ -89,7 +98,7 @@ def measure_load(
             if result.failed and not result.operations:
                 raise LoadError(f"every operation of the workload failed: {result.first_failure}")
     happened = [
-        replace(event, at_seconds=max(0.0, event.at_seconds - result.started_monotonic))
+        replace(event, at_seconds=min(max(0.0, event.at_seconds - result.started_monotonic), result.seconds))
         for event in (*events, *raft.elections)
     ]
     happened += [Event(at_seconds=0.0, name=PLACES, detail=places)] if (places := system.places()) else []
@@ -114,8 +123,8 @@ def _figures_of(result: LoadResult, parts: Sequence[Part]) -> dict[str, float]:
 class RaftWatcher:
     """Reads the log's index at both edges of the measured time, and looks for elections between them.
 
-    A status request includes a linearizable read, which delays writes on a slow network. So it `polls` only
-    where elections are expected; any other election is noticed at the end."""
+    It `polls` only where elections are expected, so as not to disturb other measurements; any other election
+    is noticed at the end."""
 
     def __init__(self, system: System, *, polls: bool) -> None:
         self._system, self._polls = system, polls
@@ -130,19 +139,17 @@ class RaftWatcher:
         if self.indexes:
             self.__exit__()
         with self._system.client() as client:
-            self.indexes.append(self._read(client))
+            status = client.status()
+        self.indexes.append(status.raft_index)
+        self._note(status.raft_term, ", at an unknown time before this")
         if len(self.indexes) == 1 and self._polls:
             self._thread.start()
 
-    def _read(self, client: Client) -> int:
-        status = client.status()
-        if status.leader and status.raft_term > self._term:
-            if self._term:
-                detail = f"member {status.leader:x}, term {status.raft_term}"
-                detail += "" if self._polls else ", at an unknown time before this"
-                self.elections.append(Event(at_seconds=time.perf_counter(), name=ELECTION, detail=detail))
-            self._term = status.raft_term
-        return status.raft_index
+    def _note(self, term: int, when: str = "") -> None:
+        if 0 < self._term < term:
+            detail = f"term {term}{when}"
+            self.elections.append(Event(at_seconds=time.perf_counter(), name=ELECTION, detail=detail))
+        self._term = max(self._term, term)
 
     def _poll(self) -> None:
         """Asks the endpoints in turn: one that is cut off does not learn of an election."""
@@ -155,7 +162,7 @@ class RaftWatcher:
                 if self._ended.wait(POLL_SECONDS):
                     return
                 with suppress(EtcrayError):
-                    self._read(client)
+                    self._note(client._call(READ_TERM))
 
     def __enter__(self) -> RaftWatcher:
         return self
