@@ -11,6 +11,7 @@ import tomllib
 import pytest
 
 from tests.examples.blocks import example
+from tests.examples.test_own_experiment import run_own_experiment
 from tests.manual.markdown import ROOT
 
 pytestmark = [pytest.mark.long("installs etcray and Ray with pip"), pytest.mark.timeout(3600)]
@@ -110,6 +111,7 @@ def test_experiments(checkout):
     checkout.run("python3 -m venv .venv && . .venv/bin/activate")
     checkout.run(example("experiments.md", "pip install"), seconds=INSTALL_SECONDS)
     assert checkout.run("find .venv -path '*/etcray_bench/*.so'")
+    run_own_experiment(checkout)
     checkout.run(WITHOUT_COMPILER)
     printed = checkout.run(example("experiments.md", "first_minutes"), seconds=INSTALL_SECONDS)
     assert re.search(r"(?s)first put answered after.*\d+ processes", printed)

@@ -35,6 +35,11 @@ def test_experiments_and_reports(machine):
     assert "members" in machine.run(example("experiments.md", "experiment compare"), seconds=HOURS)
 
 
+def test_a_sweep(machine):
+    printed = machine.run(example("experiments.md", "experiment sweep"), seconds=HOURS)
+    assert "12 of 12 points done, run 1" in printed
+
+
 @sizes
 def test_measurements_of_ray_programs(machine, size):
     """The commands fail if a guarantee does not hold."""
