@@ -20,12 +20,11 @@ from etcray.support.own_address import is_loopback, outer_address
 LOOPBACK: Final = "127.0.0.1"
 EVERY_IPV4: Final = "0.0.0.0"
 GATEWAYS_MAX: Final = 64
-"""Each asks every member for events, and the supervisor asks each how it is. A Ray of more machines has them
-on so many."""
+"""Each gateway polls the members for events, and is polled by the supervisor. Further machines get none."""
 
 
 def is_every_address(host: str) -> bool:
-    """Whether it means all addresses of a machine, in whichever spelling."""
+    """Whether it is a wildcard address, such as 0.0.0.0 or ::, in any spelling."""
     with suppress(OSError):
         return not any(socket.inet_pton(socket.AF_INET6, host))
     with suppress(OSError):
@@ -36,7 +35,7 @@ def is_every_address(host: str) -> bool:
 def gateways_on(
     plan: GatewayPlan, nodes: Iterable[NodePin], present: Sequence[GatewaySpec]
 ) -> tuple[GatewaySpec, ...]:
-    """One for each machine, as far as the limit goes. Those that are there stay while their machine does."""
+    """One for each machine, up to the limit. Present gateways stay while their machine is among `nodes`."""
     machines = {
         node.address: NodePin(hostname=node.hostname, address=node.address, is_exact=True) for node in nodes
     }
@@ -63,7 +62,7 @@ def compose_gateway(
         also = LOOPBACK
     told = urls[index % len(urls)] if urls else ""
     if told.removeprefix("https://") == endpoint_of(reached, port):
-        told = ""  # etcd's configurations name it always; it is no other way to the gateway
+        told = ""  # etcd's configurations always advertise a URL, often the gateway's own
     return GatewaySpec(
         index=index, host=host, also=also, port=port, pin=pin, reached=reached, advertised=told
     )
