@@ -65,6 +65,7 @@ from etcray.protocol.spec import (
     GatewaySpec,
     NodePin,
     compose_members,
+    decode_spec,
     derive_cluster_id,
     encode_spec,
     gateway_actor_name,
@@ -178,10 +179,17 @@ def launch(
             undo.callback(run_file.remove, options.name)
         else:
             undo.callback(run_file.write, before)
-        session = _open_session(options, tell)
+        with survivors.named_in_errors(stored, () if before is None else before.endpoints):
+            session = _open_session(options, tell)
         undo.callback(ray_connection.leave, session)
-        with ray_runtime.using(_prepare_nodes(options, stored, new, session, before, tell)):
-            launched = _start(options, stored, new, directory, lock, session, record, tell, factories)
+        if stored is not None and (supervisor := _abandoned(stored, before, record, session)) is not None:
+            tell(f"warning: taking over {stored.name!r}, which still runs; it keeps its options")
+            record = msgspec.structs.replace(record, ray_address=session.address)
+            run_file.write(record)
+            launched = Launched(stored, directory, lock, session, supervisor, record)
+        else:
+            with ray_runtime.using(_prepare_nodes(options, stored, new, session, before, tell)):
+                launched = _start(options, stored, new, directory, lock, session, record, tell, factories)
         undo.pop_all()
         return launched
 
@@ -219,6 +227,17 @@ def _open_session(options: LaunchOptions, tell: Callable[[str], None]) -> RaySes
     for line in (*ray_directory.warnings(), "starting Ray on this machine"):
         tell(line)
     return ray_connection.start_own(dashboard=options.dashboard)
+
+
+def _abandoned(stored: ClusterSpec, before: RunRecord | None, now: RunRecord, session: RaySession) -> Any:
+    """The supervisor of this cluster, if it has outlived an `etcray up` of this machine, as after a restart
+    of a head with GCS fault tolerance; else None. `check_run_record` has seen that the command has ended."""
+    if session.is_own or before is None or not (before.is_command and now.is_command):
+        return None
+    supervisor = find_supervisor(stored.name) if before.data_directory == now.data_directory else None
+    asked = [] if supervisor is None else [supervisor.spec.remote()]
+    running = map(decode_spec, ray_runtime.wait_for(asked, ray_runtime.STATUS_SECONDS))
+    return supervisor if any(spec.cluster_id == stored.cluster_id for spec in running) else None
 
 
 def _prepare_nodes(

@@ -1,29 +1,31 @@
 """Members that still serve although Ray does not know their cluster any more.
 
 A head that restarts without GCS fault tolerance is a new Ray cluster. The old workers, with their members and
-gateways, run on until they notice that. They are found at the gateways' last known endpoints, and recognised
-by their member IDs in the metrics, which need no login.
+gateways, run on while it is away, and until the new head rejects them. They are found at the gateways' last
+known endpoints, and recognised by their member IDs in the metrics, which need no login.
 """
 
 from __future__ import annotations
 
 import http.client
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from etcray.client import sockets
 from etcray.client.tls import Tls, TlsOptions
-from etcray.errors import ClusterRunningError
+from etcray.errors import ClusterRunningError, RayError
 from etcray.protocol.spec import ClusterSpec, member_actor_name
 from etcray.runtime import ray_runtime, run_file, state_file
 from etcray.support.job_paths import is_cached
 from etcray_storage.errors import DataDirectoryError
 
-ANSWER_SECONDS: Final = 3.0
+CONNECT_SECONDS: Final = 2.0
+ANSWER_SECONDS: Final = 8.0
+"""A gateway waits up to 5 s for a member."""
 ENDPOINTS_MAX: Final = 64
 ANSWER_BYTES_MAX: Final = 1 << 20
 
@@ -61,6 +63,17 @@ def check(spec: ClusterSpec, endpoints: Iterable[str], tell: Callable[[str], Non
     if left.has_quorum:
         raise ClusterRunningError(f"{left.summary}. {ADVICE}")
     tell(f"warning: {left.summary}. Restart Ray on those machines, so that their members can rejoin")
+
+
+@contextmanager
+def named_in_errors(stored: ClusterSpec | None, endpoints: Iterable[str]) -> Iterator[None]:
+    """If Ray cannot be joined in the block, the error also says what still serves."""
+    try:
+        yield
+    except RayError as error:
+        if stored is None or (left := find(stored, endpoints)) is None:
+            raise
+        raise RayError(f"{error}. Meanwhile {left.summary}") from error
 
 
 def of_name(name: str) -> Survivors | None:
@@ -109,11 +122,13 @@ def _get(spec: ClusterSpec, endpoint: str, path: str) -> str | None:
         host, port = sockets.host_and_port(endpoint)
         context = Tls(TlsOptions(None, cert, key, True)).context(endpoint, "http/1.1")
         connection = (
-            http.client.HTTPConnection(host, port, timeout=ANSWER_SECONDS)
+            http.client.HTTPConnection(host, port, timeout=CONNECT_SECONDS)
             if context is None
-            else http.client.HTTPSConnection(host, port, timeout=ANSWER_SECONDS, context=context)
+            else http.client.HTTPSConnection(host, port, timeout=CONNECT_SECONDS, context=context)
         )
         with closing(connection):
+            connection.connect()
+            connection.sock.settimeout(ANSWER_SECONDS)
             connection.request("GET", path)
             with connection.getresponse() as response:
                 if response.status == http.client.OK:
