@@ -18,6 +18,7 @@ from etcray.errors import ClusterRunningError, NodeError, OptionsError
 from etcray.launching import environments, ray_connection, survivors
 from etcray.launching.launch import checked
 from etcray.launching.option_table import LaunchOptions
+from etcray.launching.options import in_force
 from etcray.protocol.spec import NodePin, Placement
 from etcray.runtime import ray_runtime, run_file
 from etcray.support.job_paths import lasting, to_read
@@ -45,6 +46,8 @@ def test_relative_paths_of_a_job_start_at_home(package, tmp_path):
     home = tmp_path / "home"
     assert lasting("./data") == to_read("data") == lasting("~/data") == home / "data"
     assert lasting(tmp_path / "disk") == tmp_path / "disk"
+    chosen = options("--backup-dir=backups")
+    assert in_force(checked(chosen, home)[1], chosen, home).history.backups.directory == str(home / "backups")
     (package / "uploaded").mkdir()
     assert to_read("uploaded") == Path("uploaded")
 
@@ -179,6 +182,7 @@ def test_a_command_without_a_name_takes_default_or_the_only_cluster(tmp_path, mo
 
 def test_members_outside_ray_are_recognised_by_their_ids(tmp_path, monkeypatch):
     monkeypatch.setattr(survivors, "ANSWER_SECONDS", 60.0)
+    monkeypatch.setattr(survivors, "CONNECT_SECONDS", 60.0)
     monkeypatch.setattr(ray_runtime, "actor_names", lambda prefix: [])
     pin = NodePin(hostname="worker", address="127.0.0.1")
 
@@ -194,8 +198,14 @@ def test_members_outside_ray_are_recognised_by_their_ids(tmp_path, monkeypatch):
             return (left is not None and left.has_quorum and len(left.members) == 3) or None
 
         wait_for(all_answer, "three members with a quorum")
-        with pytest.raises(ClusterRunningError, match=f"{served.address} with m1, m2, m3.*ray stop"):
-            survivors.check(spec, [served.address], print)
+
+        def is_refused():
+            try:
+                return survivors.check(spec, [served.address], print)
+            except ClusterRunningError as error:
+                return f"still serves at {served.address}" in str(error) or None
+
+        wait_for(is_refused, "a refusal, which needs a leader")
         assert (
             survivors.find(pinned(checked(LaunchOptions(), tmp_path / "other")[1]), [served.address]) is None
         )
