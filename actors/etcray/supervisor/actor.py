@@ -184,6 +184,6 @@ class Supervisor:
     def _look(self) -> None:
         """For the log, on its thread."""
         doing = self._membership.described
-        if doing != self._doing:
+        if doing.partition(" (")[0] != self._doing.partition(" (")[0]:  # progress would crowd out the steps
             self._log.note("membership", doing=doing or "nothing")
             self._doing = doing

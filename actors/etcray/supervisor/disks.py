@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from etcray.runtime import ray_runtime
 
-ANSWER_SECONDS: Final = 20.0
+ANSWER_SECONDS: Final = 45.0
 """A search is complete without a node that takes longer. Its late answer still counts."""
 
 REPEAT_SECONDS_MIN: Final = 5.0
