@@ -160,6 +160,7 @@ class Hosts:
                 **os.environ,
                 **FAST_HEALTH_CHECKS,
                 "RAY_worker_niceness": "0",  # as the manual advises where other programs keep a machine busy
+                "RAY_raylet_start_wait_time_s": "120",
                 "PYTHONPATH": os.pathsep.join(path for path in sys.path if path),
                 "RAY_TMPDIR": str(self.directory),
                 "ETCRAY_RUN_DIR": str(self.directory / "run"),
@@ -216,6 +217,11 @@ class Hosts:
             "--disable-usage-stats",
             "--node-manager-port=10000",
             "--object-manager-port=9999",
+            # A raylet waits 15 s for its agents to choose ports, and crashes if a busy machine takes longer.
+            "--dashboard-agent-grpc-port=9998",
+            "--dashboard-agent-listen-port=9997",
+            "--metrics-export-port=9996",
+            "--runtime-env-agent-port=9995",
             "--no-monitor",
             "--include-log-monitor=false",
             *arguments,
