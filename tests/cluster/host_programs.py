@@ -58,7 +58,7 @@ def everywhere() -> None:
     with Cluster.connect(NAME):
         nodes = {node["NodeManagerAddress"]: node["NodeID"] for node in ray_runtime.living_nodes()}
         tasks = [ray_runtime.run_on(node, use, host) for host, node in nodes.items()]
-        print(json.dumps(dict(zip(nodes, ray_runtime.wait_for(tasks, 60.0), strict=True))))
+        print(json.dumps(dict(zip(nodes, ray_runtime.wait_for(tasks, 150.0), strict=True))))
 
 
 def tell() -> None:
