@@ -169,8 +169,10 @@ def test_a_command_without_a_name_takes_default_or_the_only_cluster(tmp_path, mo
     assert CliRunner().invoke(app, ["list"]).stdout == "no cluster is running\n"
     launch("jobs")
     assert (Running().name, Running(given_name="other").name) == ("jobs", "other")
-    (tmp_path / "data/default").mkdir(parents=True)
-    assert Running().or_stored_in(f"{tmp_path}/data").name == "default"
+    monkeypatch.chdir(tmp_path)
+    assert [Running().or_stored_in(data).name for data in ("./etcray-data", "other")] == ["jobs", "default"]
+    (tmp_path / "etcray-data/default").mkdir(parents=True)
+    assert Running().or_stored_in("./etcray-data").name == "default"
     launch("locks")
     with pytest.raises(OptionsError, match="several clusters are running: jobs, locks"):
         _ = Running().name

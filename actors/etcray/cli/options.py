@@ -132,9 +132,10 @@ class Running(Answering):
         return name
 
     def or_stored_in(self, data_dir: str) -> Self:
-        """For commands that also work on a stopped cluster: a `default` in that directory comes before the
-        only running cluster."""
-        is_stored = self.address is None and (to_read(data_dir) / "default").is_dir()
+        """For commands that also work on a stopped cluster: if the user chose a data directory, or it has a
+        `default`, the only running cluster is not what they mean."""
+        is_chosen = data_dir != "./etcray-data"
+        is_stored = self.address is None and (is_chosen or (to_read(data_dir) / "default").is_dir())
         return replace(self, given_name="default") if self.given_name is None and is_stored else self
 
     @contextmanager
