@@ -219,7 +219,7 @@ def test_members_are_recognised_without_their_launcher_and_without_their_head(ho
     assert code == 0, printed
     assert "taking over 'jobs', which still runs" in printed
 
-    put_through(hosts, 2)  # a gateway's first call to a member needs the head
+    # The gateway has served no request yet.
     for process in descendants(hosts._power[1]):  # the head and the launcher; their host stays
         with suppress(ProcessLookupError):
             os.kill(process, signal.SIGKILL)

@@ -136,11 +136,19 @@ def test_the_next_process_of_a_peer_does_not_wait_for_a_call_to_the_one_before()
         assert ("lost",) not in observer.events, "that would say that the new process is dead"
 
 
+def test_a_gateway_calls_each_process_of_a_member_before_a_client_needs_it():
+    first, second = Handle(), Handle()
+    link = CallCarrier(1.0).async_link(2, RayAddress(first, "node"))
+    for handle in (first, second, second):
+        link.redirect(RayAddress(handle, "node"))
+    assert (len(first.arguments), len(second.arguments)) == (1, 1)
+
+
 class Handle:
     """In place of an actor's, and of its methods and references."""
 
     def __init__(self):
-        self.call = self
+        self.call = self.exchange = self
         self.arguments, self.futures = [], []
 
     def remote(self, *pieces):

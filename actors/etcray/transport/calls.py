@@ -121,6 +121,20 @@ class _Calling:
 class AsyncCallLink(_Calling):
     """See `link.AsyncLink`."""
 
+    def __init__(self, member: MemberId, address: Callee) -> None:
+        super().__init__(member, address)
+        self._connect()
+
+    def redirect(self, address: Callee) -> None:
+        if address != self._callee:
+            self._callee = address
+            self._connect()
+
+    def _connect(self) -> None:
+        """A process's first call to an actor needs Ray's head, which may be down when a request comes."""
+        with suppress(MemberUnreachableError):
+            self._callee.begin(Kind.MESSAGES, _REQUEST.pack(NOBODY)).abandon()
+
     def call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
         try:
             return self._open_callee().call_async(kind, request)
