@@ -23,7 +23,7 @@ sizes = pytest.mark.parametrize("size", ["smaller", "printed"])
 def commands(blocks, size):
     for line in "".join(blocks).replace("\\\n", " ").splitlines():
         options = [more for words, more in SMALLER.items() if words in line and size == "smaller"]
-        yield " ".join([line.partition(" #")[0], *options])
+        yield " ".join([line.partition(" #")[0], *([] if "experiment predict" in line else options)])
 
 
 def test_experiments_and_reports(machine):
