@@ -14,6 +14,7 @@ from etcray.client.blocking_keeper import Keeper
 from etcray.client.blocking_watch import WatchStream
 from etcray.client.retry import EndpointRound
 from etcray.client.watching import WatchOptions, WatchState
+from tests.this_thread import patch_in_this_thread
 
 
 def test_python_finding_a_lock_released_too_early_is_no_error_of_the_command() -> None:
@@ -39,7 +40,7 @@ def test_a_client_closes_though_the_start_of_its_thread_was_interrupted(
     endpoints = EndpointRound(("127.0.0.1:1",))
     watches = WatchStream(Channels(None), endpoints)
     keeper = Keeper(Channels(None), endpoints)
-    monkeypatch.setattr(threading.Thread, "start", interrupted)
+    patch_in_this_thread(monkeypatch, threading.Thread, "start", interrupted)
     with pytest.raises(KeyboardInterrupt), watches.lock:
         watches.add(WatchState(b"a", None, WatchOptions()))
     watches.close()

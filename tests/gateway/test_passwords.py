@@ -17,6 +17,7 @@ from etcray.gateway.auth import limits
 from etcray.gateway.auth.passwords import Passwords, check_length
 from etcray_storage.commands import Credentials
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, EtcdError
+from tests.this_thread import patch_in_this_thread
 
 CHEAP = 4
 NOBODY = Credentials(True, False, False, b"", 0, 1, b"secret")
@@ -113,7 +114,7 @@ def delays(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """How long each delayed login was to wait. None really does, and the clock of `run` stands still."""
     waited: list[float] = []
     sleep = asyncio.sleep
-    monkeypatch.setattr(asyncio, "sleep", lambda seconds: waited.append(seconds) or sleep(0))
+    patch_in_this_thread(monkeypatch, asyncio, "sleep", lambda seconds: waited.append(seconds) or sleep(0))
     return waited
 
 

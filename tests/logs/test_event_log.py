@@ -10,6 +10,7 @@ import pytest
 from etcray.support import event_log
 from etcray.support.event_log import EventLog, beside
 from etcray.support.log_files import parse
+from tests.this_thread import patch_in_this_thread
 
 
 def written(path: Path) -> list[dict[str, object]]:
@@ -53,7 +54,7 @@ def test_a_flood_is_counted_and_hides_nothing_else(tmp_path: Path) -> None:
 
 def test_after_the_flood_events_are_written_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     now = 1_000_000.0
-    monkeypatch.setattr(event_log.time, "time", lambda: now)
+    patch_in_this_thread(monkeypatch, event_log.time, "time", lambda: now)
     log = EventLog(tmp_path / "events.log", "member1")
     for _ in range(event_log.LINES_MAX + 5):
         log.note("slow")

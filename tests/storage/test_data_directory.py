@@ -21,6 +21,7 @@ from etcray_storage.errors import (
     StorageFatalError,
 )
 from etcray_storage.types import ClusterId, MemberId
+from tests.this_thread import patch_in_this_thread
 
 CLUSTER, MEMBER = ClusterId(0xC1), MemberId(0xFFFF_FFFF_FFFF_FFFE)
 
@@ -219,7 +220,7 @@ def test_on_a_full_disk_the_reserve_is_given_up_for_the_identity(
         if (tmp_path / "BALLAST").exists():
             raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr("os.fsync", sync)
+    patch_in_this_thread(monkeypatch, os, "fsync", sync)
     directory = _open(tmp_path)
     assert directory.incarnation == 2
     directory.close()

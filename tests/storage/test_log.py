@@ -26,6 +26,7 @@ from etcray_storage.log.preallocation import PreallocatedFile
 from etcray_storage.log.record import Checksum, Sequence
 from etcray_storage.syncing import sync_directory
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
+from tests.this_thread import patch_in_this_thread
 
 from .log_workload import (
     ALL,
@@ -360,7 +361,7 @@ def test_a_record_is_synced_before_its_append_returns(
         log = small(tmp_path / "log")
         end = path.stat().st_size
         written.clear()
-        monkeypatch.setattr(os, name, noted(getattr(os, name)))
+        patch_in_this_thread(monkeypatch, os, name, noted(getattr(os, name)))
         fill(log, 1)
         assert written == [(end, os.O_DSYNC)]
         log.close()
@@ -387,7 +388,7 @@ def test_write_that_finds_no_space_leaves_the_file_as_it_was(
     path = tmp_path / "log" / "log-000000000001.journal"
     before = path.read_bytes()
     with monkeypatch.context() as patched:
-        patched.setattr(os, "pwritev", write_a_part)
+        patch_in_this_thread(patched, os, "pwritev", write_a_part)
         with pytest.raises(StorageFullError):
             fill(log, 1)
     assert path.read_bytes() == before
@@ -431,7 +432,7 @@ def test_mark_is_durable_before_segments_are_removed(tmp_path: Path, monkeypatch
     log = small(tmp_path / "log")
     fill(log, 9)
     monkeypatch.setattr(Journal, "drop", noted_drop)
-    monkeypatch.setattr(os, "fdatasync", noted_sync)
+    patch_in_this_thread(monkeypatch, os, "fdatasync", noted_sync)
     log.compact(Index(8))
     log.close()
     assert calls[:2] == ["synced", "removed"]
