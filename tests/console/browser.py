@@ -18,6 +18,16 @@ from typing import Any, Final, Self
 NAMES: Final = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
 SECONDS_MAX: Final = 15.0
 """For whatever a test waits for."""
+CLICKS_MAX: Final = 10
+_AIM: Final = """(one, selector) => {
+  if (!one) return null;
+  window.isClickMissing = true;
+  const note = (event) => { window.isClickMissing &&= !event.target.closest(selector); };
+  addEventListener("click", note, { capture: true, once: true });
+  one.scrollIntoView({ block: "nearest" });
+  const box = one.getBoundingClientRect();
+  return [box.x + box.width / 2, box.y + box.height / 2];
+}"""
 _FLAGS: Final = (
     "--headless",
     "--remote-debugging-pipe",
@@ -222,18 +232,19 @@ class Page:
         return str(self.run(f"document.querySelector({json.dumps(selector)}).innerText"))
 
     def click(self, selector: str, text: str = "") -> None:
-        """With the mouse, on the first that has this text and can be seen."""
+        """With the mouse, on the first that has this text and can be seen. Again if the page has moved or
+        replaced it under the mouse, so that it got no click."""
         found = (
             f"[...document.querySelectorAll({json.dumps(selector)})]"
             f".find(one => one.innerText.includes({json.dumps(text)}) && one.checkVisibility())"
         )
-        self.wait(f"!!{found}")
-        x, y = self.run(
-            f"(one => {{ one.scrollIntoView({{ block: 'nearest' }}); const box = one.getBoundingClientRect();"
-            f" return [box.x + box.width / 2, box.y + box.height / 2]; }})({found})"
-        )
-        for kind in ("mousePressed", "mouseReleased"):
-            self.send("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+        for _ in range(CLICKS_MAX):
+            x, y = self.wait(f"({_AIM})({found}, {json.dumps(selector)})")
+            for kind in ("mousePressed", "mouseReleased"):
+                self.send("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+            if not self._look("window.isClickMissing"):
+                return
+        raise PageError(f"{CLICKS_MAX} clicks have missed {selector} {text!r}")
 
     def type(self, text: str, selector: str = "") -> None:
         """Into a field, in place of what it has, or into the one that has the focus."""
