@@ -53,6 +53,7 @@ def test_the_tree_is_used_without_a_mouse(page: Page, client: Client) -> None:
         page.press("ArrowDown")
     page.press("ArrowRight")
     page.wait_for_text("keyboard/a/", ".tree")
+    page.wait(r"/\sb\s/.test(document.querySelector('.tree').innerText)")  # its child has been loaded
     page.press("ArrowDown")
     page.press("Enter")
     page.wait_for_text("found", "pre")

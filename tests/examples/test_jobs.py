@@ -103,6 +103,43 @@ def test_the_examples_on_nodes_without_etcray(tmp_path):
         assert int(machine.run(f"cat /proc/{process}/oom_score_adj")) < 1000
 
 
+GREEDY = """
+import time
+import ray
+
+def grow():
+    held = []
+    for _ in range(40):  # at most 4 GB
+        held.append(b"x" * 100_000_000)
+        time.sleep(0.2)
+
+ray.init("auto")
+for retries in (1, 0):
+    try:
+        ray.get(ray.remote(num_cpus=0, max_retries=retries)(grow).remote())
+    except ray.exceptions.OutOfMemoryError:
+        print("killed with retries", retries)
+"""
+
+
+@pytest.mark.long("takes several GB of memory")
+def test_the_memory_monitor_kills_tasks_and_not_the_member(tmp_path):
+    sizes = dict(re.findall(r"(\w+): +(\d+)", Path("/proc/meminfo").read_text()))
+    total, available = int(sizes["MemTotal"]), int(sizes["MemAvailable"])
+    if available < 8_000_000:
+        pytest.skip("needs 8 GB of free memory")
+    with Machine(tmp_path) as machine:
+        machine.run(f"export RAY_memory_usage_threshold={(total - available + 2_500_000) / total:.3f}")
+        machine.run("export RAY_task_oom_retries=1")  # the default has no limit
+        start_bare_ray(machine)
+        machine.run("etcray up --address auto --nodes 1 --no-history --runtime-env ship --detach")
+        before = member_of(machine)["process_id"]
+        printed = machine.python(GREEDY)
+        assert re.findall(r"^killed with retries (\d)", printed, re.M) == ["1", "0"]
+        machine.run(f"kill -0 {before}; etcray put a 1 --endpoints {ADDRESS}:2379 --command-timeout 120")
+        machine.run(f"kill -0 {before}")
+
+
 OPERATING = f"""
 import ray
 from etcray import Cluster
