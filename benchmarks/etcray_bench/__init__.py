@@ -19,8 +19,8 @@ Method
   (flushing, compaction) and excludes kernel work that is not charged to a process. A log entry is a batch in
   etcray and a request in etcd.
 - etcd's clients are spread over its members, which serve their reads; etcray's are spread over its gateways.
-- Medians are over whole repetitions, and are shown with the minimum and maximum. The load average is stored
-  with each point, to show interference.
+- Reports give the geometric mean of whole repetitions, and ratios with a confidence interval. The load
+  average is stored with each point, to show interference.
 
 Out of scope
 ------------

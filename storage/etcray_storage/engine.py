@@ -54,6 +54,7 @@ def configure_arrow() -> None:
 
     It takes memory from the system's allocator: its own keeps what a thread once had and another one gave
     back. A leader that a history followed through 1,000,000 puts had 545 MiB in it, none of them in use.
+    Where that allocator is jemalloc, it is also tuned for large values: see `allocator`.
 
     It forgoes pandas, where that is installed and nobody imported it yet. Arrow looks for it once, when it
     makes its first array, to know a DataFrame if it is given one. That import costs 0.3 s of CPU and tens of
