@@ -8,6 +8,7 @@ and the older release can still open every directory.
     1   commit 7824fbb and earlier
     2   the command CLUSTER_VERSION; log segments with columns
     3   answers to commands hold references in place of values, in sessions and in the state hash
+    4   snapshots for lagging members are streams, not files
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ from etcray_storage.commands import CommandKind
 FIRST: Final = 1
 LOG_COLUMNS: Final = 2
 ANSWER_REFERENCES: Final = 3
-NEWEST: Final = 3
+SNAPSHOT_STREAMS: Final = 4
+NEWEST: Final = 4
 """The highest that this release supports."""
 
 COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {CommandKind.CLUSTER_VERSION: 2}

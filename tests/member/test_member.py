@@ -10,9 +10,9 @@ import pytest
 
 from etcray.protocol.member import Outcome, ProposeReply, ReadReply, ReadRequest, decode_read_reply, encode
 from etcray.protocol.methods import Kind
-from etcray.protocol.spec import Timing
+from etcray.protocol.spec import Timing, Upkeep
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage import limits
+from etcray_storage import limits, versions
 from etcray_storage.commands import ReadKind, encode_batch
 from etcray_storage.proto.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
 from etcray_storage.types import MemberId
@@ -158,13 +158,15 @@ def test_a_lost_reply_is_made_up_for(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("stop_first", [False, True], ids=["cut off", "stopped"])
+@pytest.mark.parametrize("version", [versions.FIRST, versions.NEWEST], ids=["file", "stream"])
 @pytest.mark.slow
 def test_a_member_that_lags_behind_the_log_is_brought_back_by_a_snapshot(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stop_first: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stop_first: bool, version: int
 ) -> None:
     monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
-    monkeypatch.setattr("etcray.member.snapshots.SNAPSHOT_CHUNK_BYTES", 1000)
-    with LocalCluster(tmp_path) as cluster:
+    monkeypatch.setattr("etcray.member.snapshot_sender.SNAPSHOT_CHUNK_BYTES", 1000)
+    monkeypatch.setattr("etcray.member.snapshot_sender.STREAM_CHUNK_BYTES", 1000)
+    with LocalCluster(tmp_path, upkeep=Upkeep(cluster_version=version)) as cluster:
         cluster.open_session(SESSION)
         leader = cluster.leader()
         lagging = next(spec.id for spec in cluster.spec.members if spec.id != leader.spec.id)

@@ -1,18 +1,32 @@
-"""Snapshots that meet each other on their way. The plain case is in `test_member`."""
+"""Snapshots that meet each other, or trouble, on their way. The plain case is in `test_member`."""
 
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
+import msgspec
 import pytest
 
+from etcray.member import snapshot_installer
 from etcray.member.opened import OpenMember
-from etcray.member.snapshots import REFUSED
-from etcray.protocol.envelope import SnapshotChunk, decode_snapshot_chunk_reply, encode
+from etcray.member.snapshot_installer import REFUSED
+from etcray.protocol.envelope import (
+    SnapshotChunk,
+    StreamChunk,
+    StreamChunkReply,
+    decode_snapshot_chunk_reply,
+    decode_stream_chunk_reply,
+    encode,
+)
+from etcray.protocol.spec import Upkeep
+from etcray_storage import disk_space, versions
 from etcray_storage.commands import Payload, encode_batch, encode_payload
+from etcray_storage.mvcc.snapshot_stream import parts_of
 from etcray_storage.types import MemberId, SnapshotMeta
-from tests.member.local_cluster import WAIT_SECONDS, LocalCluster, put_batch, wait_for
+from tests.member.local_cluster import STEADY, WAIT_SECONDS, LocalCluster, put_batch, wait_for
 
 SESSION = 77
 
@@ -39,6 +53,11 @@ def newest_snapshot(leader: OpenMember, recipient: MemberId, directory: Path) ->
         0,
         file.path.read_bytes(),
     )
+
+
+def newest_stream(leader: OpenMember, recipient: MemberId) -> list[StreamChunk]:
+    leader.flush()
+    return list(leader.sender._chunks(recipient, parts_of(leader.tables, 0)))
 
 
 def test_a_newer_snapshot_does_not_take_the_place_of_one_that_was_accepted(
@@ -73,6 +92,10 @@ def test_a_newer_snapshot_does_not_take_the_place_of_one_that_was_accepted(
         assert newer.meta.index > accepted.index
         reply = cluster.board.members[lagging].receive_snapshot_chunk(encode(newer))
         assert decode_snapshot_chunk_reply(reply).next_offset == REFUSED
+        reply = cluster.board.members[lagging].receive_stream_chunk(
+            encode(newest_stream(leading, lagging)[0])
+        )
+        assert not decode_stream_chunk_reply(reply).is_taken
 
         may_install.set()
         assert cluster.wait_until_equal() == expected | {b"last": b"one"}
@@ -116,3 +139,100 @@ def test_nothing_is_forgotten_of_the_log_between_a_snapshots_state_and_the_reset
         assert cluster.wait_until_equal() == expected
         assert error is None
         assert last > 20, "the log was reset before"
+
+
+class Pair(NamedTuple):
+    """A leader, and a follower to which a test hands chunks."""
+
+    leader: OpenMember
+    follower: OpenMember
+
+    def stream(self) -> list[StreamChunk]:
+        return newest_stream(self.leader, self.follower.replica.member)
+
+    def send(self, *chunks: StreamChunk) -> StreamChunkReply:
+        """The reply to the last one."""
+        replies = [self.follower.installer.receive_stream(encode(chunk)) for chunk in chunks]
+        return decode_stream_chunk_reply(replies[-1])
+
+    def building(self) -> list[Path]:
+        return list(self.follower.directory.path.glob("tables/mvcc-stream.*"))
+
+
+@pytest.fixture
+def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
+    monkeypatch.setattr("etcray.member.snapshot_sender.STREAM_CHUNK_BYTES", 500)
+    with LocalCluster(tmp_path, timing=STEADY) as cluster:
+        cluster.open_session(SESSION)
+        cluster.put(SESSION, 1, b"key", b"value")
+        leader = cluster.leader().spec.id
+        follower = next(spec.id for spec in cluster.spec.members if spec.id != leader)
+        both = Pair(opened(cluster, leader), opened(cluster, follower))
+        yield both
+    assert not both.building()
+
+
+def test_a_chunk_that_was_changed_in_transit_ends_its_stream(pair: Pair) -> None:
+    chunks = pair.stream()
+    changed = msgspec.structs.replace(chunks[1], data=memoryview(bytes(chunks[1].data[:-1]) + b"\xaa"))
+    assert pair.send(chunks[0]).is_taken
+    assert not pair.send(changed).is_taken
+    assert not pair.building()
+    assert not pair.send(*chunks[1:]).is_taken
+    assert pair.send(*chunks).complete is not None
+
+
+def test_late_and_repeated_chunks_do_not_disturb_a_stream(pair: Pair) -> None:
+    earlier, chunks = pair.stream(), pair.stream()
+    assert pair.send(*earlier[:2], *chunks[:2]).is_taken
+    for stray in (earlier[2], chunks[1], chunks[3]):
+        assert not pair.send(stray).is_taken
+    assert pair.send(*chunks[2:]).complete is not None
+    assert not pair.send(chunks[-1]).is_taken
+    assert pair.follower.installer._verified
+
+
+@pytest.mark.parametrize("sent", [2, None], ids=["unfinished", "never offered"])
+def test_a_stream_that_was_given_up_is_removed(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, sent: int | None
+) -> None:
+    *first, last = pair.stream()[:sent]
+    pair.send(*first)
+    pair.follower.installer.look()
+    assert pair.building()
+    monkeypatch.setattr(snapshot_installer, "ABANDONED_SECONDS", 0.0)
+    assert pair.send(last).is_taken
+    wait_for(lambda: not pair.building() or None, "the removal")
+    assert not pair.follower.installer._verified
+
+
+def test_a_file_that_was_replaced_is_not_offered_to_the_core(pair: Pair, tmp_path: Path) -> None:
+    installer = pair.follower.installer
+    whole = newest_snapshot(pair.leader, pair.follower.replica.member, tmp_path / "file")
+    installer.receive_file(encode(whole))
+    assert whole.meta in installer._verified
+    installer.receive_file(encode(msgspec.structs.replace(whole, sha256="0" * 64, data=b"other")))
+    assert not installer._verified
+
+
+def test_a_member_without_room_says_so_and_catches_up_once_it_has_some(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
+    with LocalCluster(tmp_path, upkeep=Upkeep(cluster_version=versions.NEWEST)) as cluster:
+        cluster.open_session(SESSION)
+        wait_for(lambda: cluster.leader().status().cluster_version == versions.NEWEST or None, "the version")
+        lagging = next(spec.id for spec in cluster.spec.members if spec.id != cluster.leader().spec.id)
+        cluster.isolate(lagging)
+        expected = {b"key%d" % number: b"value" for number in range(1, 31)}
+        for sequence, key in enumerate(expected, start=1):
+            cluster.put(SESSION, sequence, key, b"value")
+        cluster.trim_logs()
+        directory = opened(cluster, lagging).directory.path
+        with monkeypatch.context() as full:
+            full.setattr(disk_space, "free_bytes", lambda path: 0 if path == directory / "tables" else 2**40)
+            cluster.heal()
+            said = 'snapshot_refused reason="no space left on device'
+            wait_for(lambda: said in (directory / "events.log").read_text() or None, "the event")
+        assert cluster.wait_until_equal() == expected
+        assert not list(tmp_path.glob("**/outgoing"))

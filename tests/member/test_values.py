@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import threading
 
 import pytest
 
 from etcray.member import opened as opened_module
-from etcray.member import snapshots
+from etcray.member import snapshot_sender
 from etcray.protocol.member import WatchPoll, encode
 from etcray.protocol.spec import Upkeep
 from etcray_storage import versions
@@ -19,6 +20,7 @@ from etcray_storage.errors import (
     StorageFatalError,
     error_by_number,
 )
+from etcray_storage.mvcc.snapshot_stream import PartKind, parts_of
 from etcray_storage.mvcc.tables import Tables
 from etcray_storage.proto.kv_pb2 import KeyValue
 from etcray_storage.proto.rpc_pb2 import (
@@ -154,14 +156,15 @@ def test_apply_waits_for_the_tables_instead_of_filling_the_memory(tmp_path, monk
 def test_writes_during_a_snapshot_do_not_make_another_one_necessary(tmp_path, monkeypatch):
     monkeypatch.setattr(opened_module, "LOG_CATCH_UP_ENTRIES", 2)
     exported, may_send = [], threading.Event()
-    send = snapshots.SnapshotSender._send
 
-    def send_late(sender, wanted, file):
-        exported.append(file.meta.index)
-        assert may_send.wait(60)
-        return send(sender, wanted, file)
+    def late_parts(tables, quota_bytes):
+        for part in parts_of(tables, quota_bytes):
+            if part.kind == PartKind.END:
+                exported.append(json.loads(bytes(part.data))["index"])
+                assert may_send.wait(60)
+            yield part
 
-    monkeypatch.setattr(snapshots.SnapshotSender, "_send", send_late)
+    monkeypatch.setattr(snapshot_sender, "parts_of", late_parts)
     with started(tmp_path, 1) as cluster:
         (leader,) = all_opened(cluster)
         cluster.add("m2")

@@ -378,9 +378,9 @@ MUTANTS = (
         "R21",
         (
             Edit(
-                "SnapshotInstaller._take",
-                "        if self._offers or self._accepted is not None:\n",
-                "        if self._offers:\n",
+                "SnapshotInstaller._may_replace",
+                " and self._accepted is None",
+                "",
             ),
         ),
         (_SNAPSHOTS + "a_newer_snapshot_does_not_take_the_place_of_one_that_was_accepted",),

@@ -331,7 +331,7 @@ MUTANTS = (
         "B2",
         (
             Edit(
-                "_build",
+                "finish_install",
                 "manifest.compact_revision, manifest.membership)\n",
                 "manifest.compact_revision, type(manifest.membership)())\n",
             ),

@@ -411,11 +411,15 @@ class Tables:
     def verifier(self, _find_difference: object = None) -> Verifier:
         return Verifier(self._disk)
 
-    def export_snapshot(self, directory: Path) -> SnapshotFile:
+    def encoded(self) -> tuple[Meta, bytes]:
+        """What a snapshot holds."""
         self._disk.read()
         meta = self._durable.meta
         items = [(part, key, value) for (part, key), value in self._durable.items.items()]
-        data = _encode_stored(_Stored(meta, _needed(self._durable.rows, meta.compact_revision), items))
+        return meta, _encode_stored(_Stored(meta, _needed(self._durable.rows, meta.compact_revision), items))
+
+    def export_snapshot(self, directory: Path) -> SnapshotFile:
+        meta, data = self.encoded()
         path = directory / f"snapshot-{meta.applied_term}-{meta.applied_index}.tar"
         self._disk.write(lambda: self._disk.files.update({str(path): data}))
         described = SnapshotMeta(meta.applied_index, meta.applied_term, meta.membership)

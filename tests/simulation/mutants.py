@@ -125,14 +125,14 @@ def _two_changes_at_once(replacements: Replacements) -> None:
 
 
 def _snapshot_forgets_sessions(replacements: Replacements) -> None:
-    correct = snapshot_files.prepare_install
+    correct = snapshot_files.tables_of
 
-    def prepare_install(*arguments: Any) -> Any:
-        tables = correct(*arguments)
+    def tables_of(data: bytes) -> Any:
+        tables = correct(data)
         tables.items = {name: value for name, value in tables.items.items() if name[0] != "session"}
         return tables
 
-    replacements.replace(correct, prepare_install, "etcray.member")
+    replacements.set(snapshot_files, "tables_of", tables_of)
 
 
 def _core_learns_late_of_compaction(replacements: Replacements) -> None:

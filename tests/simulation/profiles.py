@@ -48,7 +48,11 @@ class Profile:
     """Members cache at most one value, and clients also send what needs stored values."""
 
 
-_SMALL_LOG: dict[str, float] = {"LOG_CATCH_UP_ENTRIES": 15, "SNAPSHOT_CHUNK_BYTES": 700}
+_SMALL_LOG: dict[str, float] = {
+    "LOG_CATCH_UP_ENTRIES": 15,
+    "SNAPSHOT_CHUNK_BYTES": 700,
+    "STREAM_CHUNK_BYTES": 700,
+}
 
 PROFILES: tuple[tuple[float, Profile], ...] = (
     (1, Profile("calm", seconds=4, faults_per_second=0.0, clients=6, watchers=2)),

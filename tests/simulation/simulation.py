@@ -65,9 +65,10 @@ class Simulation:
         self.network = Network(world)
         timing = Timing(heartbeat_ms=profile.heartbeat_ms, election_ms=profile.election_ms)
         spec = make_spec(rng.choice(profile.members), timing)
+        upkeep = Upkeep(cluster_version=rng.choice((versions.FIRST, versions.NEWEST, versions.NEWEST)))
+        spec = msgspec.structs.replace(spec, upkeep=upkeep)
         if profile.is_uncached:
-            upkeep = Upkeep(cluster_version=rng.choice((versions.FIRST, versions.NEWEST, versions.NEWEST)))
-            spec = msgspec.structs.replace(spec, cache_bytes=rng.choice((0, 60)), upkeep=upkeep)
+            spec = msgspec.structs.replace(spec, cache_bytes=rng.choice((0, 60)))
         self.hosts = Hosts(world, self.network, spec)
         self.checker.hosts = self.hosts
         self.hosts.on_envelope = self.checker.check_promises

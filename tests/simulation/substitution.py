@@ -30,7 +30,9 @@ from etcray_storage.disk_space import Ballast
 from etcray_storage.log import Log
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.install import prepare_install
+from etcray_storage.mvcc.pieces import read_ahead
 from etcray_storage.mvcc.snapshot import SnapshotReceiver
+from etcray_storage.mvcc.snapshot_stream import StreamReceiver, parts_of
 from etcray_storage.mvcc.tables import Tables
 from tests.simulation import files, leader_log, primitives, snapshot_files
 
@@ -114,6 +116,9 @@ def substituted(
             (Log, files.Log),
             (Tables, files.Tables),
             (SnapshotReceiver, snapshot_files.SnapshotReceiver),
+            (StreamReceiver, snapshot_files.StreamReceiver),
+            (parts_of, snapshot_files.parts_of),
+            (read_ahead, snapshot_files.read_ahead),
             (Ballast, files.Ballast),
             (disk_use.measure, lambda *_: {}),
             (prepare_install, snapshot_files.prepare_install),

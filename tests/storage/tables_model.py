@@ -14,6 +14,7 @@ from etcray_storage.mvcc.generations import Builder, publish
 from etcray_storage.mvcc.install import prepare_install
 from etcray_storage.mvcc.rows import SUPERSEDED, LoadedRows, Point, RevisionRow, StateItem
 from etcray_storage.mvcc.schema import EMPTY, insert_meta
+from etcray_storage.mvcc.snapshot_stream import Part, StreamReceiver
 from etcray_storage.mvcc.tables import Tables
 from etcray_storage.types import Index, MemberId, Membership, Term
 
@@ -191,3 +192,19 @@ def open_compressing_all(directory: Path) -> Tables:
 def install_snapshot(directory: Path, snapshot: Path, sha256: str) -> Tables:
     """In place of the tables in that directory, which nobody has open."""
     return Tables.open_installed(directory, prepare_install(directory, snapshot, sha256))
+
+
+def install_stream(directory: Path, parts: Iterable[Part]) -> Tables:
+    """The same from a stream."""
+    directory.mkdir(exist_ok=True)
+    receiver = StreamReceiver(directory)
+    built = [receiver.add(part) for part in parts][-1]
+    assert built is not None
+    installed = Tables.open_installed(directory, built.path)
+    receiver.discard()
+    assert (installed.applied_index, installed.applied_term, installed.membership) == (
+        built.meta.index,
+        built.meta.term,
+        built.meta.membership,
+    )
+    return installed

@@ -18,10 +18,12 @@ from etcray_storage.limits import MIB
 from etcray_storage.mvcc import schema
 from etcray_storage.mvcc import tables as tables_module
 from etcray_storage.mvcc.rows import Point, RevisionRow
+from etcray_storage.mvcc.snapshot_stream import parts_of
 from etcray_storage.mvcc.tables import Tables
 from tests.storage.tables_model import (
     flush,
     install_snapshot,
+    install_stream,
     open_compressing_all,
     pair_of,
     put,
@@ -117,11 +119,12 @@ def test_a_snapshot_of_tables_that_are_larger_than_the_memory_is_installed(
     path, shape = written
     tables = Tables.open(path, MEMORY_MIB)
     file = tables.export_snapshot(tmp_path)
+    streamed = install_stream(tmp_path / "streamed", parts_of(tables, 0))
     tables.close()
     (tmp_path / "installed").mkdir()
-    installed = install_snapshot(tmp_path / "installed", file.path, file.sha256)
-    check(installed, shape)
-    installed.close()
+    for installed in (streamed, install_snapshot(tmp_path / "installed", file.path, file.sha256)):
+        check(installed, shape)
+        installed.close()
 
 
 @pytest.mark.sample(1)

@@ -14,8 +14,9 @@ from etcray_storage.mvcc import layout, table_file
 from etcray_storage.mvcc.install import prepare_install
 from etcray_storage.mvcc.key_index import reference_of
 from etcray_storage.mvcc.rows import Point, RevisionRow, TablesClosedError
+from etcray_storage.mvcc.snapshot_stream import parts_of
 from etcray_storage.mvcc.tables import Tables
-from tests.storage.tables_model import flush, open_compressing_all, pair_of, put, read_current
+from tests.storage.tables_model import flush, install_stream, open_compressing_all, pair_of, put, read_current
 
 COMPRESSIONS = """SELECT DISTINCT compression FROM pragma_storage_info('revisions')
     WHERE column_name = 'value' AND segment_type = 'BLOB'"""
@@ -136,8 +137,10 @@ def test_large_values_of_an_earlier_version_are_rewritten_unless_the_quota_needs
     (tmp_path / "peer").mkdir()
     prepared = prepare_install(tmp_path / "peer", file.path, file.sha256, 6 * MIB)
     peer = Tables.open_installed(tmp_path / "peer", prepared)
-    assert max(tables.size_in_use_bytes, peer.size_in_use_bytes) < 4 * MIB
+    streamed = install_stream(tmp_path / "streamed", parts_of(tables, 6 * MIB))
+    assert max(one.size_in_use_bytes for one in (tables, peer, streamed)) < 4 * MIB
     peer.close()
+    streamed.close()
     tables.maintain(quota_bytes=60 * MIB)
     assert compressions(tables) == {"Uncompressed"}
     assert [pair for _, _, pair in read_current(tables)] == list(map(pair_of, rows))

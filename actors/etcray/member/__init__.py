@@ -35,8 +35,8 @@ Modules (placing members is the supervisor's job, and authenticating callers the
   parts), `replica` is the part without either, which the simulation runs. `recovery` opens the disk, `actor`
   is the Ray shell.
 - Consensus: `driver` performs the core's effects; `peers`, `peer_links` and `exchange` carry
-  messages, and `fence` drops stale ones. `reconfiguration` checks membership changes, `snapshots` catches up
-  a lagging member, and `applier` applies entries.
+  messages, and `fence` drops stale ones. `reconfiguration` checks membership changes, `snapshot_sender` and
+  `snapshot_installer` catch up a lagging member, and `applier` applies entries.
 - Requests: `calls` serves proposals and reads, and `values` reads uncached values. `answers` bounds a reply,
   `held_answers` keeps large ones, and `range_reader` reads a range in slices. `lessor` and `leases` expire
   leases, `renewals` authorizes keep-alives, `token_table` tracks auth tokens in use. `event_ring`, `history`

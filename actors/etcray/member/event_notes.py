@@ -51,6 +51,9 @@ class EventNotes:
     def disk_is_full(self) -> None:
         self._log.note("disk_full")
 
+    def snapshot_refused(self, reason: str) -> None:
+        self._log.note("snapshot_refused", reason=reason)
+
     def compare(self, machine: StateMachine) -> None:
         """To be called with each state that the machine gets. What is applied anew at a start is not news."""
         alarms, members = machine.alarms, machine.members

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from etcray.protocol.envelope import Envelope, SnapshotChunk, encode
+from etcray.protocol.envelope import Envelope, SnapshotChunk, StreamChunk, encode
 from etcray.raft.messages import Message
 from etcray_storage import versions
 from etcray_storage.types import ClusterId, Incarnation, Index, MemberId
@@ -52,7 +52,7 @@ class Fence:
         """Grows with the members that ever were; ids that never were are not entered, because only the
         members' own processes know this cluster's id."""
 
-    def admits(self, letter: Envelope | SnapshotChunk) -> bool:
+    def admits(self, letter: Envelope | SnapshotChunk | StreamChunk) -> bool:
         """True if the letter is for this member and its sender is not fenced off."""
         if letter.cluster != self.cluster or letter.recipient != self.member:
             return False

@@ -177,7 +177,11 @@ class Member:
 
     def receive_snapshot_chunk(self, payload: bytes) -> bytes:
         with self._in_use() as opened:
-            return opened.installer.receive(payload)
+            return opened.installer.receive_file(payload)
+
+    def receive_stream_chunk(self, payload: bytes) -> bytes:
+        with self._in_use() as opened:
+            return opened.installer.receive_stream(payload)
 
     # --- calls of gateways --------------------------------------------------------------------
 
@@ -302,6 +306,7 @@ class Serving:
         self.member = member.spec.id
         self.calls: dict[int, Callable[[bytes], bytes]] = {
             Kind.SNAPSHOT_CHUNK: member.receive_snapshot_chunk,
+            Kind.STREAM_CHUNK: member.receive_stream_chunk,
             Kind.HISTORY: _encoded(member.history),
             Kind.STATUS: lambda _empty: api.encode(member.status()),
             Kind.TRANSFER_LEADERSHIP: _encoded(member.transfer_leadership),

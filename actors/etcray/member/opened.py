@@ -24,7 +24,8 @@ from etcray.member.peer_links import PeerLinks
 from etcray.member.recovery import RecoveredMember, founders_of, hold_to_minimum, open_directory, recover
 from etcray.member.replica import Replica, Surroundings
 from etcray.member.row_feed import RowFeed
-from etcray.member.snapshots import SnapshotInstaller, SnapshotSender
+from etcray.member.snapshot_installer import SnapshotInstaller
+from etcray.member.snapshot_sender import SnapshotSender
 from etcray.member.watching import WatchServer
 from etcray.protocol.member import MemberStatus, PeerView
 from etcray.protocol.spec import ClusterSpec, MemberSpec, Transport
@@ -144,7 +145,7 @@ class OpenMember:
         self._flush_again_at = 0.0
         """When to try again what found no room; 0 if the last flush was written."""
         self.sender = SnapshotSender(self)
-        self.installer = SnapshotInstaller(self)
+        self.installer = SnapshotInstaller(self, self._notes.snapshot_refused)
         self.links = links
         self.replica = self._make_replica(recovered)
         self._measure_space()
@@ -310,6 +311,7 @@ class OpenMember:
         self._leader_log.write(self._name_of)
         self._notes.write()
         self.backups.look()
+        self.installer.look()
         now = time.monotonic()
         if now >= self._look_at:
             self._look_at = now + DISK_LOOK_SECONDS
@@ -460,6 +462,7 @@ class OpenMember:
         self.replica.leases.close()
         self.replica.close()
         self.maintainer.close()  # a snapshot that is being installed still needs the writer
+        self.installer.close()
         self.writer.close()
         self.applier.close()
         self.flusher.close()

@@ -68,8 +68,8 @@ class Surroundings:
     on_snapshot: Callable[[SnapshotMeta], None]
     """The core accepted a snapshot: install it, then `driver.reset_log`."""
     hold_back: Callable[[list[Message]], AbstractContextManager[list[Message]]]
-    """Of a peer's messages, those that may reach the core: not an install request without its file. The
-    files of those that may are kept while the core looks at them."""
+    """Of a peer's messages, those that may reach the core: not an install request without its snapshot.
+    The snapshots of those that may are kept while the core looks at them."""
     on_failure: Callable[[BaseException], None]
     on_leader: Callable[[SoftState, SoftState], None]
     """The leader is another one, or none: what was before, and what is now. It must not wait."""

@@ -41,7 +41,7 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One piece of a snapshot on its way to a lagging member."""
+    """One piece of a snapshot file on its way to a lagging member."""
 
     cluster: ClusterId
     sender: MemberId
@@ -62,7 +62,34 @@ class SnapshotChunkReply(msgspec.Struct, frozen=True, array_like=True, gc=False)
     next_offset: int
 
 
+class StreamChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One piece of one part of a snapshot stream (`etcray_storage.mvcc.snapshot_stream`)."""
+
+    cluster: ClusterId
+    sender: MemberId
+    sender_incarnation: Incarnation
+    recipient: MemberId
+    stream: int
+    """Counts the streams of the sender's incarnation."""
+    number: int
+    """Counts the chunks of the stream, from 0."""
+    part_kind: int
+    ends_part: bool
+    checksum: int
+    """CRC-32 of the data of the stream's chunks, up to and including this one."""
+    data: memoryview
+
+
+class StreamChunkReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    is_taken: bool
+    """If not, the stream is over."""
+    complete: SnapshotMeta | None = None
+    """After the last chunk: what the recipient is ready to install."""
+
+
 encode = msgspec.msgpack.Encoder().encode
 decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 decode_snapshot_chunk = msgspec.msgpack.Decoder(SnapshotChunk).decode
 decode_snapshot_chunk_reply = msgspec.msgpack.Decoder(SnapshotChunkReply).decode
+decode_stream_chunk = msgspec.msgpack.Decoder(StreamChunk).decode
+decode_stream_chunk_reply = msgspec.msgpack.Decoder(StreamChunkReply).decode

@@ -35,3 +35,5 @@ class Kind(IntEnum):
     LOG_ENTRIES = 29
     PIECE = 30
     """The calls of a member, as `member.api` has them."""
+    STREAM_CHUNK = 31
+    """Of a snapshot stream; SNAPSHOT_CHUNK is of a snapshot file."""

@@ -77,9 +77,10 @@ class RayAddress:
             method = self._handle.exchange
         else:
             method = self._handle.probe if kind == Kind.STATUS else self._handle.call
-        whole = bytes([kind]) + request
+        first = bytes([kind]) + request[:PIECE_BYTES]
+        others = [request[at : at + PIECE_BYTES] for at in range(PIECE_BYTES, len(request), PIECE_BYTES)]
         try:
-            return method.remote(*[whole[at : at + PIECE_BYTES] for at in range(0, len(whole), PIECE_BYTES)])
+            return method.remote(first, *others)
         except RayError as error:
             raise _unreachable(error) from error
 

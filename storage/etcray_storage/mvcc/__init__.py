@@ -35,8 +35,9 @@ entries are applied, at a cost proportional to what is dropped. Reads cannot see
 in step. On disk, `space` counts the live bytes exactly, for the quota, and decides when `rewrite` copies them
 into a new file.
 
-`events` reads past revisions for watchers, `feed` for the history actor, both in `pieces`. A `snapshot`
-catches up a lagging member: `export` writes it, `install` loads it.
+`events` reads past revisions for watchers, `feed` for the history actor, both in `pieces`. A
+`snapshot_stream` catches up a lagging member. A `snapshot` is the same as a file, for `snapshot save` and for
+earlier cluster versions: `export` writes it, `install` loads it.
 
 `kv_hash` hashes the keys at a revision, equally on all members. `verification` rereads everything from disk
 incrementally, in the background.

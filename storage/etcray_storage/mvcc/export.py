@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -17,6 +17,7 @@ from etcray_storage.mvcc.pieces import pieces, read_ahead
 from etcray_storage.mvcc.schema import (
     ITEMS_ARROW,
     REVISIONS_ARROW,
+    Meta,
     current_items,
     is_needed,
     read_meta,
@@ -44,11 +45,22 @@ def write_snapshot(engine: Engine, path: Path) -> snapshot.Manifest:
 def _write_rows(engine: Engine, packer: snapshot.Packer, directory: Path) -> snapshot.Manifest:
     meta = read_meta(engine)
     with packer.member(snapshot.REVISIONS) as file:
-        revisions = scan(engine, is_needed(engine, meta.compact_revision, meta.revision))
-        revisions_count = _write(revisions, file, directory, REVISIONS_ARROW)
+        revisions_count = _write(revisions_at(engine, meta), file, directory, REVISIONS_ARROW)
     with packer.member(snapshot.ITEMS) as file:
-        items = engine.stream(current_items(engine, meta.applied_index), _BATCH_ROWS)
-        items_count = _write(items, file, directory, ITEMS_ARROW)
+        items_count = _write(items_at(engine, meta), file, directory, ITEMS_ARROW)
+    return manifest_of(meta, revisions_count, items_count)
+
+
+def revisions_at(engine: Engine, meta: Meta) -> Iterator[pa.RecordBatch]:
+    """Rows never change, so these are the same however much is written after `meta`."""
+    return scan(engine, is_needed(engine, meta.compact_revision, meta.revision))
+
+
+def items_at(engine: Engine, meta: Meta) -> Iterator[pa.RecordBatch]:
+    return engine.stream(current_items(engine, meta.applied_index), _BATCH_ROWS)
+
+
+def manifest_of(meta: Meta, revisions_count: int, items_count: int) -> snapshot.Manifest:
     return snapshot.Manifest(
         format=snapshot.FORMAT,
         format_version=snapshot.FORMAT_VERSION,

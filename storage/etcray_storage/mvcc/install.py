@@ -53,19 +53,22 @@ def commit_install(directory: Path, prepared: Path) -> int:
 
 def _build(builder: Builder, manifest: Manifest, revisions: BinaryIO, items: BinaryIO) -> Path:
     try:
-        engine = builder.engine
         with closing(read_ahead(_rows_of(revisions, REVISIONS, REVISIONS_ARROW))) as batches:
             builder.insert("revisions", batches)
         builder.insert("items", _rows_of(items, ITEMS, ITEMS_ARROW))
-        index, term = Index(manifest.index), Term(manifest.term)
-        insert_meta(
-            engine, Meta(index, term, manifest.revision, manifest.compact_revision, manifest.membership)
-        )
-        _check(engine, manifest)
-        return builder.finish()
+        return finish_install(builder, manifest)
     except BaseException:
         builder.abandon()
         raise
+
+
+def finish_install(builder: Builder, manifest: Manifest) -> Path:
+    """After the last row. Raises StorageCorruptError unless the rows are those that the manifest counts."""
+    index, term = Index(manifest.index), Term(manifest.term)
+    meta = Meta(index, term, manifest.revision, manifest.compact_revision, manifest.membership)
+    insert_meta(builder.engine, meta)
+    _check(builder.engine, manifest)
+    return builder.finish()
 
 
 def _rows_of(source: BinaryIO, name: str, schema: pa.Schema) -> Iterator[pa.RecordBatch]:

@@ -25,7 +25,7 @@ from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.limits import MIB, SNAPSHOT_CHUNK_BYTES
 from etcray_storage.syncing import Writeback, sync_directory, sync_file
-from etcray_storage.types import Membership, SnapshotMeta
+from etcray_storage.types import Index, Membership, SnapshotMeta, Term
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -59,6 +59,10 @@ class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     compact_revision: int
     revisions_count: int
     items_count: int
+
+    @property
+    def meta(self) -> SnapshotMeta:
+        return SnapshotMeta(Index(self.index), Term(self.term), self.membership)
 
 
 class SnapshotFile(NamedTuple):

@@ -61,7 +61,7 @@ from etcray_storage.mvcc.staged import first_of, insert_staged, large_bytes_of, 
 from etcray_storage.mvcc.table_file import TableFile
 from etcray_storage.mvcc.verification import FindDifference, Verifier
 from etcray_storage.syncing import sync_directory
-from etcray_storage.types import Index, Membership, SnapshotMeta, Term
+from etcray_storage.types import Index, Membership, Term
 
 TABLES_WAL_BYTES: Final = 32 * MIB
 """The tables are checkpointed once their WAL has this size, and before it would become larger: about 0.2 s of
@@ -470,8 +470,7 @@ class Tables:
             manifest = write_snapshot(engine, work / "snapshot.tar")
             path = directory / f"snapshot-{manifest.term}-{manifest.index}.tar"
             size, sha256 = snapshot.publish(work / "snapshot.tar", path)
-        meta = SnapshotMeta(Index(manifest.index), Term(manifest.term), manifest.membership)
-        return snapshot.SnapshotFile(path, size, sha256, meta)
+        return snapshot.SnapshotFile(path, size, sha256, manifest.meta)
 
     @property
     def name(self) -> str:
