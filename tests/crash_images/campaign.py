@@ -80,7 +80,9 @@ def check_share(directory: Path, seed: int, share: int, shares: int, images_max:
     seen: set[bytes] = set()
     total = 0
     place = directory / f"image-{share}"
-    keep_one_in = max(1, count_images(directory, seed) // images_max)
+    left = count_images(directory, seed)
+    keep_one_in = max(1, left.total() // images_max)
+    sampled: set[str] = set()
     for boundary, kind, image, promised in images_of(directory, seed):
         result.boundaries = boundary + 1
         fingerprint = _fingerprint(image, promised)
@@ -88,7 +90,12 @@ def check_share(directory: Path, seed: int, share: int, shares: int, images_max:
             continue
         seen.add(fingerprint)
         total += 1
-        if chance.randrange(keep_one_in) or total % shares != share:
+        left[kind] -= 1
+        # Chance alone may miss a rare kind: then its last image is taken.
+        if chance.randrange(keep_one_in) and (left[kind] or kind in sampled):
+            continue
+        sampled.add(kind)
+        if total % shares != share:
             continue
         result.checked[kind] += 1
         write_image(image, place)
@@ -105,9 +112,12 @@ def check_share(directory: Path, seed: int, share: int, shares: int, images_max:
     return result
 
 
-def count_images(directory: Path, seed: int) -> int:
-    """How many different images there are."""
-    return len({_fingerprint(image, promised) for _, _, image, promised in images_of(directory, seed)})
+def count_images(directory: Path, seed: int) -> Counter[str]:
+    """How many different images there are, by the kind that each has first."""
+    kinds: dict[bytes, str] = {}
+    for _, kind, image, promised in images_of(directory, seed):
+        kinds.setdefault(_fingerprint(image, promised), kind)
+    return Counter(kinds.values())
 
 
 def _fingerprint(image: Image, promised: Promised) -> bytes:
