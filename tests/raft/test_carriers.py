@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections import deque
+
+import pytest
+
 from etcray.raft.carriers import BEHIND_MAX, DISTRUST_SECONDS
 from etcray.raft.messages import AppendRequest
 from etcray_storage.types import Index
@@ -86,6 +90,54 @@ def test_a_slow_follower_is_sent_everything_at_once_until_it_is_trusted_again() 
     cluster.wait(DISTRUST_SECONDS)
     cluster.propose(1, b"c")
     assert sent(cluster) == {2: 1}
+
+
+def answered_at_once(cluster: Cluster, far: set[int], requests: int, is_read: bool = False) -> list[bool]:
+    """A request each millisecond. Messages to the far members take 15 ms, and all others no time."""
+    delayed, found = deque(), []
+    for _ in range(requests):
+        cluster.now += 0.001
+        cluster.tick_due()
+        number = cluster.read(1) if is_read else cluster.propose(1, b"a")
+        while cluster.network:
+            delayed += [(cluster.now + 0.015, one) for member in far for one in cluster.take(1, member)]
+            cluster.deliver()
+            cluster.sync()
+        leader = cluster[1]
+        found.append(number in dict(leader.answered) if is_read else leader.raft.state.commit == number)
+        while delayed and delayed[0][0] <= cluster.now:
+            cluster.arrive(delayed.popleft()[1])
+        cluster.sync()
+    cluster.network += [message for _, message in delayed]
+    cluster.settle()
+    return found
+
+
+@pytest.mark.parametrize("is_read", [False, True], ids=["writes", "reads"])
+@pytest.mark.parametrize(("voters", "far"), [(3, {2}), (5, {2, 4})])
+def test_far_followers_do_not_slow_a_near_majority(voters: int, far: set[int], is_read: bool) -> None:
+    found = answered_at_once(led(voters), far, 300, is_read)
+    assert not all(found[:50])
+    assert all(found[100:])
+
+
+def test_far_followers_carry_where_no_near_majority_exists() -> None:
+    cluster = led(voters=5)
+    assert not any(answered_at_once(cluster, {2, 3, 4}, 100))
+    cluster.propose(1, b"b")
+    assert len(sent(cluster).keys() & {2, 3, 4}) >= 1
+
+
+def test_a_follower_carries_again_once_it_answers_quickly() -> None:
+    cluster = led()
+    answered_at_once(cluster, {2}, 100)
+    answered_at_once(cluster, set(), 20)
+    found = []
+    for data in (b"c", b"d"):
+        cluster.propose(1, data)
+        found += sent(cluster)
+        cluster.settle()
+    assert sorted(found) == [2, 3]
 
 
 def test_who_is_far_behind_does_not_wait_for_its_turn() -> None:

@@ -9,7 +9,8 @@ every second append, with two entries. Whoever lacks something for `append_patie
 Carriers must be quick, because everybody waits for them. One that was not heard within the same time after
 it was sent something is passed by, until it has been quick for a second; meanwhile it is sent everything at
 once, as all were without this. So a slow, paused or dead follower costs one such wait, not one for each
-entry.
+entry. Of the quick ones, only the nearest that make a majority carry, and those that are about as near: a
+follower in another region does not slow down a majority in the leader's own.
 
 None of this is about safety: Raft allows any message to come late.
 """
@@ -29,6 +30,10 @@ BEHIND_MAX: Final = 8
 DISTRUST_SECONDS: Final = 1.0
 """After a late answer, before a peer carries again."""
 
+NEAR_FACTOR: Final = 2.0
+NEAR_SECONDS: Final = 0.005
+"""A round trip counts as near up to this multiple of what the nearest majority takes, plus this time."""
+
 
 def choose(state: State, leading: Leadership) -> None:
     """Set `is_next` of every peer: whether it may be sent something now."""
@@ -40,8 +45,8 @@ def choose(state: State, leading: Leadership) -> None:
         return
     for progress in peers:
         progress.is_next = not _may_wait(state, leading, progress, patience_s)
-    carriers = [progress for progress in leading.voter_progress if _is_quick(state, progress, patience_s)]
     missing = quorum.majority(len(state.membership.voters)) - 1
+    carriers = _near([each for each in leading.voter_progress if _is_quick(state, each, patience_s)], missing)
     free = [each for each in carriers if not has_all(state, leading, each)]
     missing -= len(carriers) - len(free)
     if missing > 0:
@@ -66,6 +71,14 @@ def note_wait(state: State, leading: Leadership, progress: Progress) -> None:
     """After a flush: since when is something held back from it?"""
     is_held_back = not progress.is_next and not has_all(state, leading, progress)
     progress.lacks_since = min(progress.lacks_since, state.now) if is_held_back else inf
+
+
+def _near(quick: list[Progress], needed: int) -> list[Progress]:
+    """At least as many as are needed, if there are so many."""
+    if not 0 < needed < len(quick):
+        return quick
+    limit = sorted([each.round_trip_s for each in quick])[needed - 1] * NEAR_FACTOR + NEAR_SECONDS
+    return [each for each in quick if each.round_trip_s <= limit]
 
 
 def _is_quick(state: State, progress: Progress, patience_s: float) -> bool:

@@ -135,6 +135,8 @@ def _send_append(
         entries,
     )
     progress.asked(state.now)
+    if entries or progress.read_sequence_sent < leading.reads.sequence:
+        progress.start_timing(state.now, entries[-1].index if entries else 0, leading.reads.sequence)
     progress.heartbeat_due = False
     progress.read_sequence_sent = leading.reads.sequence
     if leading.voter_progress:
@@ -165,6 +167,7 @@ def handle_append_response(state: State, leading: Leadership, message: AppendRes
 
 def _handle_acknowledgement(state: State, leading: Leadership, progress: Progress, match: Index) -> None:
     is_news = progress.acknowledge(match)
+    progress.end_timing(state.now)
     if progress.state is ProgressState.PROBE:
         # A peer that is installing a snapshot acknowledges less than what is probed.
         if progress.match_index == progress.next_index - 1:

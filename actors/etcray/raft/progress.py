@@ -13,8 +13,12 @@ from __future__ import annotations
 from collections import deque
 from enum import StrEnum
 from math import inf
+from typing import Final
 
 from etcray_storage.types import Index
+
+ROUND_TRIP_GAIN: Final = 0.25
+"""The share of the difference by which one slower answer raises a peer's round trip."""
 
 
 class ProgressState(StrEnum):
@@ -27,6 +31,9 @@ class Progress:
     __slots__ = (
         "_in_flight",
         "_in_flight_bytes",
+        "_timed_at",
+        "_timed_index",
+        "_timed_sequence",
         "asked_at",
         "heard_at",
         "heartbeat_due",
@@ -38,6 +45,7 @@ class Progress:
         "probe_sent",
         "read_sequence_echoed",
         "read_sequence_sent",
+        "round_trip_s",
         "sent_at",
         "slow_until",
         "snapshot_deadline",
@@ -58,13 +66,19 @@ class Progress:
         """A new leader gives every peer one election timeout to answer."""
         self.heartbeat_due = False
         self.is_next = True
-        """Of the flush that is under way: see carriers.py, as for the next three."""
+        """Of the flush that is under way: see carriers.py, as for the next four."""
         self.asked_at = inf
         """When it was sent something for the first time since it was heard."""
         self.slow_until = 0.0
         """It answered late: others do not wait for it before this."""
         self.lacks_since = inf
         """Since when something has been held back from it."""
+        self.round_trip_s = 0.0
+        """How long its answers take at best, lately: a quicker one sets it, slower ones raise it in steps."""
+        self._timed_at = inf
+        """When the one message left whose answer is being timed, and the index and read sequence in it."""
+        self._timed_index = 0
+        self._timed_sequence = 0
         self.probe_sent = False
         self.snapshot_deadline = 0.0
         self.read_sequence_sent = 0
@@ -83,6 +97,22 @@ class Progress:
             self.slow_until = now + distrust_s
         self.heard_at = now
         self.asked_at = inf
+
+    def start_timing(self, now: float, index: int, read_sequence: int) -> None:
+        """For a message with new entries or a new read round. Only these can be told from earlier ones."""
+        if self._timed_at == inf and self.state is ProgressState.REPLICATE:
+            self._timed_at, self._timed_index, self._timed_sequence = now, index, read_sequence
+
+    def end_timing(self, now: float) -> None:
+        """After an acknowledgement."""
+        is_answered = (
+            self.match_index >= self._timed_index and self.read_sequence_echoed >= self._timed_sequence
+        )
+        if self._timed_at != inf and is_answered:
+            seconds, self._timed_at = now - self._timed_at, inf
+            self.round_trip_s = min(
+                seconds, self.round_trip_s + ROUND_TRIP_GAIN * (seconds - self.round_trip_s)
+            )
 
     def is_paused(self, messages_max: int, bytes_max: int) -> bool:
         """Whether no entries may be sent now."""
@@ -144,6 +174,7 @@ class Progress:
 
     def _become(self, state: ProgressState) -> None:
         self.state = state
+        self._timed_at = inf
         self.probe_sent = False
         self._in_flight.clear()
         self._in_flight_bytes = 0
