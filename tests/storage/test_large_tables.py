@@ -144,11 +144,13 @@ def test_keys_that_do_not_fit_into_the_memory_are_grouped_in_parts(tmp_path: Pat
     for statement in schema.CREATE_TABLES:
         engine.execute(statement)
     keys, rows = 200_000, 250_000
-    engine.execute(
-        f"""INSERT INTO revisions SELECT i, 0, encode('/registry/pods/' || (i % {keys})), ''::BLOB, i, 1, 0,
-            i % 10 = 0, 0, '' FROM range(2, {rows + 2}) t(i)"""
-    )
-    engine.execute("CHECKPOINT")
+    with engine.more_memory(64 * MIB):
+        engine.execute(
+            f"""INSERT INTO revisions SELECT i, 0, encode('/registry/pods/' || (i % {keys})), ''::BLOB, i, 1,
+                0, i % 10 = 0, 0, '' FROM range(2, {rows + 2}) t(i)"""
+        )
+        engine.execute("CHECKPOINT")
+    engine.settle_memory()
     batches = engine.query_batches(f"SELECT main FROM revisions WHERE {schema.is_newest(engine, rows + 1)}")
     found = [main for batch in batches for (main,) in batch]
     assert found == [main for main in range(2, rows + 2) if main + keys > rows + 1 and main % 10]
