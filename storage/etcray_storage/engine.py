@@ -143,6 +143,7 @@ class Engine:
     def __init__(self, connection: duckdb.DuckDBPyConnection, memory: _Memory) -> None:
         self._connection = connection
         self._memory = memory
+        self._parsed: dict[str, duckdb.Statement] = {}
 
     @classmethod
     def open(
@@ -224,6 +225,17 @@ class Engine:
         """Run a statement and fetch everything (an open result would own the connection)."""
         with translated(sql):
             return self._connection.execute(sql, parameters).fetchall()
+
+    def query_often(self, sql: str, parameters: Sequence[object]) -> list[Row]:
+        """As `query`, for a constant text. It is parsed once: that is a quarter of reading one row."""
+
+        def read() -> Iterator[list[Row]]:
+            if sql not in self._parsed:
+                (self._parsed[sql],) = self._connection.extract_statements(sql)
+            yield self._connection.execute(self._parsed[sql], parameters).fetchall()
+
+        with translated(sql):
+            return [row for rows in self._with_enough_memory(read) for row in rows]
 
     def query_batches(
         self, sql: str, parameters: Sequence[object] = (), rows_per_batch: int = BATCH_ROWS

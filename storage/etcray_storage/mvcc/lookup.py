@@ -34,8 +34,7 @@ def read_rows(engine: Engine, points: Collection[Point]) -> dict[Point, Revision
         return {
             point: RevisionRow._make(columns)
             for point in points
-            for batch in engine.query_batches(_ONE, [point.main, point.key])
-            for columns in batch
+            for columns in engine.query_often(_ONE, [point.main, point.key])
         }
     return {
         Point(key, main): RevisionRow(main, sub, key, value, *rest)
@@ -56,7 +55,8 @@ def read_references(engine: Engine, points: Collection[Point]) -> dict[Point, by
 def _with_column(engine: Engine, points: Collection[Point], column: str) -> Iterator[tuple[Any, Any]]:
     """Each row's columns other than its value, and one more column of a table with the same row ids."""
     wanted = [sorted({main for _, main in points}), sorted({key for key, _ in points})]
-    rows = {row[0]: row[1:] for row in engine.query(_WITHOUT_VALUES, wanted) if (row[3], row[1]) in points}
+    found = engine.query_often(_WITHOUT_VALUES, wanted)
+    rows = {row[0]: row[1:] for row in found if (row[3], row[1]) in points}
     if not rows:
         return
     first, last = min(rows), max(rows)
