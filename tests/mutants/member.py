@@ -386,6 +386,18 @@ MUTANTS = (
         (_SNAPSHOTS + "a_newer_snapshot_does_not_take_the_place_of_one_that_was_accepted",),
     ),
     Mutant(
+        "a chunk of a snapshot stream is not verified",
+        "S15",
+        (Edit("_Stream.add", "self._checksum != chunk.checksum\n", "False\n"),),
+        (_SNAPSHOTS + "a_chunk_that_was_changed_in_transit_ends_its_stream",),
+    ),
+    Mutant(
+        "a late chunk of another snapshot stream is taken",
+        "S15",
+        (Edit("_Stream.goes_on_with", "name == self._name and ", ""),),
+        (_SNAPSHOTS + "late_and_repeated_chunks_do_not_disturb_a_stream",),
+    ),
+    Mutant(
         "the log forgets while it is reset to a snapshot",
         "S22",
         (
