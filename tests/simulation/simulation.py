@@ -317,6 +317,7 @@ def run_seed(
             simulation.run()
         except Exception as error:
             again = f"python -m tests.simulation --seed {seed}{' --uncached' * is_uncached}"
+            again += "" if profile is None else f" --profile {profile.name}"
             error.add_note(f"{simulation.describe()}\nrun again: {again}")
             raise
         finally:
