@@ -41,6 +41,25 @@ def test_leader_asks_for_a_snapshot_once() -> None:
     assert len(leader.snapshots_wanted) == 1
 
 
+def test_no_snapshot_is_made_for_a_silent_peer_until_it_answers() -> None:
+    """Each attempt would read all data, and keep peers that do answer waiting for theirs."""
+    cluster = Cluster()
+    leader = cluster.elect(1)
+    cluster.crash(3)
+    cluster.propose(1, b"a")
+    cluster.wait(ELECTION_S + HEARTBEAT_S)
+    for _ in range(leader.raft.state.config.appends_in_flight_max + 1):
+        last = cluster.propose(1, b"b")
+        cluster.settle()
+    leader.flush(last)
+    leader.compact(last)
+    cluster.wait(5 * HEARTBEAT_S)
+    assert leader.snapshots_wanted == []
+    cluster.restart(3)
+    cluster.wait(2 * HEARTBEAT_S)
+    assert [wanted.member for wanted in leader.snapshots_wanted] == [3]
+
+
 def test_peer_follows_the_log_again_after_its_snapshot() -> None:
     cluster, leader = _with_lagging_member()
     cluster.transfer_snapshot(1)

@@ -91,6 +91,8 @@ def _send_entries(state: State, leading: Leadership, peer: MemberId, progress: P
     if progress.needs_snapshot(log.base_index):
         if not leading.voter_progress and log.stable_index < leading.first_index:
             return  # A single voter's term is not durable yet: see `_send_append`.
+        if state.now >= progress.heard_at + config.election_s:
+            return  # A snapshot reads all data: not for a peer that does not even answer heartbeats.
         progress.become_snapshot(state.now + config.snapshot_report_s)
         state.snapshots_wanted.append(SnapshotWanted(member=peer, term=state.term))
         return
