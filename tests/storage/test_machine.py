@@ -6,11 +6,20 @@ import os
 
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from etcray_storage import errors
-from etcray_storage.commands import Batch, BatchAnswer, CommandKind, ReadKind, encode_batch
+from etcray_storage.commands import (
+    Batch,
+    BatchAnswer,
+    ByUser,
+    CommandKind,
+    ReadKind,
+    encode_auth,
+    encode_batch,
+    encode_cluster_version,
+)
 from etcray_storage.machine import state_hash
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.rows import RevisionRow
@@ -231,6 +240,8 @@ def _varint(n: int) -> bytes:
 
 @settings(max_examples=150, deadline=None)
 @given(st.integers(0, 255), st.binary(max_size=60))
+@example(CommandKind.CLUSTER_VERSION, encode_cluster_version(99))
+@example(CommandKind.AS_USER, encode_auth(ByUser("root", 0, 0, 0, CommandKind.CLUSTER_VERSION, b"\x63")))
 def test_no_bytes_of_a_client_can_stop_the_machine(kind: int, request: bytes) -> None:
     driver = MachineDriver()
     driver.put(b"a", b"1")

@@ -96,6 +96,8 @@ _TXN_OPS_UNLIMITED = REQUEST_BYTES_MAX
 differently on every gateway, and members must not disagree about it."""
 
 _WRAPPERS: Final = frozenset((CommandKind.AS_USER, CommandKind.RECONFIGURE_AS_USER))
+_NOT_PLAIN: Final = frozenset({*_WRAPPERS, int(CommandKind.CLUSTER_VERSION)})
+"""A version that is too new stops the member, so only the leader's own batches may name one."""
 _READ_WRAPPERS: Final = frozenset((ReadKind.AS_USER, ReadKind.KEY_AS_USER))
 _OWN: Final = ByUser(OWN, 0, 0, 0, 0, b"")
 
@@ -227,10 +229,10 @@ class Handlers:
             self.may_reconfigure = False
         if is_own:
             return self._answer_as(_OWN, self._commands, kind, data)
-        if kind not in _WRAPPERS:
+        if kind not in _NOT_PLAIN:
             return self._answer(self._commands, kind, data)
-        by = _decode_by_user(data)
-        if by is None or by.kind in _WRAPPERS or (by.kind in RECONFIGURATIONS) != (kind in RECONFIGURATIONS):
+        by = _decode_by_user(data) if kind in _WRAPPERS else None
+        if by is None or by.kind in _NOT_PLAIN or (by.kind in RECONFIGURATIONS) != (kind in RECONFIGURATIONS):
             return errors.MALFORMED_REQUEST.number, b""
         return self._answer_as(by, self._commands, by.kind, by.request)
 
