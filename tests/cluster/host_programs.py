@@ -7,9 +7,11 @@ import select
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from typing import Any
 
 from etcray import Client, Cluster
+from etcray.client.errors import NotAnsweredError, UnavailableError
 from etcray.protocol.status import as_json
 from etcray.runtime import ray_runtime
 
@@ -68,26 +70,47 @@ def tell() -> None:
             print(json.dumps(as_json(cluster.status())), flush=True)
 
 
-def go_on(*endpoints: str) -> None:
-    """Write and read until somebody says something; then tell how often, and how long the longest took. With
-    endpoints: read only, as any client would that was configured with them."""
-    if endpoints:
-        client = Client(endpoints, timeout=30.0)
-    else:
-        with Cluster.connect(NAME) as cluster:
-            client = cluster.client()
-    count, longest = 0, 0.0
+def read_on(*endpoints: str) -> None:
+    """Read, as any client would that was configured with these endpoints, until a line comes; then tell how
+    often."""
+    client = Client(endpoints, timeout=30.0)
+    count = 0
     print("begun", flush=True)
-    while not select.select([sys.stdin], [], [], 0)[0]:
-        began = time.monotonic()
-        if not endpoints:
-            client.put("/count", str(count))
-        pair = client.get("/count")
-        assert endpoints or (pair is not None and pair.text == str(count)), f"{pair}, not {count}"
-        count, longest = count + 1, max(longest, time.monotonic() - began)
-        time.sleep(0.01 if endpoints else 0)  # the hosts share this machine's processors
-    print(json.dumps({"count": count, "longest": longest}))
+    while not _has_line():
+        client.get("/count")
+        count += 1
+        time.sleep(0.01)  # the hosts share this machine's processors
+    print(count)
+
+
+def write_on() -> None:
+    """Write new keys and read each again. Tells their number at each of two lines, and ends at the second.
+
+    Before the first line a call may time out, and is repeated: TCP doubles its pause after every loss, so a
+    network that is interrupted again and again can outlast any timeout. After it no call may fail."""
+    with Cluster.connect(NAME) as cluster:
+        # Two, because after a timeout a client stays with another host's gateway.
+        first, second = cluster.client(), cluster.client()
+    count = 0
+    print("begun", flush=True)
+    for client, tolerated in ((first, (NotAnsweredError, UnavailableError)), (second, ())):
+        is_written = True
+        while not (is_written and _has_line()):
+            is_written = False
+            with suppress(*tolerated):
+                client.put(f"/count/{count}", str(count))
+                pair = client.get(f"/count/{count}")
+                assert pair is not None, f"put {count} was acknowledged and is not there"
+                assert pair.text == str(count)
+                count, is_written = count + 1, True
+        sys.stdin.readline()
+        print(count, flush=True)
+
+
+def _has_line() -> bool:
+    return bool(select.select([sys.stdin], [], [], 0)[0])
 
 
 if __name__ == "__main__":
-    {"everywhere": everywhere, "tell": tell, "go_on": go_on}[sys.argv[1]](*sys.argv[2:])
+    programs = {program.__name__: program for program in (everywhere, tell, read_on, write_on)}
+    programs[sys.argv[1]](*sys.argv[2:])

@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -21,11 +22,12 @@ import pytest
 
 from etcray.support.processes import wait_until_gone
 from tests.cluster.ray_nodes import FAST_HEALTH_CHECKS
-from tests.cluster.writers import wait_for
 
 NETWORK: Final = "10.99.0"
 RAY_PORT: Final = 6379
 PROGRAMS: Final = Path(sys.executable).parent
+PROGRAM_SECONDS: Final = 180
+"""For a program to end, or for Ray to start: more than the 120 s that `ray start` waits for a raylet."""
 
 _POWER: Final = (
     "import signal; signal.signal(signal.SIGCHLD, signal.SIG_IGN); print(flush=True); signal.pause()"
@@ -173,7 +175,7 @@ class Hosts:
 
     @staticmethod
     def _end_well(process: subprocess.Popen[str]) -> str:
-        out, err = process.communicate(timeout=180)
+        out, err = process.communicate(timeout=PROGRAM_SECONDS)
         assert process.returncode == 0, f"{process.args!r}: {out[-2000:]}\n{err[-4000:]}"
         return out
 
@@ -200,8 +202,11 @@ class Hosts:
         self._blocking[number] = process
         self.running.append(process)
         log = self.disk(number) / "ray.log"
-        wait_for(lambda: "Ray runtime started" in log.read_text() or process.poll() is not None, "Ray")
-        assert process.poll() is None, log.read_text()
+        deadline = time.monotonic() + PROGRAM_SECONDS
+        while "Ray runtime started" not in (printed := log.read_text()):
+            assert process.poll() is None, printed
+            assert time.monotonic() < deadline, f"Ray has not started within {PROGRAM_SECONDS} s: {printed}"
+            time.sleep(0.1)
 
     def _begin_ray(self, number: int, block: bool, *arguments: str) -> subprocess.Popen[str]:
         """Without processes that nobody needs here."""

@@ -94,7 +94,7 @@ def cut_off_the_leaders_host(churn: Churn) -> None:
     """Its member is replaced, although another host has a clone of its disk. Nor is there an error for a
     client that was configured with the lost endpoint first."""
     (lost,) = (voter for voter in voters(churn.status()) if churn.host_of(voter) == 3)
-    reader = churn.start(2, *PROGRAMS, "go_on", "10.99.0.3:2379", "10.99.0.1:2379")
+    reader = churn.start(2, *PROGRAMS, "read_on", "10.99.0.3:2379", "10.99.0.1:2379")
     churn.clone(lost, 2)
     churn.etcray("move-leader", lost["name"])
     assert reader.stdout.readline() == "begun\n"
@@ -105,7 +105,7 @@ def cut_off_the_leaders_host(churn: Churn) -> None:
     assert "one more failure would cost the quorum: the loss of node" in status["quorum_warning"]
     out, err = reader.communicate("enough\n", timeout=60)
     assert reader.returncode == 0, err
-    assert json.loads(out)["count"] > 10
+    assert int(out) > 10
     churn.kill(3)
 
 

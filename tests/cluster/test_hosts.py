@@ -7,7 +7,7 @@ import re
 import subprocess
 import time
 from collections.abc import Iterator
-from typing import Any
+from contextlib import suppress
 
 import pytest
 
@@ -32,11 +32,16 @@ def observer_on(hosts: Hosts, number: int = 1) -> Observer:
     return Observer(program)
 
 
-def say_enough(program: subprocess.Popen[str]) -> dict[str, Any]:
-    out, err = program.communicate("enough\n", timeout=60)
-    assert program.returncode == 0, err
-    told: dict[str, Any] = json.loads(out.splitlines()[-1])
-    return told
+def keys_written(writer: subprocess.Popen[str]) -> int:
+    """By the program `write_on`."""
+    assert writer.stdin is not None
+    assert writer.stdout is not None
+    with suppress(BrokenPipeError):
+        writer.stdin.write("\n")
+        writer.stdin.flush()
+    line = writer.stdout.readline()
+    assert line, writer.communicate()[1]
+    return int(line)
 
 
 def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts) -> None:
@@ -94,9 +99,10 @@ def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(ho
     ray = hosts.start_ray(1, 2, 3)
     where = ("--name", "jobs", "--data-dir", str(hosts.directory / "data"))
     hosts.run(1, "etcray", "up", "--address", ray, *where, "--leader-on", Hosts.address(3), "--detach")
-    program = hosts.start(2, *PROGRAMS, "go_on")
-    assert program.stdout is not None
-    assert program.stdout.readline() == "begun\n"
+    writer = hosts.start(2, *PROGRAMS, "write_on")
+    hosts.running.append(writer)
+    assert writer.stdout is not None
+    assert writer.stdout.readline() == "begun\n"
 
     # 1. Each host in turn is on and off: what it says and hears is late, or lost.
     for number in (3, 2, 1):
@@ -105,12 +111,13 @@ def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(ho
             time.sleep(seconds)
             hosts.plug(number)
             time.sleep(seconds)
+    with_the_head = keys_written(writer)
 
-    # 2. Ray's control service is gone for good: members and gateways of the other hosts serve on.
+    # 2. Ray's control service is gone for good: the other hosts serve on, and no call fails.
     hosts.kill(1)
     time.sleep(15.0)
-    told = say_enough(program)
-    assert told["count"] > 50
+    written = keys_written(writer)
+    assert written > max(50, with_the_head)
 
     # 3. The other hosts return with new addresses and names. A new Ray finds two of three disks, a majority.
     for number in (2, 3):
@@ -119,8 +126,10 @@ def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(ho
     endpoint = f"{hosts.addresses[2]}:2379"
     changed = ("--transport", "direct", "--listen", endpoint, "--leader-on", hosts.addresses[3])
     hosts.run(2, "etcray", "up", "--address", ray, *where, *changed, "--detach")
-    count = hosts.run(3, "etcray", "get", "--endpoints", endpoint, "--print-value-only", "/count")
-    assert count.strip() == str(told["count"] - 1)
+    values = hosts.run(
+        3, "etcray", "get", "--endpoints", endpoint, "--print-value-only", "--prefix", "/count/"
+    )
+    assert sorted(map(int, values.split())) == list(range(written))
 
     # 4. `--leader-on` takes leadership back, also where only one machine has a gateway.
     observer = observer_on(hosts, 2)
