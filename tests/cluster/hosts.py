@@ -204,17 +204,24 @@ class Hosts:
         log = self.disk(number) / "ray.log"
         deadline = time.monotonic() + PROGRAM_SECONDS
         while "Ray runtime started" not in (printed := log.read_text()):
-            assert process.poll() is None, printed
-            assert time.monotonic() < deadline, f"Ray has not started within {PROGRAM_SECONDS} s: {printed}"
+            assert process.poll() is None, printed + self._raylet_log(number)
+            assert time.monotonic() < deadline, printed + self._raylet_log(number)
             time.sleep(0.1)
+
+    def _raylet_log(self, number: int) -> str:
+        """Its end: `ray start` does not say why a raylet has stopped."""
+        logs = sorted(self.disk(number).glob("ray/session_2*/logs/raylet.*"))
+        return "".join(f"\n{log.name}: {log.read_text(errors='replace')[-3000:]}" for log in logs)
 
     def _begin_ray(self, number: int, block: bool, *arguments: str) -> subprocess.Popen[str]:
         """Without processes that nobody needs here."""
         (self.disk(number) / "ray.log").write_text("")
-        blocking = ("sh", "-c", f'exec {PROGRAMS}/ray "$@" --block >{self.directory}/ray.log 2>&1', "ray")
+        ray = (sys.executable, "-m", "tests.cluster.ray_command")
+        blocking = ("sh", "-c", f'exec "$@" --block >{self.directory}/ray.log 2>&1', "ray")
         return self.start(
             number,
-            *(blocking if block else ("ray",)),
+            *(blocking if block else ()),
+            *ray,
             "start",
             f"--node-ip-address={self.addresses[number]}",
             "--num-cpus=2",
@@ -222,11 +229,6 @@ class Hosts:
             "--disable-usage-stats",
             "--node-manager-port=10000",
             "--object-manager-port=9999",
-            # A raylet waits 15 s for its agents to choose ports, and crashes if a busy machine takes longer.
-            "--dashboard-agent-grpc-port=9998",
-            "--dashboard-agent-listen-port=9997",
-            "--metrics-export-port=9996",
-            "--runtime-env-agent-port=9995",
             "--no-monitor",
             "--include-log-monitor=false",
             *arguments,
