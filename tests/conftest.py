@@ -57,8 +57,20 @@ def run_directory() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three members on Ray and one gateway, shared because a start costs seconds. Tests do it no harm."""
+def own_ray() -> Iterator[None]:
+    """Stays, so that later clusters of this process need not start one."""
+    from etcray.launching import ray_connection
+
+    session = ray_connection.start_own()
+    yield
+    ray_connection.leave(session)
+
+
+@pytest.fixture(scope="module")
+def cluster(own_ray: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Three members on Ray and one gateway, shared because a start costs seconds. Tests do it no harm.
+
+    Only within a file: an idle cluster takes a fifth of a core from all tests that run beside it."""
     from etcray import Cluster
 
     directory = tmp_path_factory.mktemp("shared-cluster")

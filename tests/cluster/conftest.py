@@ -1,4 +1,4 @@
-"""The clusters that tests of this folder share: starting one costs seconds. Keys are kept apart by tests."""
+"""The clusters that the tests of a file share: starting one costs seconds. Keys are kept apart by tests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from etcray_bench.etcd import EtcdCluster
 from tests.etcd_tools import Etcdctl, Facts, distributions, require_etcd
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def etcd_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
     """Three members of the real one."""
     with EtcdCluster(tmp_path_factory.mktemp("etcd-cluster"), members=3, binary=require_etcd()) as launched:

@@ -103,6 +103,7 @@ def write_on() -> None:
                 assert pair is not None, f"put {count} was acknowledged and is not there"
                 assert pair.text == str(count)
                 count, is_written = count + 1, True
+            time.sleep(0.01)
         sys.stdin.readline()
         print(count, flush=True)
 
