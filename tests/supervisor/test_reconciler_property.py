@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from etcray.protocol.goals import Goal, Lead, Promote, Remove, Resize
@@ -37,7 +37,15 @@ def happen(model: Model, event: str, number: int, goal: Goal | None) -> None:
             model.step(goal)
 
 
+def losing_the_successor(position: int) -> list[tuple[str, int]]:
+    """After the voter that it replaces is removed, and before it is promoted."""
+    return [("step", 0), ("step", 0), ("start", 0), ("step", 0), ("step", 0), ("break", position)]
+
+
 @settings(max_examples=300, deadline=None)
+@example(3, [("break", 0), *losing_the_successor(2)], None)
+@example(3, [("break", 0), *losing_the_successor(2), *[("step", 0)] * 5, ("break", 2)], None)
+@example(5, [("break", 0), *losing_the_successor(4), ("step", 0), ("break", 0)], None)
 @given(st.integers(min_value=1, max_value=5), EVENTS, st.one_of(st.none(), st.sampled_from([1, 3, 5])))
 def test_no_step_costs_a_majority_and_faults_that_end_are_healed(
     count: int, events: list[tuple[str, int]], size: int | None

@@ -80,6 +80,11 @@ class Seen:
         """Either of the two."""
         return self.replaces or self.moves
 
+    @property
+    def vacancy(self) -> MemberId:
+        """A removed voter that has no successor at the moment, or nobody. Any voter may record one."""
+        return self._named("vacancy")
+
     def _named(self, intent: str) -> MemberId:
         key, _, value = self.intent.partition("=")
         is_id = key == intent and value and all(digit in hexdigits for digit in value)

@@ -11,7 +11,8 @@ Replacing a lost member:
 4. The lost voter is removed, and the learner is promoted.
 Until 4 the number of voters does not change, and between the two halves of 4 the quorum shrinks with it:
 no step makes a majority harder to reach than it was. If the voter comes back before it was removed, the
-learner is removed instead.
+learner is removed instead. If the learner is lost between the two halves, the leader's peer URL records the
+vacancy until the next learner is in the list.
 
 When a node is drained, its leader hands over at once. Its voter is replaced in the same way, while it still
 serves, but only if `spread` allows it; otherwise the cluster waits for the node's return.
@@ -59,6 +60,7 @@ _VOTER: Final = "?voter"
 _REPLACES: Final = "?replaces="
 _MOVES: Final = "?moves="
 """Endings of the peer URL of a learner that is to become a voter; see `Seen.intent`."""
+_VACANCY: Final = "?vacancy="
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,10 +171,9 @@ def _publication(facts: Facts) -> Propose | None:
             return Propose(
                 CommandKind.MEMBER_PUBLISH, content, f"publishing the client URL of {member.actor}"
             )
-        if not member.is_learner and member.intent and facts.member(member.predecessor) is None:
-            url = (peer_url(facts.cluster, member.actor),)
-            content_of_url = MemberUpdate(member.id, url)
-            return Propose(CommandKind.MEMBER_UPDATE, content_of_url, f"{member.name} has become a voter")
+        has_arrived = not member.is_learner and facts.member(member.predecessor) is None
+        if has_arrived and member.intent and not member.vacancy:
+            return _url_update(facts, member, "", f"{member.name} has become a voter")
     return None
 
 
@@ -204,14 +205,36 @@ def _heal(facts: Facts) -> _Step | None:
     # Lost ones first: one that is only about to go still counts for a majority.
     going = sorted(filter(facts.has_to_go, facts.voters), key=lambda voter: not facts.is_lost(voter))
     lost = [voter for voter in going if spread.can_replace(facts, voter)]
+    recording = next((voter for voter in facts.voters if voter.vacancy), None)
     for learner in facts.learners:
         # One that the user added stays in the list, unless it is in the way of a voter.
-        if facts.is_lost(learner) and (learner.is_coming or lost):
+        if facts.is_lost(learner) and (learner.is_coming or lost or recording):
+            leader = facts.member(facts.leader)
+            if learner.replaces in facts.removed and recording is None and leader is not None:
+                reason = f"recording that {learner.name} is lost and a voter is missing"
+                return _Step(_url_update(facts, leader, f"{_VACANCY}{learner.replaces:x}", reason))
             return _Step(_removal(learner, f"removing {learner.name}, which was lost before it could vote"))
+    if recording is not None:
+        return _fill_vacancy(facts, recording)
     for coming in facts.learners:
         if coming.is_coming:
             return _give_up(facts, coming) or _bring_in(facts, coming)
     return _replace(facts, lost[0]) if lost else None
+
+
+def _fill_vacancy(facts: Facts, recording: Seen) -> _Step:
+    if not facts.learners:
+        name = next_name(facts)
+        reason = f"adding {name} in place of the missing voter"
+        return _Step(_addition(facts, name, f"{_REPLACES}{recording.vacancy:x}", reason))
+    learner = facts.learners[0]
+    if learner.is_coming:
+        return _Step(
+            _url_update(facts, recording, "", f"{learner.name} takes the place of the missing voter")
+        )
+    return _Step(
+        doing=f"a voter is missing; promote or remove the learner {learner.name} to let one be added"
+    )
 
 
 def _give_up(facts: Facts, coming: Seen) -> _Step | None:
@@ -316,6 +339,11 @@ def _addition(facts: Facts, name: str, intent: str, reason: str, *, is_replica: 
     url = peer_url(facts.cluster, name) + intent
     content = MemberAdd(_id_of(facts, name), name, (url,), True, is_replica)
     return Propose(CommandKind.MEMBER_ADD, content, reason)
+
+
+def _url_update(facts: Facts, member: Seen, intent: str, reason: str) -> Propose:
+    url = peer_url(facts.cluster, member.actor or member.name) + intent
+    return Propose(CommandKind.MEMBER_UPDATE, MemberUpdate(member.id, (url,)), reason)
 
 
 def _removal(member: Seen, reason: str) -> Propose:
