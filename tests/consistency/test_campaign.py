@@ -11,6 +11,7 @@ from tests.consistency import campaign, kill_cycles
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("transport", ["ray", "direct"])
 def test_a_history_under_faults_is_strictly_serializable(
     tmp_path: Path, is_long: bool, transport: str
