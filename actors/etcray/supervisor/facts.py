@@ -57,7 +57,7 @@ class Seen:
 
     @property
     def intent(self) -> str:
-        """For what a learner was added: empty for one that stays a learner."""
+        """For what a learner was added: empty for one that stays a learner. Of a voter, see `vacancy`."""
         return self.peer_urls[0].partition("?")[1:][1] if self.peer_urls else ""
 
     @property

@@ -61,6 +61,7 @@ _REPLACES: Final = "?replaces="
 _MOVES: Final = "?moves="
 """Endings of the peer URL of a learner that is to become a voter; see `Seen.intent`."""
 _VACANCY: Final = "?vacancy="
+"""Ending of the peer URL of a voter, while another voter is missing; see `Seen.vacancy`."""
 
 
 @dataclass(frozen=True, slots=True)
