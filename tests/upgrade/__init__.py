@@ -8,7 +8,8 @@ included. Members of two versions serve together during an upgrade, so messages 
 
 `stored_by_COMMIT.tar.xz` is the data directory of three members after SIGKILL (`stored`): journals, segments,
 defragmented tables, a compaction, leases and a history. That of 8399d82 has a DuckDB write-ahead log and
-history parts; that of 7824fbb has users, a TLS certificate, a prefix quota, an audit log and backups. Its
+history parts; that of 7824fbb has users, a TLS certificate, a prefix quota, an audit log and backups; that of
+2d906fa4 also has an export, and maps, queues and the other objects of Ray programs in use (`objects`). Its
 `expected.json` has the responses that clients got.
 
 Recorded files never change; a new release adds its own.

@@ -3,19 +3,43 @@
 from __future__ import annotations
 
 import argparse
+import subprocess
 from pathlib import Path
 
 import etcray
+import etcray_bench
+import etcray_storage
 from tests.upgrade import stored
 from tests.upgrade.messages import spoken
 from tests.upgrade.surface import surface
 
 HERE = Path(__file__).parent
+PACKAGES = {"actors": etcray, "storage": etcray_storage, "benchmarks": etcray_bench}
+
+
+def git(*arguments: str) -> list[str]:
+    return subprocess.check_output(["git", *arguments], cwd=HERE.parents[1], text=True).splitlines()
+
+
+def differences_from(commit: str) -> list[str]:
+    """The modules that this Python would import with other content than the commit has."""
+    different = []
+    for root, package in PACKAGES.items():
+        installed = Path(package.__file__).parents[1]
+        listed = git("ls-tree", "-r", "--format=%(objectname) %(path)", commit, f"{root}/{package.__name__}")
+        for blob, path in (line.split() for line in listed if line.endswith(".py")):
+            file = installed / Path(path).relative_to(root)
+            if not file.exists() or git("hash-object", str(file)) != [blob]:
+                different.append(str(file))
+    return different
+
 
 parser = argparse.ArgumentParser(prog="python -m tests.upgrade", description=__doc__)
 parser.add_argument("commit", help="of the etcray that this Python imports; it names the files")
 parser.add_argument("--only", choices=("offered", "spoken", "stored"), help="record only this file")
 options = parser.parse_args()
+if different := differences_from(options.commit):
+    parser.error(f"this Python does not import {options.commit}: {different[0]} differs")
 print(f"recording {Path(etcray.__file__).parent} as {options.commit}")
 for kind, lines in (("offered", surface), ("spoken", spoken)):
     if options.only in (None, kind):

@@ -28,12 +28,13 @@ from etcray.launching.history_options import BackupOptions
 from etcray.launching.options import LaunchOptions
 from etcray_bench.etcd import stands_still
 from tests.member.local_cluster import wait_for
+from tests.upgrade import objects
+from tests.upgrade.objects import YEAR_SECONDS
 
 NAME: Final = "stored"
 PLACEHOLDER: Final = "DATA_DIR"
 """Stands for the archive's own folder in `cluster.json`."""
 PASSWORDS: Final = {"root": "root's password", "reader": "reader's password"}
-YEAR_SECONDS: Final = 365 * 86_400
 
 HISTORY: Final = """
 SELECT hex(key), hex(value), create_revision, mod_revision, version, lease, op, epoch_us(committed_at)
@@ -142,7 +143,8 @@ def _copy_while_paused(cluster: Cluster, source: Path, target: Path) -> None:
 
 
 def _serve(live: Path, copy: Path) -> dict[str, Any]:
-    """Two runs of three members: the first without users, the second with them. A backup in each."""
+    """Two runs of three members: the first without users, the second with them. A backup in each, and
+    in the second also the objects of Ray programs and an export."""
     rng = random.Random(1)
     options = LaunchOptions(
         name=NAME,
@@ -169,15 +171,17 @@ def _serve(live: Path, copy: Path) -> dict[str, Any]:
         cluster.wait_ready()
         with cluster.client(timeout=60) as kv:
             _add_users(kv)
-        with cluster.client(60, "root", PASSWORDS["root"]) as kv:
+        with cluster.client(60, "root", PASSWORDS["root"]) as kv, objects.in_use(cluster, kv) as in_use:
             _write(kv, rng, 50, lease)
             backup = _state(kv)
             cluster.backup(live / "backups")
+            with kv.duckdb(live / "export") as local:
+                exported = [list(row) for row in local.sql(HISTORY).fetchall()]
             _write(kv, rng, 50, lease)
             requests = [row for (row,) in kv.sql(REQUESTS, time_zone="UTC").fetchall()]
             expected = {**_state(kv), "compactions": compactions_of(kv), "backup": backup}
             _copy_while_paused(cluster, live, copy)
-    return {**expected, "requests": requests}
+    return {**expected, "requests": requests, "objects": in_use, "exported": exported}
 
 
 def record(archive: Path) -> None:
@@ -191,6 +195,7 @@ def record(archive: Path) -> None:
         live, copy = Path(directory, "live"), Path(directory, "copy")
         live.mkdir()
         os.environ["ETCRAY_RUN_DIR"] = directory
+        os.environ[objects.RECORDING] = "1"
         expected = _serve(live, copy)
         (copy / "expected.json").write_text(json.dumps(expected))
         for stored in copy.rglob("cluster.json"):

@@ -5,18 +5,20 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import duckdb
 import pytest
 
-from etcray import Cluster
+from etcray import Client, Cluster
 from etcray.client import AccessDeniedError
 from etcray.launching.restoring import BackupMoment
-from tests.upgrade import stored
+from tests.upgrade import objects, stored
 from tests.upgrade.stored import PASSWORDS
 
 pytestmark = pytest.mark.cluster
 
 ARCHIVES = sorted(Path(__file__).parent.glob("stored_by_*.tar.xz"))
 WITH_BACKUPS = [archive for archive in ARCHIVES if "8399d82" not in archive.name]
+WITH_EXPORTS = [archive for archive in WITH_BACKUPS if "7824fbb" not in archive.name]
 
 
 def name_of(archive: Path) -> str:
@@ -32,6 +34,16 @@ def assert_users_hold(cluster: Cluster, expected: dict[str, Any]) -> None:
             reader.put("/config/new", "refused")
     with cluster.client(30) as anonymous, pytest.raises(AccessDeniedError):
         anonymous.get("/config/1")
+
+
+def assert_the_export_is_extended(kv: Client, directory: Path, exported: list[list[Any]]) -> None:
+    with duckdb.connect(directory / "_history.duckdb", read_only=True) as local:
+        local.execute("SET VARIABLE export_directory = ?", [str(directory)])
+        assert [list(row) for row in local.sql(stored.HISTORY).fetchall()] == exported
+    with kv.duckdb(directory) as local:
+        rows = [list(row) for row in local.sql(stored.HISTORY).fetchall()]
+    assert rows == stored.rows_of(kv)
+    assert len(rows) > len(exported) > 0
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=name_of)
@@ -53,6 +65,10 @@ def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_p
             assert cluster.endpoints[0].startswith("https://")
             assert_users_hold(cluster, expected)
             assert cluster.backup(tmp_path / "backups").revision == expected["rows"][-1][3] + 1
+        if archive in WITH_EXPORTS:
+            with cluster.client(30, *login) as kv:
+                assert_the_export_is_extended(kv, tmp_path / "export", expected["exported"])
+                objects.check(cluster, kv, expected["objects"])
 
 
 @pytest.mark.parametrize("archive", WITH_BACKUPS, ids=name_of)

@@ -1,0 +1,191 @@
+"""The objects of Ray programs in a fixture: a release leaves them in use, and this version goes on."""
+
+from __future__ import annotations
+
+import datetime
+import os
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any, Final
+
+import pytest
+
+from etcray import Client, Cluster
+from etcray.client import BarrierBrokenError, LockTimeoutError
+from etcray.maps import MapChangedError, MapError
+
+YEAR_SECONDS: Final = 365 * 86_400
+PICKLED: Final = {"day": datetime.date(2020, 2, 29), "tags": {"a", "b"}, "pair": (1, b"\xff")}
+ITEMS: Final = list(range(12))
+
+RECORDING: Final = "RECORDING_A_RELEASE"
+"""Set in the environment of the recorder's Ray. Results say by it who computed them."""
+
+JOBS: Final = f"""
+import os
+import sys
+
+SCALE = 3
+
+def scaled(item):
+    return item * SCALE
+
+def finished(item):
+    return [scaled(item), {RECORDING!r} in os.environ]
+
+def pickled(item):
+    return {{scaled(item)}}, {RECORDING!r} in os.environ
+
+def interrupted(item):
+    if item >= 7 and {RECORDING!r} in os.environ:
+        sys.tracebacklimit = 0  # the stored failure names no file
+        raise RuntimeError("interrupted")
+    return finished(item)
+"""
+"""A user's script. Each fixture has its own copy, because a job resumes only with the same functions."""
+
+
+def _functions(script: str) -> dict[str, Callable[[int], Any]]:
+    names: dict[str, Any] = {"__name__": "__main__"}
+    exec(script, names)
+    return names
+
+
+def _map(cluster: Cluster, kv: Client, script: str, name: str, **options: Any) -> list[Any]:
+    codec = "pickle" if name == "pickled" else "json"
+    function = _functions(script)[name]
+    return cluster.map(
+        function, ITEMS, name=name, codec=codec, client=kv, progress=False, max_tasks=1, **options
+    )
+
+
+def _write_maps(cluster: Cluster, kv: Client) -> int:
+    """Returns how many results the interrupted job has."""
+    assert RECORDING in os.environ
+    _map(cluster, kv, JOBS, "finished")
+    _map(cluster, kv, JOBS, "pickled")
+    with pytest.raises(MapError, match="interrupted"):
+        _map(cluster, kv, JOBS, "interrupted")
+    return len(kv.get_prefix("/etcray/maps/interrupted/results/").kvs)
+
+
+def _write_values(kv: Client) -> None:
+    settings = kv.dict("/settings/")
+    settings["model"] = {"name": "small", "layers": 4}
+    settings.modify("model", lambda model: {**model, "layers": 8})
+    settings["a/b ü"] = [1, None, 2.5]
+    settings.set("maintenance", True, ttl=YEAR_SECONDS)
+    kv.dict("/pickled/", codec="pickle")["value"] = PICKLED
+    kv.counter("invoices/2020%").add(41)
+    state = kv.state("account")
+    state.load(default=0)
+    state.save({"balance": 5})
+
+
+def _write_queues(kv: Client, held: ExitStack) -> None:
+    """Leaves an item in every state, singly and in packs."""
+    queue = held.enter_context(kv.queue("thumbnails", ttl=YEAR_SECONDS, max_attempts=2))
+    queue.put("poison")
+    for _ in range(2):
+        queue.get(timeout=30).nack("it failed")
+    queue.put("done")
+    queue.get(timeout=30).ack()
+    queue.put_many(["held 1", "held 2"])
+    messages = queue.get_many(2, timeout=30)
+    held.callback(messages.clear)  # a message that is dropped returns to the queue
+    queue.put("retried")
+    queue.get(timeout=30).nack("once")
+    queue.put("single")
+    queue.put_many(["packed 1", "packed 2", "packed 3"])
+    queue.put("delayed", delay=30 * YEAR_SECONDS)
+    kv.queue("pickled", codec="pickle").put(PICKLED)
+
+
+@contextmanager
+def in_use(cluster: Cluster, kv: Client) -> Iterator[dict[str, Any]]:
+    """Within the block a consumer has messages, and a lock and a permit are held. Yields what `check`
+    needs."""
+    results = _write_maps(cluster, kv)
+    _write_values(kv)
+    kv.barrier("passed", parties=1).wait(timeout=30)
+    with pytest.raises(BarrierBrokenError):
+        kv.barrier("broken", parties=2).wait(timeout=0.1)
+    before = set(kv.leases())
+    with ExitStack() as held:
+        _write_queues(kv, held)
+        permit = held.enter_context(kv.semaphore("licence", permits=1, ttl=YEAR_SECONDS))
+        held.enter_context(kv.lock("/locks/held", ttl=YEAR_SECONDS))
+        yield {
+            "script": JOBS,
+            "python": sys.version_info[:2],
+            "results": results,
+            "holders": sorted(set(kv.leases()) - before),
+            "fencing_token": permit.fencing_token,
+        }
+
+
+def check(cluster: Cluster, kv: Client, recorded: dict[str, Any]) -> None:
+    _check_values(kv)
+    _check_barriers(kv)
+    stats = kv.queue("thumbnails").stats()
+    assert (stats.ready, stats.delayed, stats.active, stats.dead, stats.consumers) == (5, 1, 2, 1, 1)
+    with pytest.raises(LockTimeoutError):
+        kv.semaphore("licence", permits=1).acquire(timeout=0.1)
+    with pytest.raises(LockTimeoutError), kv.lock("/locks/held", timeout=0.1):
+        pass
+    for lease in recorded["holders"]:  # as if their time had run out
+        kv.find_lease(lease).revoke()
+    with kv.semaphore("licence", permits=1, timeout=30) as permit, kv.lock("/locks/held", timeout=30):
+        assert permit.fencing_token > recorded["fencing_token"]
+    _check_queues(kv)
+    _check_maps(cluster, kv, recorded)
+
+
+def _check_values(kv: Client) -> None:
+    assert kv.dict("/settings/").snapshot() == {
+        "model": {"name": "small", "layers": 8},
+        "a/b ü": [1, None, 2.5],
+        "maintenance": True,
+    }
+    assert kv.dict("/pickled/", codec="pickle")["value"] == PICKLED
+    assert kv.counter("invoices/2020%").add() == 42
+    state = kv.state("account")
+    assert state.load() == {"balance": 5}
+    state.save({"balance": 6})
+
+
+def _check_barriers(kv: Client) -> None:
+    kv.barrier("passed", parties=1).wait(timeout=30)
+    with pytest.raises(BarrierBrokenError):
+        kv.barrier("broken", parties=2).wait()
+
+
+def _check_queues(kv: Client) -> None:
+    attempts = {"held 1": 2, "held 2": 2, "retried": 2, "single": 1}
+    attempts |= {"packed 1": 1, "packed 2": 1, "packed 3": 1}
+    with kv.queue("thumbnails") as queue:
+        delivered = {}
+        for _ in attempts:
+            with queue.get(timeout=30) as message:
+                delivered[message.value] = message.attempt
+        assert delivered == attempts
+        (dead,) = queue.dead_letters()
+        assert (dead.value, dead.attempts, dead.error) == ("poison", 2, "it failed")
+        stats = queue.stats()
+        assert (stats.ready, stats.delayed, stats.active) == (0, 1, 0)
+    with kv.queue("pickled", codec="pickle") as queue, queue.get(timeout=30) as message:
+        assert message.value == PICKLED
+
+
+def _check_maps(cluster: Cluster, kv: Client, recorded: dict[str, Any]) -> None:
+    """Nothing is computed again, and an edited function is still noticed."""
+    script, done = recorded["script"], recorded["results"]
+    # To the release, another Python's bytecode was another function.
+    options = {} if tuple(recorded["python"]) == sys.version_info[:2] else {"on_change": "keep"}
+    with pytest.raises(MapChangedError):
+        _map(cluster, kv, script.replace("SCALE = 3", "SCALE = 4"), "interrupted")
+    assert _map(cluster, kv, script, "finished", **options) == [[3 * item, True] for item in ITEMS]
+    assert _map(cluster, kv, script, "pickled", **options) == [({3 * item}, True) for item in ITEMS]
+    assert 0 < done < len(ITEMS)
+    assert _map(cluster, kv, script, "interrupted", **options) == [[3 * item, item < done] for item in ITEMS]
