@@ -7,6 +7,9 @@ What the rest of storage relies on, and what it would have to know otherwise:
 - Memory and threads are bounded, because several members share a machine; DuckDB's defaults are 80 %
   of the memory and all cores for each instance. Nothing is spilled to the disk, which may be full just when
   a member has to start. What the WAL holds is in memory until the next checkpoint.
+- The memory limit bounds DuckDB's cache, and fails no statement. A read that needs more goes on with a higher
+  limit. A write cannot be repeated like that, since DuckDB gives up a file whose checkpoint failed: so there
+  is no limit while anything writes. Its callers bound how much that is.
 - Checkpoints happen when they are asked for, never at DuckDB's own threshold, which would stall any
   commit for 85 ms.
 - A checkpoint leaves row groups as they are, and begins a new one for what follows. DuckDB would join small
@@ -28,22 +31,20 @@ What the rest of storage relies on, and what it would have to know otherwise:
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from importlib.abc import MetaPathFinder
 from pathlib import Path
-from threading import Lock
+from threading import Condition
 from typing import Any, Final, TypeVar
 
 import duckdb
 import pyarrow as pa
 
 from etcray_storage.allocator import reuse_freed_memory
-from etcray_storage.errors import (
-    StorageMemoryError,
-)
+from etcray_storage.errors import StorageMemoryError
 from etcray_storage.file_errors import failure, is_damage, is_full, refusal
-from etcray_storage.limits import MIB
 
 Row = tuple[Any, ...]
 _Batch = TypeVar("_Batch", list[Row], pa.RecordBatch)
@@ -80,11 +81,11 @@ MEMORY_LIMIT_MIB: Final = 80
 """Of an idle instance. DuckDB fills its limit with blocks that the operating system caches anyway, so the
 limit is low, and raised for what needs more."""
 
-WRITE_MEMORY_FACTOR: Final = 3
-"""A write or a checkpoint is granted so many times the size of its rows."""
+MEMORY_LIMIT_MIB_MAX: Final = 1 << 24
+"""More than any machine has. A read that fails at this limit was refused memory by the system."""
 
-MEMORY_LIMIT_MIB_MAX: Final = 8_192
-"""For a statement that needs more: 2,048 of the largest values, and as much again."""
+LONG_WRITE_SECONDS: Final = 0.5
+"""Scans wait for a write that takes longer: all that they read meanwhile would stay in the cache."""
 
 BATCH_ROWS: Final = 64
 """So many rows become Python objects at once, unless somebody knows that they are small."""
@@ -114,6 +115,7 @@ _SETTINGS: Final = (*_COMMIT_TO_WAL, *_COMMON_SETTINGS)
 NO_WAL: Final = "RECOVERY_MODE 'no_wal_writes'"
 """An option of `attach`: only checkpoints write to the file."""
 
+_NO_LIMIT: Final = "-1"
 _UNSYNCED: Final = "SET fsync_mode = 'NONE'"
 _SCRATCH_SETTINGS: Final = (_UNSYNCED, *_COMMON_SETTINGS)
 
@@ -129,12 +131,15 @@ _STORAGE_FAILURES: Final = (
 class _Memory:
     """The memory limit of one instance, shared by its connections."""
 
-    def __init__(self, base_mib: int, limit_mib: int) -> None:
-        self.lock = Lock()
-        self.base_mib = base_mib
-        self.limit_mib = limit_mib
+    def __init__(self, base_mib: int | None) -> None:
+        self.changed = Condition()
+        """Guards the fields. Notified when the last write has ended."""
+        self.base_mib = base_mib or MEMORY_LIMIT_MIB_MAX
         self.granted_mib = 0
-        """Beyond the base, to the statements under way."""
+        """Beyond the base, to the reads under way."""
+        self.writes = int(base_mib is None)
+        """Blocks of `Engine.writing` under way; one more if the instance never has a limit."""
+        self.writing_since = 0.0
 
 
 class Engine:
@@ -149,26 +154,25 @@ class Engine:
     def open(
         cls,
         path: Path | None,
-        memory_limit_mib: int = MEMORY_LIMIT_MIB,
+        memory_limit_mib: int | None = MEMORY_LIMIT_MIB,
         scratch: bool = False,
         checkpoint_on_close: bool = True,
-        wal_mib: int = 0,
         row_group_rows: int = ROW_GROUP_ROWS,
     ) -> Engine:
         """Open or create the database at `path`; None gives one in memory, to attach others to.
 
+        `memory_limit_mib` may be None for an instance that only writes.
         `scratch` is for a file that is built in bulk and counts only once it is complete: nothing is
         synced (its builder calls `sync_file` after `close`), and it has no WAL.
         Without `checkpoint_on_close`, neither closing nor detaching ever rewrites a file: what is
-        suspicious stays as it was found. `wal_mib` is the size of a WAL that may be large: more memory is
-        needed to open it. `row_group_rows`, a multiple of 2,048, counts for what is written from now on:
-        a file may hold row groups of any size.
+        suspicious stays as it was found. `row_group_rows`, a multiple of 2,048, counts for what is written
+        from now on: a file may hold row groups of any size.
         Raises StorageCorruptError for a damaged file, StorageBusyError for one that somebody else has open,
         and what else `file_errors.refusal` knows.
         """
         config: dict[str, str | bool | int | float | list[str]] = {
             "threads": 1,
-            "memory_limit": f"{memory_limit_mib + 2 * wal_mib}MiB",
+            "memory_limit": _NO_LIMIT if memory_limit_mib is None else f"{memory_limit_mib}MiB",
             "preserve_insertion_order": True,
             "storage_compatibility_version": STORAGE_VERSION,
         }
@@ -184,17 +188,17 @@ class Engine:
             if not checkpoint_on_close:
                 connection.execute("SET checkpoint_on_detach = 'DISABLED'")
                 connection.execute("PRAGMA disable_checkpoint_on_shutdown")
-        engine = cls(connection, _Memory(memory_limit_mib, memory_limit_mib + 2 * wal_mib))
+        engine = cls(connection, _Memory(memory_limit_mib))
         if path is not None:
             try:
-                # Only ATTACH can be told of row groups.
-                engine.attach(path, "file", row_group_rows, [NO_WAL] if scratch else [])
+                with engine.writing():
+                    # Only ATTACH can be told of row groups.
+                    engine.attach(path, "file", row_group_rows, [NO_WAL] if scratch else [])
+                    engine.execute("USE file")
+                    engine.detach("memory")  # so that cursors find the file's tables, too
             except BaseException:
                 engine.close()
                 raise
-            engine.execute("USE file")
-            engine.detach("memory")  # so that cursors find the file's tables, too
-        engine.settle_memory()
         return engine
 
     def cursor(self) -> Engine:
@@ -207,7 +211,8 @@ class Engine:
         """Open or create another database file in this instance, as `name`. Raises as `open` does."""
         listed = ", ".join((f"ROW_GROUP_SIZE {row_group_rows:d}", *options))
         try:
-            self._connection.execute(f"ATTACH {_quoted(path)} AS {name} ({listed})")
+            with self.writing():  # it replays the WAL
+                self._connection.execute(f"ATTACH {_quoted(path)} AS {name} ({listed})")
         except duckdb.Error as e:
             raise refusal(path, e) from e
 
@@ -218,24 +223,27 @@ class Engine:
     def execute(self, sql: str, parameters: Sequence[object] = ()) -> None:
         """Run a statement whose result nobody wants. Outside of `transaction` it commits, durably,
         before it returns."""
-        with translated(sql):
+        with translated(sql), self.writing():
             self._connection.execute(sql, parameters)
 
     def query(self, sql: str, parameters: Sequence[object] = ()) -> list[Row]:
-        """Run a statement and fetch everything (an open result would own the connection)."""
-        with translated(sql):
-            return self._connection.execute(sql, parameters).fetchall()
+        """Run a statement that changes no table, and fetch everything (an open result would own the
+        connection)."""
+        return self._fetch_all(sql, lambda: self._connection.execute(sql, parameters).fetchall())
 
     def query_often(self, sql: str, parameters: Sequence[object]) -> list[Row]:
         """As `query`, for a constant text. It is parsed once: that is a quarter of reading one row."""
 
-        def read() -> Iterator[list[Row]]:
+        def fetch() -> list[Row]:
             if sql not in self._parsed:
                 (self._parsed[sql],) = self._connection.extract_statements(sql)
-            yield self._connection.execute(self._parsed[sql], parameters).fetchall()
+            return self._connection.execute(self._parsed[sql], parameters).fetchall()
 
+        return self._fetch_all(sql, fetch)
+
+    def _fetch_all(self, sql: str, fetch: Callable[[], list[Row]]) -> list[Row]:
         with translated(sql):
-            return [row for rows in self._with_enough_memory(read) for row in rows]
+            return [row for rows in self._with_enough_memory(lambda: iter([fetch()])) for row in rows]
 
     def query_batches(
         self, sql: str, parameters: Sequence[object] = (), rows_per_batch: int = BATCH_ROWS
@@ -264,8 +272,8 @@ class Engine:
     def _with_enough_memory(self, read: Callable[[], Iterator[_Batch]]) -> Iterator[_Batch]:
         """Where the memory limit is too low for a statement, read on with a higher one.
 
-        DuckDB decompresses 2,048 values at once. What is written here is laid out so that they fit, but in
-        files of earlier versions they may be large, and a member must open those, too."""
+        DuckDB reads 2,048 values of a column at once. Values are laid out so that they fit, but long keys
+        are not, nor are the values in files of earlier versions."""
         memory_mib = self._memory.base_mib
         given = 0
         with ExitStack() as grants:
@@ -275,44 +283,75 @@ class Engine:
                         given += len(batch)
                         yield batch
                     return
-                except (duckdb.OutOfMemoryException, OSError) as e:  # OSError is Arrow's word for it
-                    if "Out of Memory" not in str(e) or memory_mib * 2 > MEMORY_LIMIT_MIB_MAX:
+                except (duckdb.Error, OSError) as e:
+                    if not _is_out_of_memory(e) or memory_mib * 2 > MEMORY_LIMIT_MIB_MAX:
                         raise
-                grants.callback(self.settle_memory)
-                grants.enter_context(self.more_memory(memory_mib * MIB))
+                grants.enter_context(self._more_memory(memory_mib))
                 memory_mib *= 2
 
     @contextmanager
-    def more_memory(self, size_bytes: int) -> Iterator[None]:
-        """Raise the instance's limit by this much for the block, beside what other connections were granted.
-        It stays raised until `settle_memory`: to take memory from the system anew costs a third of a large
-        insert."""
-        memory, more_mib = self._memory, size_bytes // MIB
+    def _more_memory(self, more_mib: int) -> Iterator[None]:
+        """Raise the instance's limit by this much for the block, beside what other reads were granted."""
+        memory = self._memory
         try:
-            with memory.lock:
+            with memory.changed:
                 memory.granted_mib += more_mib
-                if memory.base_mib + memory.granted_mib > memory.limit_mib:
-                    with translated("raise the memory limit"):
-                        self._limit_memory(memory.base_mib + memory.granted_mib)
+                self._limit_memory()
             yield
         finally:
-            with memory.lock:
+            with memory.changed:
                 memory.granted_mib -= more_mib
+                self._limit_memory()
 
-    def _limit_memory(self, limit_mib: int) -> None:
-        self._connection.execute(f"SET memory_limit = '{limit_mib}MiB'")
-        self._memory.limit_mib = limit_mib
+    @contextmanager
+    def writing(self) -> Iterator[None]:
+        """The instance has no memory limit during this block. Every method that may write uses it. Changing
+        the limit takes time, so put one block around several of their calls."""
+        memory = self._memory
+        try:
+            with memory.changed:
+                memory.writes += 1
+                if memory.writes == 1:
+                    memory.writing_since = time.monotonic()
+                    with suppress(duckdb.Error):  # of an instance that is given up: the write will say so
+                        self._connection.execute(f"SET memory_limit = '{_NO_LIMIT}'")
+            yield
+        finally:
+            with memory.changed:
+                memory.writes -= 1
+                if not memory.writes:
+                    self._limit_memory()
+                    memory.changed.notify_all()
+
+    def wait_for_long_write(self) -> None:
+        """For a scan, between two of its statements: see LONG_WRITE_SECONDS."""
+        memory = self._memory
+        with memory.changed:
+            if memory.writes and time.monotonic() - memory.writing_since > LONG_WRITE_SECONDS:
+                memory.changed.wait()
+
+    def _limit_memory(self) -> None:
+        """Set the limit to what is granted now, or higher if more is in use that cannot be dropped, such as
+        the rows of the WAL. Under the memory's lock."""
+        memory = self._memory
+        limit_mib = memory.base_mib + memory.granted_mib
+        with suppress(duckdb.Error):  # of an instance that is closed or given up
+            while not memory.writes:  # ends when the limit exceeds what is in use
+                with suppress(duckdb.OutOfMemoryException):
+                    self._connection.execute(f"SET memory_limit = '{limit_mib}MiB'")
+                    return
+                limit_mib *= 2
 
     def append(self, table: str, rows: Sequence[Row]) -> None:
         """Append a few rows. Up to about 100 rows this costs half of `insert`, beyond it twice."""
-        with translated(f"append to {table}"):
+        with translated(f"append to {table}"), self.writing():
             appender = self._connection.appender(table)
             appender.append_rows(rows)
             appender.flush()
 
     def insert(self, table: str, rows: pa.Table | pa.RecordBatchReader, columns: str = "*") -> None:
         """Append Arrow rows to a table. `columns` selects from them the table's columns, in order."""
-        with translated(f"insert into {table}"):
+        with translated(f"insert into {table}"), self.writing():
             self._connection.register("arrow_rows", rows)
             try:
                 self._connection.execute(f"INSERT INTO {table} SELECT {columns} FROM arrow_rows")
@@ -323,10 +362,10 @@ class Engine:
             self._connection.unregister("arrow_rows")
 
     @contextmanager
-    def transaction(self, size_bytes: int = 0, wal_bytes: int = 0) -> Iterator[None]:
-        """Commit at the end of the block, roll back on any exception out of it. `size_bytes`: about how much
-        is written. DuckDB has it in memory several times until the end, beside what the WAL holds."""
-        with self.more_memory(WRITE_MEMORY_FACTOR * size_bytes + 2 * wal_bytes):
+    def transaction(self) -> Iterator[None]:
+        """Commit at the end of the block, roll back on any exception out of it. DuckDB has what is written in
+        memory about three times until the end."""
+        with self.writing():
             self.execute("BEGIN TRANSACTION")
             try:
                 yield
@@ -350,12 +389,6 @@ class Engine:
                 for setting in _COMMIT_TO_WAL:
                     self._connection.execute(setting)
 
-    def settle_memory(self) -> None:
-        """Lower the memory limit to what is granted now. What cannot be dropped stays for now: a later call,
-        after a checkpoint, will do it. What is free goes back to the system."""
-        with self._memory.lock, suppress(duckdb.Error):
-            self._limit_memory(self._memory.base_mib + self._memory.granted_mib)
-
     def drop_cache(self) -> None:
         """Forget all blocks that can be read from the disk again, in the whole instance.
 
@@ -366,7 +399,8 @@ class Engine:
                 with suppress(duckdb.OutOfMemoryException):
                     self._connection.execute("SET memory_limit = '1KiB'")  # less than a block: none may stay
             finally:
-                self.settle_memory()
+                with self._memory.changed:
+                    self._limit_memory()
 
     def is_usable(self) -> bool:
         """False if DuckDB has given up the file of `open`, as it does when a checkpoint finds no room. It
@@ -394,6 +428,13 @@ def _beyond(batches: Iterator[_Batch], count: int) -> Iterator[_Batch]:
             yield batch[known:]
 
 
+def _is_out_of_memory(error: Exception) -> bool:
+    """Arrow's reader reports it as an OSError."""
+    return isinstance(error, duckdb.OutOfMemoryException) or (
+        isinstance(error, OSError) and "Out of Memory" in str(error)
+    )
+
+
 def _quoted(path: Path) -> str:
     return "'" + str(path).replace("'", "''") + "'"
 
@@ -405,8 +446,8 @@ def translated(what: str) -> Iterator[None]:
     try:
         yield
     except (duckdb.Error, OSError) as e:
+        if _is_out_of_memory(e):
+            raise failure(what, e, StorageMemoryError) from e
         if is_full(e) or is_damage(e) or isinstance(e, (*_STORAGE_FAILURES, OSError)):
             raise failure(what, e) from e
-        if isinstance(e, duckdb.OutOfMemoryException):
-            raise failure(what, e, StorageMemoryError) from e
         raise

@@ -368,10 +368,10 @@ MUTANTS = (
             ),
             Edit(
                 "Tables._write",
-                "        self._file.will_write(large_bytes)\n",
+                "        with engine.writing():\n",
                 "        with self._staged_lock:\n"
                 "            self._staged = self._staged[len(staged) :]\n"
-                "        self._file.will_write(large_bytes)\n",
+                "        with engine.writing():\n",
             ),
         ),
         (_TABLES + "::test_staged_rows_are_found_before_during_and_after_the_write",),

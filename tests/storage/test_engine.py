@@ -7,11 +7,13 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import duckdb
 import pyarrow as pa
 import pytest
 
+from etcray_storage import engine as engine_module
 from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageFullError
 
@@ -75,16 +77,43 @@ print(len(pandas.DataFrame({"a": [1, 2]})))
     assert done.stdout.split() == ["False", "system", "2"]
 
 
-def test_memory_is_granted_to_several_connections_and_kept_until_each_is_done(engine: Engine) -> None:
-    limit = "SELECT current_setting('memory_limit')"
+LIMIT = "SELECT current_setting('memory_limit')"
+LARGE = "SELECT repeat(i::VARCHAR, 1000000)::BLOB AS a FROM range(10, 30) t(i)"
+"""40 MB."""
+
+
+def test_the_limit_returns_when_the_last_write_has_ended(engine: Engine) -> None:
     other = engine.cursor()
-    with engine.transaction(10 << 20, 5 << 20):
-        assert engine.query(limit) == [("120.0 MiB",)]
-        with other.more_memory(50 << 20):
-            assert engine.query(limit) == [("170.0 MiB",)]
-        other.settle_memory()
-        assert engine.query(limit) == [("120.0 MiB",)]
+    with engine.transaction():
+        with other.writing():
+            pass
+        assert engine.query(LIMIT) != [("80.0 MiB",)]
+    assert engine.query(LIMIT) == [("80.0 MiB",)]
     other.close()
-    assert engine.query(limit) == [("120.0 MiB",)]
-    engine.settle_memory()
-    assert engine.query(limit) == [("80.0 MiB",)]
+
+
+def test_no_statement_fails_for_the_limit_and_the_limit_returns(tmp_path) -> None:
+    engine = Engine.open(tmp_path / "a.duckdb", 8, checkpoint_on_close=False)
+    engine.execute(f"CREATE TABLE large AS {LARGE}")
+    assert engine.query(LIMIT) == [("64.0 MiB",)]  # the rows of the WAL cannot be dropped
+    engine.close()
+    engine = Engine.open(tmp_path / "a.duckdb", 8)
+    engine.execute("CHECKPOINT")
+    engine.drop_cache()
+    assert engine.query("SELECT count(DISTINCT a) FROM large") == [(20,)]
+    assert engine.query_often("SELECT count(DISTINCT a) FROM large WHERE a > ?", [b""]) == [(20,)]
+    assert sum(map(len, engine.query_batches("SELECT a FROM large"))) == 20
+    assert sum(map(len, engine.stream("SELECT a FROM large", 4))) == 20
+    assert engine.query(LIMIT) == [("8.0 MiB",)]
+    engine.close()
+
+
+def test_a_scan_waits_for_a_long_write_only(engine: Engine, monkeypatch) -> None:
+    monkeypatch.setattr(engine_module, "LONG_WRITE_SECONDS", 3_600)
+    with ThreadPoolExecutor(1) as pool:
+        with engine.writing():
+            engine.wait_for_long_write()
+            monkeypatch.setattr(engine_module, "LONG_WRITE_SECONDS", 0)
+            waiting = pool.submit(engine.wait_for_long_write)
+            assert not wait([waiting], timeout=0.1).done
+        waiting.result()

@@ -50,8 +50,9 @@ SHAPES = {
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In the same proportion to the memory as the real ones; and no statement gets more."""
+    """In the same proportion to the memory as the real ones; and no read gets more."""
     monkeypatch.setattr(tables_module, "TABLES_WAL_BYTES", MEMORY_MIB * MIB // 4)
+    monkeypatch.setattr(schema, "_GROUPS_BYTES_MAX", MEMORY_MIB * MIB * 2 // 5)
     monkeypatch.setattr(engine_module, "MEMORY_LIMIT_MIB_MAX", MEMORY_MIB)
 
 
@@ -144,13 +145,11 @@ def test_keys_that_do_not_fit_into_the_memory_are_grouped_in_parts(tmp_path: Pat
     for statement in schema.CREATE_TABLES:
         engine.execute(statement)
     keys, rows = 200_000, 250_000
-    with engine.more_memory(64 * MIB):
-        engine.execute(
-            f"""INSERT INTO revisions SELECT i, 0, encode('/registry/pods/' || (i % {keys})), ''::BLOB, i, 1,
-                0, i % 10 = 0, 0, '' FROM range(2, {rows + 2}) t(i)"""
-        )
-        engine.execute("CHECKPOINT")
-    engine.settle_memory()
+    engine.execute(
+        f"""INSERT INTO revisions SELECT i, 0, encode('/registry/pods/' || (i % {keys})), ''::BLOB, i, 1,
+            0, i % 10 = 0, 0, '' FROM range(2, {rows + 2}) t(i)"""
+    )
+    engine.execute("CHECKPOINT")
     batches = engine.query_batches(f"SELECT main FROM revisions WHERE {schema.is_newest(engine, rows + 1)}")
     found = [main for batch in batches for (main,) in batch]
     assert found == [main for main in range(2, rows + 2) if main + keys > rows + 1 and main % 10]

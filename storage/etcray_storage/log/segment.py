@@ -32,8 +32,8 @@ SEGMENT_FORMAT_COLUMNS: Final = 2
 """The tables `entries` and `writes`."""
 
 LOG_MEMORY_MIB: Final = 512
-"""DuckDB's memory for a log: for the rows of the segment that is being written, and for those of a dozen
-that an earlier version left unfinished."""
+"""DuckDB's memory for reading a log: for the rows of a dozen segments that an earlier version left
+unfinished."""
 
 LOG_SEGMENT_BYTES: Final = 16 * MIB
 """A journal is closed, and converted to a segment, once its payloads reach this size,"""

@@ -21,7 +21,6 @@ from etcray_storage.log.columns import ENTRY_SCHEMA, arrow_table, entry_row
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.record import Row, decode_entries, encode_row
 from etcray_storage.log.segment import (
-    LOG_MEMORY_MIB,
     SEGMENT_FORMAT_BLOB,
     SPARE_NAME,
     remove_database,
@@ -90,7 +89,7 @@ class SegmentWriter:
 
     def _fill(self, spare: Path, journal: Journal, segment_format: int) -> None:
         if self._engine is None:
-            self._engine = Engine.open(None, LOG_MEMORY_MIB, scratch=True)
+            self._engine = Engine.open(None, None, scratch=True)  # it holds one journal at most
         engine = self._engine
         block_bytes = _SMALL_BLOCK_BYTES if journal.bytes < _SMALL_JOURNAL_BYTES else _BLOCK_BYTES
         engine.attach(spare, "spare", options=(f"BLOCK_SIZE {block_bytes}", NO_WAL))

@@ -21,7 +21,7 @@ from etcray_storage.mvcc.rows import Point, RevisionRow
 
 CHUNK_ROWS: Final = 2_048
 CHUNK_BYTES: Final = 1 * MIB
-"""A chunk ends with so many rows, which is DuckDB's own unit, or when its keys and values are so large."""
+"""A chunk ends with so many rows, which is DuckDB's own unit, or when its texts are so large."""
 ROW_BYTES: Final = 57
 """Of a row's numbers and offsets."""
 
@@ -87,7 +87,8 @@ class RowWriter:
         self._authors.add(author.encode() if author else b"")
         self.count += 1
         self._open += 1
-        if self._open >= CHUNK_ROWS or self._keys.size + self._values.size >= CHUNK_BYTES:
+        size = self._keys.size + self._values.size + self._authors.size
+        if self._open >= CHUNK_ROWS or size >= CHUNK_BYTES:
             self._end_chunk()
 
     def so_far(self) -> Rows:

@@ -41,6 +41,12 @@ class CurrentFile:
         self._is_reopening = False
         self._is_closed = False
         self._long_readers = 0
+        self.reopenings_when_full = 0
+        """Counted before the connections are closed."""
+
+    @property
+    def is_closed(self) -> bool:
+        return self._is_closed
 
     @property
     def file(self) -> TableFile:
@@ -129,6 +135,7 @@ class CurrentFile:
             yield
         except StorageFullError:
             if not self._file.is_usable():
+                self.reopenings_when_full += 1
                 self._reopen(None)
             raise
 

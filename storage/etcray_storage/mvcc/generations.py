@@ -134,11 +134,12 @@ class Builder:
         for piece in pieces(batches):
             check_free_space(self.path.parent, piece.nbytes)
             choose_compression(self.engine, large_bytes(piece))
-            if table == "revisions":
-                insert_revisions(self.engine, piece)
-            else:
-                self.engine.insert(table, piece)
-            self.engine.execute("CHECKPOINT")
+            with self.engine.writing():
+                if table == "revisions":
+                    insert_revisions(self.engine, piece)
+                else:
+                    self.engine.insert(table, piece)
+                self.engine.execute("CHECKPOINT")
             with translated(f"write {self.path}"):
                 self._writeback.keep_up(self._file.fileno(), self.size_bytes)
             rows += piece.num_rows

@@ -40,6 +40,8 @@ SCAN_BYTES: Final = 8 * MIB
 """A scan reads this much with one statement, or one row more."""
 
 _SIZE: Final = "coalesce(octet_length(value), 0)"
+_VALUE_SIZES: Final = "value_sizes", f"size + {ROW_BYTES}"
+_KEY_SIZES: Final = "revisions", "octet_length(key)"
 
 
 def large_bytes(rows: pa.Table) -> int:
@@ -51,7 +53,7 @@ def large_bytes(rows: pa.Table) -> int:
 def choose_compression(engine: Engine, large: int) -> None:
     """For the row groups that are written next, which have so many `large_bytes`. Files of earlier versions
     declare zstd for their values, which overrides this until they are rewritten."""
-    engine.execute(f"SET force_compression = '{'uncompressed' if large >= LARGE_BYTES_MIN else 'zstd'}'")
+    engine.query(f"SET force_compression = '{'uncompressed' if large >= LARGE_BYTES_MIN else 'zstd'}'")
 
 
 def compresses_all(engine: Engine) -> bool:
@@ -105,20 +107,23 @@ def create_sizes(engine: Engine) -> None:
 
 
 def scan(engine: Engine, condition: str, first_row: int = 0) -> Iterator[pa.RecordBatch]:
-    """The revisions that meet a condition, in order, from a row id on. However large the values are, no
-    statement and no batch holds much more than SCAN_BYTES."""
+    """The revisions that meet a condition, in order, from a row id on. However large keys and values are, no
+    batch holds much more than SCAN_BYTES of either."""
     for among in row_ranges(engine, first_row):
         yield from engine.stream(f"{REVISIONS} {among} AND ({condition})", CHUNK_ROWS)
 
 
-def row_ranges(engine: Engine, first_row: int = 0) -> list[str]:
-    """Conditions that divide the rows from a row id on into consecutive parts of about SCAN_BYTES."""
-    found = engine.query(
-        f"SELECT min(place) FROM {_totals(first_row)} GROUP BY total // {SCAN_BYTES} ORDER BY 1"
-    )
-    starts = [first_row, *(start for (start,) in found[1:])]
-    closed = [f"rowid >= {start} AND rowid < {end}" for start, end in pairwise(starts)]
-    return [*closed, f"rowid >= {starts[-1]}"]
+def row_ranges(engine: Engine, first_row: int = 0) -> Iterator[str]:
+    """Conditions that divide the rows from a row id on into consecutive parts, each with about SCAN_BYTES of
+    values at most, and as much of keys."""
+    starts = {first_row}
+    for sizes in (_VALUE_SIZES, _KEY_SIZES):
+        totals = _totals(sizes, f"rowid >= {first_row:d}")
+        found = engine.query(f"SELECT min(place) FROM {totals} GROUP BY total // {SCAN_BYTES}")
+        starts.update(start for (start,) in found)
+    for start, end in pairwise([*sorted(starts), None]):
+        engine.wait_for_long_write()
+        yield f"rowid >= {start}" if end is None else f"rowid >= {start} AND rowid < {end}"
 
 
 def first_row_from(engine: Engine, main: int) -> int | None:
@@ -128,17 +133,24 @@ def first_row_from(engine: Engine, main: int) -> int | None:
 
 
 def revision_after(engine: Engine, main: int, size_bytes: int) -> int | None:
-    """The revision in which the rows from revision `main` on reach a size; None if they are smaller."""
+    """The revision in which the values or the keys from revision `main` on reach a size; None if both are
+    smaller."""
     first_row = first_row_from(engine, main)
     if first_row is None:
         return None
-    reached = engine.query(f"SELECT place FROM {_totals(first_row)} WHERE total >= {size_bytes:d} LIMIT 1")
-    if not reached:
+    among, reached = f"rowid >= {first_row:d}", None
+    for sizes in (_VALUE_SIZES, _KEY_SIZES):
+        sql = f"SELECT place FROM {_totals(sizes, among)} WHERE total >= {size_bytes:d} LIMIT 1"
+        if found := engine.query(sql):
+            ((reached,),) = found
+            among = f"rowid BETWEEN {first_row:d} AND {reached:d}"
+    if reached is None:
         return None
-    return int(engine.query(f"SELECT main FROM revisions WHERE rowid = {reached[0][0]:d}")[0][0])
+    return int(engine.query(f"SELECT main FROM revisions WHERE rowid = {reached:d}")[0][0])
 
 
-def _totals(first_row: int) -> str:
-    """Each row's id, and the bytes from `first_row` up to and including it, without keys."""
-    return f"""(SELECT rowid AS place, sum(size + {ROW_BYTES}) OVER (ROWS UNBOUNDED PRECEDING) AS total
-                FROM value_sizes WHERE rowid >= {first_row:d})"""
+def _totals(sizes: tuple[str, str], among: str) -> str:
+    """The id of each of these rows, and the bytes from the first of them up to and including it."""
+    table, size = sizes
+    return f"""(SELECT rowid AS place, sum({size}) OVER (ROWS UNBOUNDED PRECEDING) AS total
+                FROM {table} WHERE {among})"""

@@ -25,7 +25,8 @@ import msgspec
 import pyarrow as pa
 
 from etcray_storage.engine import Engine
-from etcray_storage.errors import DataDirectoryError, StorageCorruptError, StorageMemoryError
+from etcray_storage.errors import DataDirectoryError, StorageCorruptError
+from etcray_storage.limits import MIB
 from etcray_storage.mvcc.rows import RevisionRow, StateItem
 from etcray_storage.types import Index, Membership, Term
 
@@ -84,8 +85,15 @@ REVISIONS_ARROW: Final = pa.schema(
 )
 
 
-_PARTS_MAX: Final = 4_096
-"""Into so many parts the keys are divided at most: more than 64 kB of memory each need then."""
+_GROUPED_KEY_BYTES_MAX: Final = 512
+"""Longer keys are grouped by their length and SHA-256."""
+_GROUP_BYTES: Final = 96
+"""What DuckDB needs for a group beside its key, about."""
+_GROUPS_BYTES_MAX: Final = 32 * MIB
+"""The keys are grouped in parts of this size."""
+
+_GROUPED_KEY: Final = f"""octet_length(key),
+    CASE WHEN octet_length(key) <= {_GROUPED_KEY_BYTES_MAX} THEN key ELSE unhex(sha256(key)) END"""
 
 
 ITEMS_ARROW: Final = pa.schema(
@@ -136,49 +144,51 @@ def is_needed(engine: Engine, compact_revision: int, through: int) -> str:
         f"NOT arg_max(tombstone, rowid) OR max(main) = {compact_revision}",
     )
     newer = f"main > {compact_revision} AND main <= {through}"
-    return _newest_rows(engine, "revisions", "key", among, keep, newer)
+    return _newest_rows(engine, "revisions", _GROUPED_KEY, among, keep, newer)
 
 
 def is_newest(engine: Engine, revision: int) -> str:
     """The condition that a row is its key's newest and no tombstone. `revision` is the last that is written.
     It holds on this connection, for `revisions` and `value_sizes`."""
-    return _newest_rows(engine, "revisions", "key", f"main <= {revision}", "NOT arg_max(tombstone, rowid)")
+    among = f"main <= {revision}"
+    return _newest_rows(engine, "revisions", _GROUPED_KEY, among, "NOT arg_max(tombstone, rowid)")
 
 
 def current_items(engine: Engine, applied_index: Index) -> str:
     """Select the newest row of each item as of an applied index, but not of one that is removed, in order. To
     be run on this connection."""
     among, keep = f"applied_index <= {applied_index}", "NOT arg_max(removed, rowid)"
-    newest = _newest_rows(engine, "items", "part, key", among, keep)
+    newest = _newest_rows(engine, "items", f"part, {_GROUPED_KEY}", among, keep)
     return f"SELECT part, key, value, removed, applied_index FROM items WHERE {newest}"
 
 
-def _newest_rows(engine: Engine, table: str, key: str, among: str, keep: str, also: str = "false") -> str:
-    """Find the newest row for each key in those rows that are `among`, if it is to `keep`, and all rows that
-    are `also` wanted. Returns the condition that these meet on this connection: a look at one bit.
-
-    The keys are grouped all at once if there is memory for it, or else in ever smaller parts."""
+def _newest_rows(engine: Engine, table: str, group: str, among: str, keep: str, also: str = "false") -> str:
+    """Find the newest row of each group in those rows that are `among`, if it is to `keep`, and all rows that
+    are `also` wanted. Returns the condition that these meet on this connection: a look at one bit."""
     ((rows,),) = engine.query(f"SELECT count(*) FROM {table}")
     if not rows:
         return "false"
     bits, found = f"getvariable('{table}')", "getvariable('found')"
-    parts = 1
-    while True:
-        places = [f"SELECT rowid AS place FROM {table} WHERE {also}"] + [
-            f"""SELECT max(rowid) AS place FROM {table} WHERE {among} AND hash({key}) % {parts} = {part}
-                GROUP BY {key} HAVING {keep}"""
-            for part in range(parts)
-        ]
-        try:
-            engine.execute(f"SET VARIABLE {table} = NULL::BIT")
-            for some in places:
-                engine.execute(f"SET VARIABLE found = (SELECT bitstring_agg(place, 0, {rows}) FROM ({some}))")
-                engine.execute(f"SET VARIABLE {table} = coalesce({bits} | {found}, {bits}, {found})")
-            return f"CASE WHEN rowid < {rows} THEN get_bit({bits}, rowid::INTEGER) = 1 ELSE false END"
-        except StorageMemoryError:
-            if parts >= _PARTS_MAX:
-                raise
-            parts *= 8
+    parts = _parts(engine, table, among, rows)
+    places = [f"SELECT rowid AS place FROM {table} WHERE {also}"] + [
+        f"""SELECT max(rowid) AS place FROM {table} WHERE {among} AND hash(key) % {parts} = {part}
+            GROUP BY {group} HAVING {keep}"""
+        for part in range(parts)
+    ]
+    engine.query(f"SET VARIABLE {table} = NULL::BIT")
+    for some in places:
+        engine.query(f"SET VARIABLE found = (SELECT bitstring_agg(place, 0, {rows}) FROM ({some}))")
+        engine.query(f"SET VARIABLE {table} = coalesce({bits} | {found}, {bits}, {found})")
+    return f"CASE WHEN rowid < {rows} THEN get_bit({bits}, rowid::INTEGER) = 1 ELSE false END"
+
+
+def _parts(engine: Engine, table: str, among: str, rows: int) -> int:
+    """Into how many parts the keys of these rows are divided, so that the groups of each fit into memory."""
+    if rows * (_GROUP_BYTES + _GROUPED_KEY_BYTES_MAX) <= _GROUPS_BYTES_MAX:
+        return 1
+    size = f"{_GROUP_BYTES} + avg(least(octet_length(key), {_GROUPED_KEY_BYTES_MAX}))"
+    ((total,),) = engine.query(f"SELECT approx_count_distinct(key) * ({size}) FROM {table} WHERE {among}")
+    return int(total or 0) // _GROUPS_BYTES_MAX + 1
 
 
 def events_of(key: bytes, range_end: bytes, first: int, last: int) -> tuple[str, list[object]]:

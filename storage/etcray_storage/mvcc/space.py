@@ -185,10 +185,9 @@ def _is_worth_it(garbage: int, size_bytes: int, live_bytes: int, quota_bytes: in
 def _revisions_bytes(engine: Engine, condition: str) -> int:
     """No value is read."""
     sql = f"SELECT coalesce(sum({ROW_BYTES} + octet_length(key) + size), 0) FROM {SIZED} WHERE {condition}"
-    return sum(int(size) for batch in engine.query_batches(sql) for (size,) in batch)
+    return int(engine.query(sql)[0][0])
 
 
 def _bytes_of(engine: Engine, rows: str) -> int:
     """`rows`: a table with keys and values, and a condition if there is one."""
-    batches = engine.query_batches(f"SELECT coalesce(sum({_SIZE}), 0) FROM {rows}")  # raises the memory limit
-    return sum(int(size) for batch in batches for (size,) in batch)
+    return int(engine.query(f"SELECT coalesce(sum({_SIZE}), 0) FROM {rows}")[0][0])

@@ -7,9 +7,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from etcray_storage.disk_space import check_free_space
-from etcray_storage.engine import MEMORY_LIMIT_MIB, WRITE_MEMORY_FACTOR, Engine
+from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import OperatingError
-from etcray_storage.limits import FLUSH_ROWS, MIB
+from etcray_storage.limits import FLUSH_ROWS
 from etcray_storage.mvcc.generations import generation_path, wal_path
 from etcray_storage.mvcc.layout import (
     LARGE_BYTES_MIN,
@@ -32,9 +32,7 @@ class TableFile:
         self.number = number
         self.path = generation_path(directory, number)
         self.memory_limit_mib = memory_limit_mib
-        self._root = Engine.open(
-            self.path, memory_limit_mib, wal_mib=self.wal_bytes() // MIB, row_group_rows=FLUSH_ROWS
-        )
+        self._root = Engine.open(self.path, memory_limit_mib, row_group_rows=FLUSH_ROWS)
         self.writer = self._root.cursor()
         self.idle: list[Engine] = []
         """Connections that short reads reuse; changed under the tables' read lock."""
@@ -92,7 +90,7 @@ class TableFile:
         """Nobody writes meanwhile. After a StorageFullError the file is as it was, but `is_usable` may say
         that it has to be opened again."""
         check_free_space(self.path.parent, self.wal_bytes())
-        with self.cursor() as engine, engine.more_memory(WRITE_MEMORY_FACTOR * self.wal_bytes()):
+        with self.cursor() as engine:
             engine.execute("CHECKPOINT")
         self.checkpointed()
         sync_directory(self.path.parent)

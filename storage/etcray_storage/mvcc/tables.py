@@ -31,7 +31,7 @@ from typing import Final, TypeVar
 from etcray_storage import errors
 from etcray_storage.disk_space import check_free_space, free_bytes
 from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
-from etcray_storage.errors import StorageCorruptError, StorageFatalError, StorageFullError
+from etcray_storage.errors import OperatingError, StorageCorruptError, StorageFatalError, StorageFullError
 from etcray_storage.limits import CACHE_BYTES, DISK_FREE_LOW_BYTES, KIB, MIB
 from etcray_storage.mvcc import schema, snapshot
 from etcray_storage.mvcc.columns import CHUNK_ROWS
@@ -54,7 +54,7 @@ from etcray_storage.mvcc.kv_hash import KvHash, hash_revisions
 from etcray_storage.mvcc.loading import NewestValues, loaded_rows, newest_rows
 from etcray_storage.mvcc.lookup import read_references, read_rows
 from etcray_storage.mvcc.rewrite import Rewrite
-from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem
+from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem, TablesClosedError
 from etcray_storage.mvcc.schema import Meta
 from etcray_storage.mvcc.space import NOTHING_UNREAD, Space, quota_needs_compression
 from etcray_storage.mvcc.staged import first_of, insert_staged, large_bytes_of, rows_between
@@ -68,8 +68,6 @@ TABLES_WAL_BYTES: Final = 32 * MIB
 work, and about as long to replay at the next start. DuckDB has it in memory until then."""
 SKIP_WAL_BYTES: Final = 16 * MIB
 """A write with so many bytes of large values is committed by a checkpoint, which would follow it anyway."""
-BUSY_BYTES: Final = 8 * MIB
-"""Behind a write of this size DuckDB keeps its memory for the next one; behind any other it gives it back."""
 COUNTED_AT_OPEN_BYTES: Final = 16 * MIB
 """Larger tables are counted in the background, so that a member starts sooner: it takes about a second for a
 million rows."""
@@ -243,28 +241,26 @@ class Tables:
         """
         is_anything = False
         with self._write_lock:
-            is_busy = self.staged_bytes >= BUSY_BYTES
             while staged := first_of(self._staged, TABLES_WAL_BYTES):
                 size_bytes, wal_bytes = sum(flush.rows.size for flush in staged), self._file.wal_bytes()
                 if wal_bytes and wal_bytes + size_bytes > TABLES_WAL_BYTES:
                     self._current.checkpoint()
-                self._write(staged, size_bytes)
+                self._write(staged)
                 is_anything = True
-            if not is_busy:
-                self._file.writer.settle_memory()
         return is_anything
 
-    def _write(self, staged: Sequence[Flush], size_bytes: int) -> None:
+    def _write(self, staged: Sequence[Flush]) -> None:
         newest = staged[-1]
         meta = Meta(*newest[:4], newest.membership)
         engine = self._file.writer
-        large_bytes, wal_bytes = large_bytes_of(staged), self._file.wal_bytes()
-        self._file.will_write(large_bytes)
-        with self._committing(large_bytes), engine.transaction(size_bytes, wal_bytes):
-            insert_staged(engine, staged)
-            for flush in staged:
-                schema.insert_items(engine, flush.items, flush.applied_index)
-            schema.insert_meta(engine, meta)
+        large_bytes = large_bytes_of(staged)
+        with engine.writing():
+            self._file.will_write(large_bytes)
+            with self._committing(large_bytes), engine.transaction():
+                insert_staged(engine, staged)
+                for flush in staged:
+                    schema.insert_items(engine, flush.items, flush.applied_index)
+                schema.insert_meta(engine, meta)
         # The first commit after a checkpoint creates the WAL's file; its name must last, too.
         sync_directory(self._directory)
         self._space.wrote(staged)
@@ -384,8 +380,25 @@ class Tables:
 
     def count_space(self) -> None:
         """Bring `live_bytes` up to date after `open` or a compaction, as `maintain` does. Writes nothing."""
-        with self._maintenance_lock, self._file.cursor() as engine:
+        with self._maintaining(), self._file.cursor() as engine:
             self._space.count(engine)
+
+    @contextmanager
+    def _maintaining(self) -> Iterator[None]:
+        """The maintenance lock. Its holders use the file without counting as its readers, so a write that
+        finds no room may reopen it under them. Raises TablesClosedError, StorageFullError."""
+        with self._maintenance_lock:
+            if self._current.is_closed:
+                raise TablesClosedError
+            reopenings = self._current.reopenings_when_full
+            try:
+                yield
+            except OperatingError:
+                raise
+            except Exception as e:
+                if self._current.reopenings_when_full == reopenings:
+                    raise
+                raise StorageFullError(f"no space left to write {self.name}") from e
 
     def maintain(
         self,
@@ -403,7 +416,7 @@ class Tables:
         """
         if self._file.compresses_all:
             self.count_space()
-        with self._maintenance_lock:
+        with self._maintaining():
             compress_all = self._file.compresses_all and quota_needs_compression(
                 self.live_bytes, self.size_bytes - self._file.wal_bytes(), quota_bytes
             )
@@ -463,7 +476,7 @@ class Tables:
         """
         directory.mkdir(parents=True, exist_ok=True)
         with (
-            self._maintenance_lock,
+            self._maintaining(),
             self._file.cursor() as engine,
             work_directory(self._directory, "export") as work,
         ):

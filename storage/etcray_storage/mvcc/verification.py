@@ -81,7 +81,7 @@ class Verifier:
                 fresh = [row for row in fresh if row[:2] > self._last]
             for row in fresh:
                 self._check(row)
-                size += len(row.value)
+                size += len(row.key) + len(row.value)
             different = self._find_difference(fresh)
             if different is not None:
                 self._refuse(different, "differs from the copy in memory")
