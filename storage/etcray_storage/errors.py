@@ -175,6 +175,15 @@ SESSION_EXPIRED: Final = _define(
     64, Code.UNAVAILABLE, "etcray: the gateway's session expired before its request was applied"
 )
 MALFORMED_REQUEST: Final = _define(65, Code.INVALID_ARGUMENT, "etcray: the request cannot be decoded")
+INTERNAL: Final = _define(66, Code.INTERNAL, "etcray: internal error in a member; see `etcray logs`")
+TOO_MUCH_READ: Final = _define(
+    67,
+    Code.RESOURCE_EXHAUSTED,
+    "etcray: the transaction would read more than 256 MiB of keys and values; use a limit or smaller ranges",
+)
+TOO_MUCH_DELETED: Final = _define(
+    68, Code.RESOURCE_EXHAUSTED, "etcray: the request would delete more than 1 GiB of keys; delete in parts"
+)
 
 
 class OperatingError(Exception):
@@ -211,8 +220,12 @@ class StorageFatalError(OperatingError):
     end without acknowledging anything."""
 
 
-class StorageMemoryError(StorageFatalError):
-    """DuckDB's memory limit was too small for a statement, which had no effect."""
+STORAGE_FAILURES: Final = (StorageCorruptError, StorageFatalError)
+"""The only errors with which a read stops a member: its files are damaged, or in an unknown state."""
+
+
+class StorageMemoryError(OperatingError):
+    """The system had no memory for a statement, which had no effect."""
 
 
 class StorageFullError(OperatingError):

@@ -9,6 +9,7 @@ and the older release can still open every directory.
     2   the command CLUSTER_VERSION; log segments with columns
     3   answers to commands hold references in place of values, in sessions and in the state hash
     4   snapshots for lagging members are streams, not files
+    5   commands are refused beyond `machine.budget`; sessions do not keep very large responses
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ FIRST: Final = 1
 LOG_COLUMNS: Final = 2
 ANSWER_REFERENCES: Final = 3
 SNAPSHOT_STREAMS: Final = 4
-NEWEST: Final = 4
+COMMAND_BUDGET: Final = 5
+NEWEST: Final = 5
 """The highest that this release supports."""
 
 COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {CommandKind.CLUSTER_VERSION: 2}

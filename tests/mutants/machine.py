@@ -84,7 +84,7 @@ MUTANTS = (
     Mutant(
         "a transaction fails after its first writes",
         "M10",
-        (Edit("txn.execute_txn", "    _check(store, leases, path)\n    return", "    return"),),
+        (Edit("txn.execute_txn", "    _check(store, leases, path, operations)\n", ""),),
         (_TXN + "::test_what_cannot_be_done_is_found_before_anything_is_written",),
     ),
     Mutant(

@@ -73,6 +73,9 @@ NAMES = (
     "DEADLINE_EXCEEDED",
     "SESSION_EXPIRED",
     "MALFORMED_REQUEST",
+    "INTERNAL",
+    "TOO_MUCH_READ",
+    "TOO_MUCH_DELETED",
 )
 """In the order of their numbers, from 1. A new one goes to the end; none is ever taken out."""
 

@@ -7,6 +7,7 @@ Guarantees
 - Nothing is applied before it is durable *here*: so the tables on disk never run ahead of the log.
 - If the disk fails or the state machine hits a broken invariant, the process exits instead of responding. A
   member whose files are damaged, lost or rolled back is quarantined and never votes with them again.
+- Any other error in a call that only reads fails that call, and is logged as `request_failed`.
 - Messages from a removed member are ignored, and it is told of its removal when it next sends one.
 
 The path of a put

@@ -4,25 +4,31 @@
 Values that a body only refers to are read. A body above `PIECE_BYTES` stays here (`held_answers`). A batch of
 reads is answered only as far as `REPLY_BYTES` and `REPLY_SECONDS` allow, and the gateway sends the rest
 again. A gateway of an older version can do neither, and gets everything whole.
+
+An unexpected error in here fails the one request that meets it, and is reported. Nothing in here changes the
+state, so the member goes on.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import Final, final
 
 from etcray.member.applier import Applier
 from etcray.member.held_answers import HeldAnswers
 from etcray.member.range_reader import RangeReader, reader_of
 from etcray.member.values import BRIEF_BYTES_MAX
-from etcray.protocol.member import PIECE_BYTES, ReadRequest
+from etcray.protocol.member import PIECE_BYTES, Outcome, PieceReply, PieceRequest, ReadRequest
 from etcray.support.waiters import Steps
 from etcray_storage import errors, wire
-from etcray_storage.commands import Answer, BatchAnswer, ReadKind, inner_kinds
+from etcray_storage.commands import Answer, Batch, BatchAnswer, ReadKind, inner_kinds
+from etcray_storage.errors import STORAGE_FAILURES
 from etcray_storage.limits import KIB, MIB
 from etcray_storage.mvcc import references
 from etcray_storage.mvcc.listing import total_size
 from etcray_storage.mvcc.range import Selection, arrange
+from etcray_storage.mvcc.rows import TablesClosedError
 from etcray_storage.proto.rpc_pb2 import RangeRequest
 
 REPLY_BYTES: Final = 4 * MIB
@@ -52,13 +58,16 @@ class Columns:
         self.errors.append(answer.error)
         self.bodies.append(answer.body)
 
-    def set_held(self, place: int, number: int) -> None:
+    def set_held(
+        self, place: int, number: int, refusal: int = errors.REQUEST_TOO_MANY_REQUESTS.number
+    ) -> None:
         """0: the member refused to hold it."""
-        self.bodies[place] = b""
+        self.set_error(place, 0 if number else refusal)
         if number:
             self.held[place] = number
-        else:
-            self.errors[place] = errors.REQUEST_TOO_MANY_REQUESTS.number
+
+    def set_error(self, place: int, number: int) -> None:
+        self.errors[place], self.bodies[place] = number, b""
 
     def cut(self, count: int) -> None:
         del self.revisions[count:], self.errors[count:], self.bodies[count:]
@@ -68,21 +77,56 @@ class Columns:
 class Answers:
     """Thread-safe."""
 
-    def __init__(self, applier: Applier) -> None:
+    def __init__(self, applier: Applier, on_request_failed: Callable[[Exception], None]) -> None:
         self._applier = applier
+        self._on_request_failed = on_request_failed
         self.held = HeldAnswers(applier)
 
+    def _report(self, error: Exception) -> None:
+        """Raises it again if the member stops."""
+        if isinstance(error, (*STORAGE_FAILURES, TablesClosedError)):
+            raise error
+        self._on_request_failed(error)
+
+    def fetch_ahead(self, batch: Batch) -> Steps[bool]:
+        """As `Values.fetch_ahead`. If it fails, the batch is proposed without."""
+        try:
+            return (yield from self._applier.values.fetch_ahead(batch))
+        except Exception as error:
+            self._report(error)
+            return True
+
+    def piece(self, request: PieceRequest) -> PieceReply:
+        """As `HeldAnswers.piece`."""
+        try:
+            return self.held.piece(request)
+        except Exception as error:
+            self._report(error)
+            return PieceReply(Outcome.NOT_LEADER, error=errors.INTERNAL.number)
+
     def of_commands(self, answer: BatchAnswer, takes_pieces: bool) -> Steps[Columns]:
-        """The session keeps `answer`, so it is not changed."""
+        """The session keeps `answer`, so it is not changed. A response that cannot be completed becomes a
+        timeout, which tells the client that the write may have happened."""
+        try:
+            return (yield from self._of_commands(answer, takes_pieces))
+        except Exception as error:
+            self._report(error)
+        columns = Columns(answer.revisions, answer.errors.copy(), answer.bodies.copy())
+        for place in range(len(columns.bodies)):
+            if references.is_marked(columns.bodies[place]):
+                columns.set_error(place, errors.TIMEOUT.number)
+        return columns
+
+    def _of_commands(self, answer: BatchAnswer, takes_pieces: bool) -> Steps[Columns]:
         columns = Columns(answer.revisions, answer.errors.copy(), answer.bodies.copy())
         total = 0
         for place in range(len(columns.bodies) if takes_pieces else 0):
             size = _size(columns.bodies[place])
             if size > (PIECE_BYTES if total <= COMMAND_REPLY_BYTES else HELD_BYTES_MIN):
                 number = self.held.hold_body(
-                    columns.bodies[place], columns.revisions[place] - 1, may_refuse=False
+                    columns.bodies[place], columns.revisions[place] - 1, is_write=True
                 )
-                columns.set_held(place, number)
+                columns.set_held(place, number, errors.TIMEOUT.number)
             else:
                 total += size
         columns.bodies, lost = yield from self._applier.values.complete(columns.bodies)
@@ -93,16 +137,40 @@ class Answers:
     def of_reads(self, request: ReadRequest) -> Steps[Columns]:
         """Each is answered from one state."""
         kinds, requests = request.kinds, request.requests
+        try:
+            return (yield from self._of_reads(kinds, requests, request.takes_pieces))
+        except Exception as error:
+            self._report(error)
+        if len(requests) == 1:
+            return Columns([0], [errors.INTERNAL.number], [b""])
+        return (yield from self._each_alone(request))
+
+    def _each_alone(self, request: ReadRequest) -> Steps[Columns]:
+        """A batch holds the reads of many clients, and only the one that fails shall get the error."""
+        columns = Columns([], [], [])
+        total = 0
+        for place in range(len(request.requests)):
+            kind, data = request.kinds[place : place + 1], request.requests[place]
+            one = yield from self.of_reads(ReadRequest(False, kind, [data], 0, request.takes_pieces))
+            columns.append(Answer(one.revisions[0], one.errors[0], one.bodies[0]))
+            if one.held:
+                columns.set_held(place, one.held[0])
+            total += len(one.bodies[0])
+            if request.takes_pieces and total >= REPLY_BYTES:
+                break
+        return columns
+
+    def _of_reads(self, kinds: bytes, requests: list[bytes], takes_pieces: bool) -> Steps[Columns]:
         found = None if kinds.strip(_KEY) else self._applier.read_keys(requests, True)
         if found is not None:
             columns = Columns([found[0]] * len(requests), [0] * len(requests), found[1])
-        elif request.takes_pieces and kinds.strip(_KEYS):
+        elif takes_pieces and kinds.strip(_KEYS):
             return (yield from self._one_by_one(kinds, requests))
         else:
             columns = Columns([], [], [])
             for answer in self._applier.read(kinds, requests, references=True):
                 columns.append(answer)
-        if request.takes_pieces:
+        if takes_pieces:
             self._bound(columns)
         if _has_references(columns.bodies):
             yield from self._complete(columns, kinds, requests)
@@ -122,7 +190,7 @@ class Answers:
         size = _size(body)
         if size <= PIECE_BYTES:
             return size
-        columns.set_held(place, self.held.hold_body(body, columns.revisions[place], may_refuse=True))
+        columns.set_held(place, self.held.hold_body(body, columns.revisions[place], is_write=False))
         return 0
 
     def _complete(self, columns: Columns, kinds: bytes, requests: list[bytes]) -> Steps[None]:

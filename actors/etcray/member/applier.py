@@ -50,6 +50,8 @@ HERE_BYTES_MAX: Final = 32 * 1024
 """More than this is left to the applier's thread: whoever learned of the commit has the next messages of a
 peer to look after."""
 
+_SMALL_CHANGES_BYTES_MAX: Final = 16 * HERE_BYTES_MAX
+
 SLOW_APPLY_SECONDS: Final = 0.1
 """For one entry, with the wait for those who read; as etcd's."""
 
@@ -91,7 +93,8 @@ class Applier:
         throttle: Callable[[], None] = lambda: None,
     ) -> None:
         """`on_slow` hears of entries that took longer than SLOW_APPLY_SECONDS: how long, and their bytes.
-        The applier's own thread calls `throttle` before each large entry, without a lock; it may block."""
+        The applier's own thread calls `throttle` before each large entry, and after one that changed much.
+        It holds no lock then, and may block."""
         self.machine = machine
         self.settled_index = machine.applied_index
         """Up to here entries are applied, and their changes of members reported: the log may forget them."""
@@ -266,17 +269,19 @@ class Applier:
     def apply_queued(self, may_read: bool = True) -> bool:
         """Apply the next piece that was handed over, on the calling thread, which must be the only one
         that does: it has the turn, or there are no others. False if there was none, or if it stopped at an
-        entry that needs values from disk, and `may_read` is not set."""
+        entry that may have to wait for the disk, and `may_read` is not set."""
         with self._changing:
             if not self._queue:
                 return False
             committed = self._queue.popleft()
             self._queued_bytes -= committed.bytes
         for place, entry in enumerate(committed.entries):
-            if may_read and len(entry.data) > HERE_BYTES_MAX:
+            # A small entry can write much, with `ignore_value` or by deleting a range.
+            follows_much = self.machine.changes.size > _SMALL_CHANGES_BYTES_MAX
+            if may_read and (follows_much or len(entry.data) > HERE_BYTES_MAX):
                 self._throttle()
             missing = self._uncached(entry)
-            if missing and not may_read:
+            if (missing or follows_much) and not may_read:
                 self._put_back(_Committed(committed.entries[place:], committed.at))
                 return False
             self._apply(entry, committed.at, self.values.fill_or_none(missing) if missing else None)

@@ -28,7 +28,7 @@ from etcray.member.owner import Owner
 from etcray.protocol.member import BackupPiece, BackupRequest, Outcome
 from etcray_storage.bbolt.saving import DATABASE, SaveFailedError, Saving
 from etcray_storage.disk_space import check_free_space
-from etcray_storage.errors import StorageFullError
+from etcray_storage.errors import StorageFatalError, StorageFullError
 from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.types import MemberId
@@ -130,6 +130,11 @@ class Backups:
             check_free_space(self._directory.parent, 2 * tables.size_in_use_bytes + DISK_FREE_LOW_BYTES)
             snapshot = tables.export_snapshot(self._directory)
             descriptor = self._save(snapshot.path)
+        except (OSError, StorageFatalError) as error:
+            cause = error if isinstance(error, OSError) else error.__cause__
+            if not isinstance(cause, OSError) or cause.errno is None:
+                raise  # of DuckDB, so of the tables
+            raise SaveFailedError(f"its temporary file cannot be written: {cause}") from error
         finally:
             _clean(self._directory)
         number = next(self._numbers)

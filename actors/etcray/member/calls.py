@@ -104,6 +104,7 @@ class Calls:
         clock: Callable[[], float],
         time_ms: Callable[[], int],
         election_seconds: float,
+        on_request_failed: Callable[[Exception], None],
     ) -> None:
         self._member = member
         self._applier = applier
@@ -113,7 +114,7 @@ class Calls:
         self._time_ms = time_ms
         self._election_seconds = election_seconds
         self._tokens = TokenTable()
-        self._answers = Answers(applier)
+        self._answers = Answers(applier, on_request_failed)
         self.held = self._answers.held
         self.working: set[int] = set()
         """See `MemberStatus.working_on`. Single operations on a set are atomic."""
@@ -141,7 +142,7 @@ class Calls:
                 if refusal is not None:
                     return refusal
                 return (yield from self._propose(batch_id, encoded_batch, EntryKind.MEMBERSHIP, False))
-            if (yield from self._applier.values.fetch_ahead(batch)):
+            if (yield from self._answers.fetch_ahead(batch)):
                 settles = False
             del batch  # while its requests are in the processor's cache
             return (
@@ -278,7 +279,7 @@ class Calls:
         request = decode_piece_request(encoded_request)
         self.working.add(request.number)
         try:
-            return self.held.piece(request)
+            return self._answers.piece(request)
         finally:
             self.working.discard(request.number)
 

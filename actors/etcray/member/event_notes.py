@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from etcray.support.event_log import FILE_NAME, EventLog, own_output
+from etcray.support.event_log import FILE_NAME, TEXT_MAX, EventLog, own_output
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE
@@ -53,6 +53,10 @@ class EventNotes:
 
     def snapshot_refused(self, reason: str) -> None:
         self._log.note("snapshot_refused", reason=reason)
+
+    def request_failed(self, error: Exception, traceback: str) -> None:
+        reason = f"{type(error).__name__}: {error}"
+        self._log.note("request_failed", reason=reason, traceback=traceback[-TEXT_MAX:])
 
     def compare(self, machine: StateMachine) -> None:
         """To be called with each state that the machine gets. What is applied anew at a start is not news."""

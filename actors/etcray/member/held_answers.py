@@ -33,6 +33,8 @@ from etcray_storage.mvcc.listing import Listing
 
 HELD_BYTES_MAX: Final = 128 * MIB
 """Memory of all answers that one member holds. Further ranges wait, and a larger one is read alone."""
+WRITES_HELD_BYTES_MAX: Final = 8 * HELD_BYTES_MAX
+"""A write has happened, so its response is held unless all answers take this much."""
 HELD_ANSWERS_MAX: Final = 4_096
 """Beyond this, one more large read is refused: too many requests."""
 WORKERS_MAX: Final = 2
@@ -95,17 +97,17 @@ class HeldAnswers:
         """Returns its number, or 0 if there are too many."""
         return self._hold(_Held(reader, b"", None)) if len(self._held) < HELD_ANSWERS_MAX else 0
 
-    def hold_body(self, body: bytes, revision: int, *, may_refuse: bool) -> int:
+    def hold_body(self, body: bytes, revision: int, *, is_write: bool) -> int:
         """A body, marked or not, whose values were current at this revision or later. It exists already, so
         it cannot wait for memory: 0 if it is refused."""
-        if may_refuse and (len(self._held) >= HELD_ANSWERS_MAX or self.admitted_bytes >= 2 * HELD_BYTES_MAX):
+        if self.admitted_bytes >= WRITES_HELD_BYTES_MAX if is_write else self._is_full():
             return 0
         oldest = min(revision, self._applier.machine.compact_revision)  # it may read earlier revisions
         return self._hold(_Held(None, body, self._applier.values.pin(max(oldest, 0))))
 
     def hold_events(self, events: Columns, sizes: list[int]) -> int:
         """As `hold_body`. `sizes`: from `event_sizes`."""
-        if len(self._held) >= HELD_ANSWERS_MAX or self.admitted_bytes >= 2 * HELD_BYTES_MAX:
+        if self._is_full():
             return 0
         held = _Held(None, b"", self._applier.values.pin(events.revisions[0] - 1))
         held.events, held.event_starts = events, [0]
@@ -118,6 +120,9 @@ class HeldAnswers:
             total += size
         held.event_starts.append(len(sizes))
         return self._hold(held)
+
+    def _is_full(self) -> bool:
+        return len(self._held) >= HELD_ANSWERS_MAX or self.admitted_bytes >= 2 * HELD_BYTES_MAX
 
     def _hold(self, held: _Held) -> int:
         with self._lock:

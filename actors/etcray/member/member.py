@@ -44,7 +44,8 @@ from etcray.transport.calls import WRITE_SECONDS_MAX, CallServer
 from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Address, Listener, MemberUnreachableError
 from etcray_storage.disk_space import free_bytes
-from etcray_storage.errors import EtcdError, OperatingError, StorageFullError
+from etcray_storage.errors import STORAGE_FAILURES, DataDirectoryError, EtcdError, StorageFullError
+from etcray_storage.mvcc.rows import TablesClosedError
 from etcray_storage.progress import Job
 from etcray_storage.types import NOBODY, Incarnation, Index, MemberId, Membership, Term
 
@@ -142,12 +143,19 @@ class Member:
 
     @contextmanager
     def _in_use(self) -> Generator[OpenMember]:
-        """The open member, for one call. Damage or a failing disk that a call meets ends the process."""
+        """The open member, for one call. Damaged storage, or a failed write to it, ends the process. Any
+        other error fails only this call, and is logged."""
         opened = self._require_open()
         try:
             yield opened
-        except (OperatingError, OSError) as e:
+        except (*STORAGE_FAILURES, DataDirectoryError) as e:
             opened.fail(e)
+            raise
+        except (msgspec.DecodeError, TablesClosedError):
+            raise  # the caller's fault; a snapshot or the member's end came in between
+        except Exception as e:
+            if self._opened is opened:
+                opened.request_failed(e)
             raise
 
     def answer(self, kind: int, request: bytes) -> bytes:
@@ -196,6 +204,16 @@ class Member:
         """Answer reads from the state machine, after a ReadIndex round if they ask for it."""
         with self._in_use() as opened:
             return (yield from opened.replica.calls.read(encoded_request))
+
+    def watch_later(self, encoded_poll: bytes) -> Steps[api.WatchEvents]:
+        """Wait for the next events; see `watching`."""
+        with self._in_use() as opened:
+            return (yield from opened.watching.watch(encoded_poll))
+
+    def keep_alive_later(self, encoded_request: bytes) -> Steps[api.KeepAliveReply]:
+        """Renew leases and auth tokens."""
+        with self._in_use() as opened:
+            return (yield from opened.replica.calls.keep_alive(encoded_request))
 
     def piece(self, encoded_request: bytes) -> api.PieceReply:
         """Give a piece of a large answer; see `held_answers`."""
@@ -263,6 +281,11 @@ class Member:
         with self._in_use() as opened:
             return opened.row_feed.rows(encoded_request)
 
+    def log_entries(self, encoded_request: bytes) -> LogEntriesReply:
+        """See `log_reads`."""
+        with self._in_use() as opened:
+            return log_entries(opened.log, opened.applier.machine.revision, encoded_request)
+
     def status(self) -> MemberStatus:
         """A copy of the state; answered also while the member is not open yet."""
         opened = self._opened
@@ -314,24 +337,16 @@ class Serving:
             Kind.DEFRAGMENT: _encoded(member.defragment),
             Kind.BACKUP: _encoded(member.backup),
             Kind.HISTORY_ROWS: _encoded(member.history_rows),
-            Kind.LOG_ENTRIES: _encoded(self._log_entries),
+            Kind.LOG_ENTRIES: _encoded(member.log_entries),
             Kind.PIECE: _encoded(member.piece),
         }
         calls = opened.replica.calls
         self.waiting_calls: dict[int, Callable[[bytes], Steps[Any]]] = {
             Kind.PROPOSE: partial(calls.propose, settles=True),
             Kind.READ: member.read_later,
-            Kind.KEEP_ALIVE: calls.keep_alive,
-            Kind.WATCH: opened.watching.watch,
+            Kind.KEEP_ALIVE: member.keep_alive_later,
+            Kind.WATCH: member.watch_later,
         }
-
-    def _log_entries(self, request: bytes) -> LogEntriesReply:
-        opened = self._opened
-        try:
-            return log_entries(opened.log, opened.applier.machine.revision, request)
-        except OperatingError as error:
-            opened.fail(error)
-            raise
 
     def hear(self, envelope: bytes) -> bytes | None:
         return self._member.hear(envelope)

@@ -9,6 +9,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -68,8 +69,8 @@ LOG_CATCH_UP_BYTES: Final = 128 * MIB
 numbers allow."""
 
 FLUSH_BYTES: Final = 24 * MIB
-"""The tables are also written once so many bytes of the log wait for it: large values would take too much
-memory and room."""
+"""The tables are also written once so many bytes of rows or of the log wait for it: large values would take
+too much memory and room."""
 UNFLUSHED_BYTES_MAX: Final = 2 * FLUSH_BYTES
 """With so many bytes of rows in memory, apply waits for the tables."""
 FLUSH_BYTES_MIN: Final = 4 * MIB
@@ -203,6 +204,7 @@ class OpenMember:
             on_snapshot=self.installer.want,
             hold_back=self.installer.hold_back_unready,
             on_failure=self.fail,
+            on_request_failed=self.request_failed,
             on_leader=self._leader_log.note,
             on_slow_apply=self._notes.slow_apply,
             throttle=self._flush_if_behind,
@@ -281,8 +283,11 @@ class OpenMember:
         most, quota = FLUSH_BYTES, self.cluster.upkeep.quota_bytes
         if quota:
             most = min(most, max(quota - tables.size_in_use_bytes, FLUSH_BYTES_MIN))
-        waiting = machine.unflushed_rows + tables.staged_rows
-        return waiting >= FLUSH_ROWS or self.log.first_within(most) - 1 > tables.applied_index
+        return (
+            machine.unflushed_rows + tables.staged_rows >= FLUSH_ROWS
+            or machine.unflushed_bytes + tables.staged_bytes >= most
+            or self.log.first_within(most) - 1 > tables.applied_index
+        )
 
     def _compactable(self, stored: Index) -> Index:
         """Up to where the log may forget: what the tables hold, less what lagging peers may want. After a
@@ -351,7 +356,8 @@ class OpenMember:
         """What may take long, or can wait: run when no other job does. One piece of the check at a time,
         so that it never takes the disk from anybody: all of it is read again and again, slowly."""
         now = time.monotonic()
-        self.tables.count_space()
+        with suppress(StorageFullError):  # the file is being reopened; the next round counts
+            self.tables.count_space()
         if now >= self._measure_at:
             self._measure_at = now + disk_use.MEASURE_SECONDS
             self._disk_use = disk_use.measure(self.directory.path, self.cluster, self.replica.free_bytes)
@@ -380,6 +386,11 @@ class OpenMember:
     def _find_difference(self, rows: Sequence[RevisionRow]) -> RevisionRow | None:
         with self.applier.state:
             return self.applier.machine.find_difference(rows)
+
+    def request_failed(self, error: Exception) -> None:
+        """Log an unexpected error that has failed one request and changed nothing."""
+        text = "".join(traceback.format_exception(error))
+        self._notes.request_failed(error, text)
 
     def fail(self, error: BaseException) -> None:
         """End the process: a member whose memory and disk may disagree must not say another word.

@@ -60,4 +60,4 @@ class OwnCommands:
         try:
             self._driver.propose(encode_payload(Payload(self._time_ms(), [encode_batch(batch)])))
         except (NotLeaderError, ProposalDroppedError):
-            del self._given_at[what]
+            self._given_at.pop(what, None)  # another thread may have cleared it

@@ -75,6 +75,8 @@ class Surroundings:
     """The leader is another one, or none: what was before, and what is now. It must not wait."""
     streams: Streams
     """To the peers."""
+    on_request_failed: Callable[[Exception], None]
+    """An unexpected error has failed a request, and the member goes on."""
     on_slow_apply: Callable[[float, int], None] = lambda seconds, size: None
     throttle: Callable[[], None] = lambda: None
     """See `Applier`."""
@@ -167,6 +169,7 @@ class Replica:
             clock,
             surroundings.time_ms,
             config.election_s,
+            surroundings.on_request_failed,
         )
 
     def _make_driver(

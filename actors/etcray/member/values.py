@@ -4,7 +4,7 @@
 The state machine hands out references in place of such values (`mvcc.pair`, `mvcc.references`). A row never
 changes, so a reference can be resolved at any later time, with one exception: after a compaction, a rewrite
 of the tables or an installed snapshot may drop the row. A `Pin` holds rewrites back. If a row is missing that
-the key index says must exist, or a read fails in any other way, the member stops.
+the key index says must exist, or the tables are damaged, the member stops. Any other error is the caller's.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 from etcray.support.waiters import ReadWaiter, Steps, Wait
 from etcray_storage import errors
 from etcray_storage.commands import Batch
-from etcray_storage.errors import EtcdError, error_by_number
+from etcray_storage.errors import STORAGE_FAILURES, EtcdError, error_by_number
 from etcray_storage.limits import MIB
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc import pair as pairs
@@ -174,7 +174,7 @@ class Values:
         try:
             for place, row in zip(places, rows, strict=True):
                 piece[place] = checked(piece[place], record_of(row).key_value)
-        except BaseException as error:
+        except STORAGE_FAILURES as error:
             self._on_failure(error)
             raise
 
@@ -196,9 +196,7 @@ class Values:
     def _read(self, points: list[Point], read: Callable[[ValueReader], T]) -> T | None:
         try:
             return self._read_current(points, read)
-        except TablesClosedError:
-            raise  # the member is stopping
-        except BaseException as error:
+        except STORAGE_FAILURES as error:
             self._on_failure(error)
             raise
 
@@ -207,7 +205,7 @@ class Values:
         while True:
             machine = self._machine()
             try:
-                return read(machine.reader)
+                return read(machine.tables)
             except (EtcdError, TablesClosedError) as error:
                 with self._state:  # which an install holds from closing the tables until it is done
                     is_replaced = machine is not self._machine()

@@ -115,6 +115,8 @@ class PieceReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     data: bytes = b""
     revision: int = 0
     """For the response header, if it is above that of the first reply: the range was read again."""
+    error: int = 0
+    """With NOT_LEADER: the number of the error with which the read has failed."""
 
 
 class KeepAliveRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):

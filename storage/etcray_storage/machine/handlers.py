@@ -49,6 +49,7 @@ from etcray_storage.machine import plain, validate
 from etcray_storage.machine.access import Access
 from etcray_storage.machine.alarms import Alarms
 from etcray_storage.machine.auth import Auth
+from etcray_storage.machine.budget import Budget
 from etcray_storage.machine.clock import Clock
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.members import Members
@@ -128,6 +129,7 @@ class Handlers:
         self._quotas = quotas
         self._version = version
         self._access = Access(auth, store)
+        self.budget = Budget(store)
         self.index = Index(0)
         """Of the entry under way."""
         self.may_reconfigure = False
@@ -318,6 +320,8 @@ class Handlers:
             return b""
         validate.check_put(request)
         check_put_applies(self._store, self._leases, request)
+        if request.ignore_value:
+            self.budget.charge([], [request], [])
         self._store.begin(self._clock.time_ms)
         body = execute_put(self._store, request)
         self._store.end()
@@ -326,6 +330,8 @@ class Handlers:
     def _delete_range(self, request: DeleteRangeRequest) -> bytes:
         self._refuse_write(needs_space=False)
         validate.check_delete_range(request)
+        if request.range_end:
+            self.budget.charge([], [], [request])
         self._store.begin(self._clock.time_ms)
         body = execute_delete_range(self._store, request)
         self._store.end()
@@ -343,7 +349,7 @@ class Handlers:
             validate.check_txn(request, _TXN_OPS_UNLIMITED)
             self._refuse_write(needs_space=validate.has_put(request))
             self._store.begin(self._clock.time_ms)
-            body = execute_txn(self._store, self._leases, request)
+            body = execute_txn(self._store, self._leases, self.budget, request)
         self._store.end()
         return self._store.marked(references.TXN, body)
 
@@ -392,7 +398,9 @@ class Handlers:
         validate.check_txn(request, _TXN_OPS_UNLIMITED)
         if not validate.is_read_only_txn(request):
             raise error_by_number(errors.MALFORMED_REQUEST.number)
-        return self._store.marked(references.TXN, execute_txn(self._store, self._leases, request))
+        return self._store.marked(
+            references.TXN, execute_txn(self._store, self._leases, self.budget, request)
+        )
 
     def _find_children(self, level: Level) -> bytes:
         """Of the keys that may be read: of others not even their number is told."""

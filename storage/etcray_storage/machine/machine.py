@@ -216,6 +216,7 @@ class StateMachine:
             part.effects = []
         self._store.trim()
         self._store.inline_bytes = 0 if self._answers_by_reference() else WHOLE
+        self._handlers.budget.begin(self._has_budget())
         answers: list[BatchAnswer] = []
         if entry.data:
             payload = decode_payload(entry.data)
@@ -250,7 +251,7 @@ class StateMachine:
         if verdict is not True:
             return verdict
         answer = self._apply_commands(batch)
-        self._sessions.remember(answer)
+        self._sessions.remember(sessions.bounded(answer) if self._has_budget() else answer)
         return answer
 
     def _apply_commands(self, batch: Batch) -> BatchAnswer:
@@ -287,6 +288,9 @@ class StateMachine:
     def _answers_by_reference(self) -> bool:
         return self._version.value >= versions.ANSWER_REFERENCES
 
+    def _has_budget(self) -> bool:
+        return self._version.value >= versions.COMMAND_BUDGET
+
     def _takes_any_write(self) -> bool:
         """No permission, alarm or quota has to be looked at. Puts and transactions do not change that."""
         alarms = self._alarms
@@ -294,37 +298,39 @@ class StateMachine:
 
     # --- reads --------------------------------------------------------------------------------
     def read(
-        self, kind: int, request: bytes, reader: ValueReader | None = None, inline_bytes: int = WHOLE
+        self, kind: int, request: bytes, loaded: ValueReader | None = None, inline_bytes: int = WHOLE
     ) -> Answer:
         """Answer a `ReadKind` from what is applied now; changes nothing. A transaction that could write is
         refused as malformed. A list of members has no revision, as in etcd.
 
-        `reader`, if given, stands in for the machine's own: what it raises comes out of here, and
+        With `loaded`, rows come from there instead of the tables: what it raises comes out of here, and
         the same read may then be tried again. With `inline_bytes`, the body holds no more bytes of values,
         and only cached ones; it is marked if any is missing (see `mvcc.references`)."""
-        own = self._begin_read(reader, inline_bytes)
+        self._begin_read(loaded, inline_bytes)
         try:
             number, body = self._handlers.read(kind, request)
         finally:
-            self._store.reader = own
-            self._store.has_references = False
+            self._end_read()
         return Answer(0 if kind == ReadKind.MEMBER_LIST else self.revision, number, body)
 
-    def select(self, kind: int, request: bytes, reader: ValueReader, with_count: bool) -> Selection | None:
+    def select(self, kind: int, request: bytes, loaded: ValueReader, with_count: bool) -> Selection | None:
         """The first half of a read of a range, for a caller that serializes the response itself. None for
         any other read, and for one that fails: `read` answers those."""
-        own = self._begin_read(reader, 0)
+        self._begin_read(loaded, 0)
         try:
             return self._handlers.select(kind, request, with_count)
         finally:
-            self._store.reader = own
+            self._end_read()
 
-    def _begin_read(self, reader: ValueReader | None, inline_bytes: int) -> ValueReader:
-        """Returns the machine's own reader, to be put back."""
-        own = self._store.reader
-        self._store.reader = reader or own
+    def _begin_read(self, loaded: ValueReader | None, inline_bytes: int) -> None:
+        self._store.loaded = loaded
         self._store.inline_bytes = inline_bytes
-        return own
+        self._handlers.budget.begin(is_enforced=True)
+
+    def _end_read(self) -> None:
+        """However a read ends, nothing of it may reach the next entry."""
+        self._store.loaded = None
+        self._store.has_references = False
 
     def read_keys(self, requests: Sequence[bytes], with_references: bool = False) -> list[bytes] | None:
         """The bodies with which `read` answers these, all of kind KEY, but at less cost and never from disk.
@@ -334,19 +340,22 @@ class StateMachine:
             return None
         self._begin_read(None, INLINE_BYTES if with_references else WHOLE)
         bodies: list[bytes] = []
-        for request in requests:
-            key_end = wire.plain_get(request)
-            if key_end == 0:
-                return None
-            bodies.append(store.marked(references.RANGE, plain.execute_range(store, request[2:key_end])))
+        try:
+            for request in requests:
+                key_end = wire.plain_get(request)
+                if key_end == 0:
+                    return None
+                bodies.append(store.marked(references.RANGE, plain.execute_range(store, request[2:key_end])))
+        finally:
+            self._end_read()
         self._handlers.ranges += len(bodies)
         return bodies
 
     # --- values -------------------------------------------------------------------------------
     @property
-    def reader(self) -> ValueReader:
-        """The tables of this machine."""
-        return self._store.reader
+    def tables(self) -> ValueReader:
+        """Always the same, so it may be used without the lock."""
+        return self._store.tables
 
     @property
     def cached_bytes(self) -> int:

@@ -25,13 +25,15 @@ from typing import Final
 import msgspec
 
 from etcray_storage.commands import BatchAnswer
-from etcray_storage.errors import SESSION_EXPIRED
-from etcray_storage.limits import SESSION_ANSWERS_MAX
+from etcray_storage.errors import SESSION_EXPIRED, TIMEOUT_DUE_TO_CONNECTION_LOST
+from etcray_storage.limits import MIB, SESSION_ANSWERS_MAX
 from etcray_storage.mvcc.rows import StateItem
 
 SESSIONS_MAX: Final = 1_024
 """Gateway sessions that the state machine remembers; the longest unused one is forgotten first."""
 
+REMEMBERED_BYTES_MAX: Final = 16 * MIB
+"""Of the responses to one batch. A session is stored as one row, and outlives its gateway."""
 
 PART = "session"
 
@@ -125,6 +127,21 @@ class Sessions:
         known.used_index, known.used_place = index, place
         self._sessions.move_to_end(session)
         self._dirty.add(session)
+
+
+def bounded(answer: BatchAnswer) -> BatchAnswer:
+    """The answer without its largest responses, as far as REMEMBERED_BYTES_MAX demands. Whoever asks for one
+    of them again gets etcd's error for a write whose response was lost."""
+    excess = sum(map(len, answer.bodies)) - REMEMBERED_BYTES_MAX
+    if excess <= 0:
+        return answer
+    numbers, bodies = answer.errors.copy(), answer.bodies.copy()
+    for place in sorted(range(len(bodies)), key=lambda place: -len(bodies[place])):
+        excess -= len(bodies[place])
+        numbers[place], bodies[place] = TIMEOUT_DUE_TO_CONNECTION_LOST.number, b""
+        if excess <= 0:
+            break
+    return BatchAnswer(answer.session, answer.sequence, answer.revisions, numbers, bodies)
 
 
 def refusal(session: int, sequence: int, commands: int, revision: int) -> BatchAnswer:

@@ -4,7 +4,7 @@
 1. All compares are evaluated, also those of the nested transactions on the chosen path, against the
    state before the transaction. The result is a `Path`.
 2. Every operation on the path is checked against that state. The first that cannot be done is the
-   answer, and nothing has changed.
+   answer, and nothing has changed. So is a path that exceeds the `budget`.
 3. The operations run in order. Reads see the writes before them. Nothing can fail any more.
 """
 
@@ -12,10 +12,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from etcray_storage import errors, wire
 from etcray_storage.errors import error_by_number
 from etcray_storage.limits import MIB
+from etcray_storage.machine.budget import Budget
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.operations import check_put_applies, execute_delete_range, execute_put
 from etcray_storage.mvcc import pair as pairs
@@ -23,7 +25,14 @@ from etcray_storage.mvcc.key_index import KeyRecord
 from etcray_storage.mvcc.range import execute_range
 from etcray_storage.mvcc.references import in_pieces
 from etcray_storage.mvcc.store import Store
-from etcray_storage.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
+from etcray_storage.proto.rpc_pb2 import (
+    Compare,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
 
 COMPARED_BYTES = 4 * MIB
 """A compare of the values of a range reads this much at once."""
@@ -39,14 +48,25 @@ class Path:
     """One for each nested transaction among `ops`, in order."""
 
 
-def execute_txn(store: Store, leases: Leases, request: TxnRequest) -> bytes:
+class _Operations(NamedTuple):
+    """All on a path, nested ones too."""
+
+    ranges: list[RangeRequest]
+    puts: list[PutRequest]
+    deletes: list[DeleteRangeRequest]
+
+
+def execute_txn(store: Store, leases: Leases, budget: Budget, request: TxnRequest) -> bytes:
     """The body of the TxnResponse. The request has passed `validate.check_txn`, and the store's
     change is open if the request can write.
 
-    Raises KEY_NOT_FOUND, LEASE_NOT_FOUND, FUTURE_REV or COMPACTED before anything changed.
+    Raises KEY_NOT_FOUND, LEASE_NOT_FOUND, FUTURE_REV, COMPACTED, or as `Budget.charge`, before anything
+    changed.
     """
     path = _choose(store, request)
-    _check(store, leases, path)
+    operations = _Operations([], [], [])
+    _check(store, leases, path, operations)
+    budget.charge(*operations)
     return _execute(store, path)
 
 
@@ -111,16 +131,20 @@ def _compare_record(compare: Compare, record: KeyRecord) -> bool:
     return True
 
 
-def _check(store: Store, leases: Leases, path: Path) -> None:
+def _check(store: Store, leases: Leases, path: Path, checked: _Operations) -> None:
     nested = iter(path.nested)
     for op in path.ops:
         match op.WhichOneof("request"):
             case "request_range":
                 _check_range_applies(store, op.request_range)
+                checked.ranges.append(op.request_range)
             case "request_put":
                 check_put_applies(store, leases, op.request_put)
+                checked.puts.append(op.request_put)
+            case "request_delete_range":
+                checked.deletes.append(op.request_delete_range)
             case "request_txn":
-                _check(store, leases, next(nested))
+                _check(store, leases, next(nested), checked)
 
 
 def _check_range_applies(store: Store, request: RangeRequest) -> None:

@@ -58,7 +58,9 @@ class Store:
         self.revision: i64 = FIRST_REVISION
         """Of the last change that ended."""
         self.compact_revision: i64 = NEVER_COMPACTED
-        self.reader = reader
+        self.tables: Final = reader
+        self.loaded: ValueReader | None = None
+        """The rows that were loaded for the read under way, if that must not wait for the tables."""
         self.puts: i64 = 0
         """Since this store was made, as `deletes`: for whoever watches the load."""
         self.deletes: i64 = 0
@@ -126,11 +128,12 @@ class Store:
         """The pairs of rows that the index says exist, with at most one call of the reader."""
         stored = [point for point in points if point.main <= self._taken_revision]
         found: list[bytes] = []
+        reader = self.tables if self.loaded is None else self.loaded
         try:
             if stored and with_values:
-                found = [record_of(row).key_value for row in self.reader.rows(stored)]
+                found = [record_of(row).key_value for row in reader.rows(stored)]
             elif stored:
-                found = self.reader.references(stored)
+                found = reader.references(stored)
         except EtcdError as error:  # must not become a response: other members have the row
             raise missing_rows(stored) from error
         if len(stored) == len(points):

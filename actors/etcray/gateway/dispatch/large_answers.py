@@ -261,7 +261,8 @@ class LargeAnswers:
     # --- calls ------------------------------------------------------------------------------------
 
     async def _ask(self, transfer: _Transfer, offset: int) -> api.PieceReply:
-        """Until the member knows the size, and has the piece if one is wanted. Raises _LostError."""
+        """Until the member knows the size, and has the piece if one is wanted. Raises _LostError,
+        EtcdError."""
         request = api.encode(api.PieceRequest(transfer.held.number, offset))
         failures = 0
         while failures < ATTEMPTS_MAX:
@@ -271,6 +272,8 @@ class LargeAnswers:
                 raise asyncio.CancelledError
             if reply is None:
                 failures += 1
+            elif reply.error and transfer.held.kind is not None:  # a write's response counts as lost
+                raise error_by_number(reply.error)
             elif reply.outcome is api.Outcome.NOT_LEADER:
                 break
             elif reply.size >= 0:
