@@ -1,11 +1,12 @@
-"""The asyncio client's locks and elections: `recipes`, driven by a task that waits."""
+"""The asyncio client's locks and elections. Their protocols are in `recipes`."""
 
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import AsyncGenerator, Generator
-from typing import Any, Self, TypeVar
+from collections.abc import AsyncGenerator
+from contextlib import suppress
+from itertools import takewhile
+from typing import Self
 
 from etcray.client import calls, recipes
 from etcray.client.asynchronous_calls import AsyncCaller
@@ -13,93 +14,20 @@ from etcray.client.asynchronous_keeper import Owner
 from etcray.client.asynchronous_lease import AsyncSession, leave_block
 from etcray.client.asynchronous_watch import AsyncWatch
 from etcray.client.errors import (
+    CompactedError,
     EtcrayError,
     LeaseLostError,
     LockLostError,
     LockTimeoutError,
     NotLeaderError,
-    WatchCancelledError,
 )
 from etcray.client.forks import PARENT
 from etcray.client.keeping import logger
-from etcray.client.recipes import Emit, Finished, NextBatch, OpenWatch, PlaceHolder, Recipe, Step
+from etcray.client.objects.asynchronous_base import run
+from etcray.client.recipes import PlaceHolder
 from etcray.client.results import KeyValue
 from etcray.client.values import Data
 from etcray_storage.errors import Code
-
-ReturnT = TypeVar("ReturnT")
-
-
-class _Driver:
-    """Performs the steps of recipes. `stop`, from any thread, ends a wait with WatchCancelledError."""
-
-    def __init__(self, client: AsyncCaller, timeout: float | None = None) -> None:
-        self._client = client
-        self._deadline = None if timeout is None else time.monotonic() + timeout
-        self._watch: AsyncWatch | None = None
-        self._is_stopped = False
-
-    async def run(self, recipe: Recipe[ReturnT]) -> ReturnT:
-        """Raises LockTimeoutError when the time is up during a wait."""
-        try:
-            step = recipes.proceed(recipe)
-            while not isinstance(step, Finished):
-                step = await self.advance(recipe, step)
-        finally:
-            recipe.close()
-        answer: ReturnT = step.value
-        return answer
-
-    async def advance(self, recipe: Generator[Any, Any, Any], step: Step | Emit) -> Step | Emit | Finished:
-        """Perform this step; the recipe's next one."""
-        try:
-            outcome = await self._perform(step)
-        except Exception as error:
-            return recipes.proceed(recipe, error=error)
-        return recipes.proceed(recipe, outcome)
-
-    def stop(self) -> None:
-        # Before the look at the watch, as `_perform` sets the watch before it looks at this: one of the two
-        # cancels it, also if they are threads.
-        self._is_stopped = True
-        if self._watch is not None:
-            self._watch.cancel()
-
-    async def _perform(self, step: Step | Emit) -> Any:
-        match step:
-            case calls.Call():
-                return await self._client._call(step)
-            case OpenWatch():
-                client = self._client
-                self._watch = AsyncWatch(client._watches, client.timeout, step.key, None, **step.options)
-                if self._is_stopped:
-                    self._watch.cancel()
-                return self._watch
-            case NextBatch():
-                assert isinstance(step.watch, AsyncWatch), f"{step.watch!r} belongs to another client"
-                left = None if self._deadline is None else max(0.0, self._deadline - time.monotonic())
-                batch = await step.watch.next_batch(left)
-                if batch is None:
-                    raise LockTimeoutError(Code.DEADLINE_EXCEEDED, "timed out waiting for the lock")
-                return batch
-            case Emit():
-                return None
-
-
-async def _wait_in_queue(
-    client: AsyncCaller, session: AsyncSession, recipe: Recipe[ReturnT], timeout: float | None
-) -> ReturnT:
-    """Run a recipe that waits, as long as the session lives. Raises LeaseLostError when it does not."""
-    driver = _Driver(client, timeout)
-    session.lease.tell_when_lost(driver.stop)
-    try:
-        return await driver.run(recipe)
-    except WatchCancelledError as error:
-        if session.lost.is_set():
-            raise session.lease.loss() from error
-        raise
-    finally:
-        session.lease.do_not_tell(driver.stop)
 
 
 class _Contender(PlaceHolder):
@@ -163,11 +91,8 @@ class AsyncLock(_Contender):
         session = self._given or await AsyncSession(self._client, self._ttl).open()
         session.lease.check_process()
         try:
-            recipe = recipes.acquire(self.name, session.lease.id, wait=timeout != 0)
-            self._place = await _wait_in_queue(self._client, session, recipe, timeout)
-        except LockTimeoutError:
-            await self._give_up(session)
-            return False
+            protocol = recipes.acquire(self._client._objects, self.name, session.lease, timeout)
+            self._place = await run(self._client, protocol)
         except BaseException:
             await self._give_up(session)
             raise
@@ -244,9 +169,9 @@ class AsyncElection(_Contender):
         if self._session is None:
             self._session = await AsyncSession(self._client, self._ttl).open()
         self._session.lease.check_process()
-        recipe = recipes.campaign(self.name, self._session.lease.id, value)
+        protocol = recipes.campaign(self._client._objects, self.name, self._session.lease, value)
         try:
-            self._place = await _wait_in_queue(self._client, self._session, recipe, None)
+            self._place = await run(self._client, protocol)
         except BaseException:
             await self._give_up(self._session)
             raise
@@ -258,7 +183,7 @@ class AsyncElection(_Contender):
         if self._place is None:
             raise NotLeaderError(Code.FAILED_PRECONDITION, "election: not leader")
         self._its_session.lease.check_process()
-        await _Driver(self._client).run(recipes.proclaim(self._place, value))
+        await run(self._client, recipes.proclaim(self._place, value))
 
     async def resign(self) -> None:
         """Give up leadership; no error if this instance does not lead."""
@@ -273,15 +198,24 @@ class AsyncElection(_Contender):
 
     async def observe(self) -> AsyncGenerator[KeyValue, None]:
         """Yield the current leader, then each new value and each new leader, until it is closed."""
-        driver, recipe = _Driver(self._client), recipes.observe(self.name)
-        try:
-            step = recipes.proceed(recipe)
-            while not isinstance(step, Finished):
-                if isinstance(step, Emit):
-                    yield step.leader
-                step = await driver.advance(recipe, step)
-        finally:
-            recipe.close()
+        client, newest = self._client, 0
+        while True:
+            leader, revision = await run(client, recipes.await_leader(self.name))
+            if leader.mod_revision > newest:
+                yield leader
+                newest = leader.mod_revision
+            watch = AsyncWatch(client._watches, client.timeout, leader.key, None, start_revision=revision + 1)
+            try:
+                with suppress(CompactedError):  # then only the current state tells who leads
+                    while (batch := await watch.next_batch(None)) is not None:
+                        puts = list(takewhile(lambda event: not event.is_delete, batch.events))
+                        for event in puts:
+                            yield event.kv
+                            newest = event.revision
+                        if len(puts) < len(batch.events):
+                            break
+            finally:
+                watch.cancel()
 
     async def close(self) -> None:
         """Resign, and revoke the lease unless it belongs to a session."""

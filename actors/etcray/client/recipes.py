@@ -1,6 +1,5 @@
 # etcray: pure
-"""Locks and elections, as conversations with the store. Pure: each is a generator that yields what to do
-next (a `Call`, an `OpenWatch`, a `NextBatch`) and is sent the outcome; both clients drive the same ones.
+"""The protocols of locks and elections, as generators of `objects.steps`.
 
 The keys are those of etcd's Go package `concurrency`, so everybody who uses it, `etcdctl lock` and
 `elect` among them, stands in the same queue:
@@ -17,52 +16,22 @@ Every step can be repeated: a lost answer is asked for again, not guessed.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import Any, Protocol, TypeVar
+from typing import Final
 
 from etcray.client import calls, results
 from etcray.client.compare import Condition, CreateRevision
-from etcray.client.errors import CompactedError, LeaseLostError, NotLeaderError
+from etcray.client.errors import LeaseLostError, NotLeaderError
+from etcray.client.keeping import OwnedLease
+from etcray.client.objects.steps import Context, Steps, Wait
 from etcray.client.requests import Delete, DeleteOptions, Operation, Put, Range, RangeOptions, TxnParts
 from etcray.client.results import KeyValue, RangeResult, TxnResult
-from etcray.client.values import Data, to_bytes
-from etcray.client.watching import WatchBatch, WatchEvent, WatchOptions
+from etcray.client.values import Data, prefix_end, to_bytes
 from etcray_storage.errors import Code
 
-ReturnT = TypeVar("ReturnT")
-
-
-class OpenedWatch(Protocol):
-    """The watch of either client."""
-
-    def cancel(self) -> None: ...
-
-
-@dataclass(frozen=True, slots=True)
-class OpenWatch:
-    """Answered with an `OpenedWatch`."""
-
-    key: bytes
-    options: WatchOptions
-
-
-@dataclass(frozen=True, slots=True)
-class NextBatch:
-    """Answered with the watch's next `WatchBatch`, however long that takes."""
-
-    watch: OpenedWatch
-
-
-@dataclass(frozen=True, slots=True)
-class Emit:
-    """News for whoever started the recipe; not answered."""
-
-    leader: KeyValue
-
-
-Step = calls.Call[Any] | OpenWatch | NextBatch
-Recipe = Generator[Step, Any, ReturnT]
+WATCH_SECONDS_MAX: Final = 86_400.0
+"""Long, because a watch outlasts an outage, and the read that follows it does not."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,37 +84,17 @@ class PlaceHolder:
         return self.place.is_taken
 
 
-@dataclass(frozen=True, slots=True)
-class Finished:
-    """A recipe's end."""
-
-    value: Any
-
-
-def proceed(
-    recipe: Generator[Any, Any, Any], outcome: Any = None, error: Exception | None = None
-) -> Step | Emit | Finished:
-    """Tell a recipe how its last step went; what it does next. Raises what it does not catch."""
-    try:
-        next_step: Step | Emit = recipe.send(outcome) if error is None else recipe.throw(error)
-    except StopIteration as stop:
-        return Finished(stop.value)
-    return next_step
-
-
 # --- locks ------------------------------------------------------------------------------------
 
 
-def acquire(name: Data, lease_id: int, *, wait: bool) -> Recipe[Place | None]:
-    """Stand in the queue until it is our turn; without `wait`, None if it is not. Whoever gives up
-    has to `leave`. Raises LeaseLostError if our key vanished while we waited."""
-    entered = yield from _enter(name, lease_id, b"")
+def acquire(context: Context, name: Data, lease: OwnedLease, timeout: float | None) -> Steps[Place | None]:
+    """Wait for the lock; None after `timeout` seconds. A caller that does not get it has to `leave`.
+    Raises LeaseLostError."""
+    deadline = context.deadline(None if timeout is None else max(0.0, timeout))
+    entered = yield from _enter(name, lease.id, b"")
     if entered.is_first:
         return entered.place
-    if not wait:
-        yield leave(name, lease_id)
-        return None
-    return (yield from _await_turn(entered.place))
+    return None if timeout == 0 else (yield from _await_turn(context, entered.place, lease, deadline))
 
 
 def leave(name: Data, lease_id: int) -> calls.Call[results.DeleteResult]:
@@ -156,17 +105,17 @@ def leave(name: Data, lease_id: int) -> calls.Call[results.DeleteResult]:
 # --- elections --------------------------------------------------------------------------------
 
 
-def campaign(name: Data, lease_id: int, value: Data) -> Recipe[Place]:
-    """Stand in the queue until we lead. Raises LeaseLostError if our key vanished while we waited."""
-    entered = yield from _enter(name, lease_id, to_bytes(value))
+def campaign(context: Context, name: Data, lease: OwnedLease, value: Data) -> Steps[Place | None]:
+    """Wait until elected. Raises LeaseLostError."""
+    entered = yield from _enter(name, lease.id, to_bytes(value))
     if entered.value != to_bytes(value):
         yield from proclaim(entered.place, value)
     if entered.is_first:
         return entered.place
-    return (yield from _await_turn(entered.place))
+    return (yield from _await_turn(context, entered.place, lease, context.deadline(None)))
 
 
-def proclaim(place: Place, value: Data) -> Recipe[int]:
+def proclaim(place: Place, value: Data) -> Steps[int]:
     """Change our value; the revision. Raises NotLeaderError if our place is gone."""
     put = Put(place.key, value, lease=place.lease_id)
     answer: TxnResult = yield _transaction(place.is_taken, [put], [])
@@ -187,38 +136,14 @@ def leader(name: Data) -> calls.Call[RangeResult]:
     )
 
 
-def observe(name: Data) -> Generator[Step | Emit, Any, None]:
-    """Emits the leader, each of its proclamations, and the next leader, without end."""
-    emitted = 0
-    while True:
-        found: RangeResult = yield leader(name)
-        if found.kvs:
-            current, revision = found.kvs[0], found.revision
-        else:
-            first = yield from _await_event(_prefix(name), found.revision + 1, prefix=True)
-            if first is None:
-                continue
-            current, revision = first.kv, first.revision
-        if current.mod_revision > emitted:
-            yield Emit(current)
-            emitted = current.mod_revision
-        options = WatchOptions(start_revision=revision + 1)
-        try:
-            watch: OpenedWatch = yield OpenWatch(current.key, options)
-            try:
-                is_over = False
-                while not is_over:
-                    batch: WatchBatch = yield NextBatch(watch)
-                    for event in batch.events:
-                        if event.is_delete:
-                            is_over = True
-                            break
-                        yield Emit(event.kv)
-                        emitted = event.revision
-            finally:
-                watch.cancel()
-        except CompactedError:
-            continue  # so far behind that only the present state tells who leads
+def await_leader(name: Data) -> Steps[tuple[KeyValue, int]]:
+    """The current leader, or the next one if there is none, and a revision at which it led."""
+    prefix = _prefix(name)
+    while not (found := (yield leader(name))).kvs:
+        end = prefix_end(prefix)
+        if puts := (yield Wait(prefix, end, found.revision, WATCH_SECONDS_MAX, lambda e: not e.is_delete)):
+            return puts[0].kv, puts[0].revision
+    return found.kvs[0], found.revision
 
 
 # --- what both are made of --------------------------------------------------------------------
@@ -247,7 +172,7 @@ def _transaction(
     return replace(calls.txn(parts.request()), writes=False)
 
 
-def _enter(name: Data, lease_id: int, value: bytes) -> Recipe[_Entered]:
+def _enter(name: Data, lease_id: int, value: bytes) -> Steps[_Entered]:
     """Put our key, or find the one that we put before."""
     prefix, key = _prefix(name), _place_key(name, lease_id)
     oldest = Range(prefix, prefix=True, sort="create", descending=False, limit=1)
@@ -263,8 +188,8 @@ def _enter(name: Data, lease_id: int, value: bytes) -> Recipe[_Entered]:
     return _Entered(place, present, first.kvs[0].create_revision == create_revision)
 
 
-def _await_turn(place: Place) -> Recipe[Place]:
-    """Until no older key is left and ours still is."""
+def _await_turn(context: Context, place: Place, lease: OwnedLease, deadline: float) -> Steps[Place | None]:
+    """Wait until no older key is left; None at the deadline."""
     options = RangeOptions(
         prefix=True,
         sort="create",
@@ -276,25 +201,13 @@ def _await_turn(place: Place) -> Recipe[Place]:
         older: RangeResult = yield calls.range(place.prefix, None, options)
         if not older.kvs:
             break
-        yield from _await_event(older.kvs[0].key, older.revision + 1, prefix=False)
+        if (left := deadline - context.clock()) <= 0:
+            return None
+        seconds = min(left, WATCH_SECONDS_MAX)
+        yield Wait(older.kvs[0].key, None, older.revision, seconds, lambda event: event.is_delete, lease)
+        if lease.lost.is_set():
+            raise lease.loss()
     own: RangeResult = yield calls.range(place.key, None, RangeOptions())
     if not own.kvs or own.kvs[0].create_revision != place.create_revision:
         raise LeaseLostError(Code.NOT_FOUND, f"lease {place.lease_id:x} was lost while waiting")
     return replace(place, revision=own.revision)
-
-
-def _await_event(key: bytes, revision: int, *, prefix: bool) -> Recipe[WatchEvent | None]:
-    """The first deletion of a key, or the first write below a prefix, at or after a revision. None if
-    that was so long ago that it is compacted away."""
-    options = WatchOptions(start_revision=revision, prefix=prefix, no_put=not prefix, no_delete=prefix)
-    try:
-        watch: OpenedWatch = yield OpenWatch(key, options)
-        try:
-            while True:
-                batch: WatchBatch = yield NextBatch(watch)
-                if batch.events:
-                    return batch.events[0]
-        finally:
-            watch.cancel()
-    except CompactedError:
-        return None
