@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import signal
 import subprocess
 import threading
 import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, nullcontext
 from itertools import islice, pairwise
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from etcray.client import (
+    AsyncClient,
     Client,
     LeaseLostError,
     LockLostError,
@@ -235,3 +241,79 @@ def test_election_is_shared_with_etcdctl(store: Client, etcd: EtcdCluster) -> No
         listener = etcdctl(etcd, "elect", "-l", "top")
         assert [first_line(listener), first_line(listener)] == [ours.key.decode(), "python"]
         end(listener)
+
+
+def _hold(kind: str, kv: Any, session: Any) -> tuple[Any, Callable[[Any], Any]]:
+    """A handle with a lease, and how to get that lease from what its block holds."""
+    return {
+        "lock": (kv.lock("l", ttl=600), lambda held: held._session.lease),
+        "lock of a session": (kv.lock("l", session=session), lambda held: session.lease),
+        "session": (kv.session(600), lambda held: held.lease),
+        "election": (kv.election("e", ttl=600), lambda held: held._session.lease),
+        "permit": (kv.semaphore("s", 1, ttl=600), lambda held: held._lease),
+    }[kind]
+
+
+@pytest.mark.parametrize("end", ["expired", "revoked", "none"])
+@pytest.mark.parametrize("kind", ["lock", "lock of a session", "session", "election", "permit"])
+def test_a_block_reports_a_loss_that_the_renewals_have_not_seen(gateway, kind: str, end: str) -> None:
+    """No renewal is due with so long a TTL, just as none runs while the loop or the GIL is blocked."""
+
+    def end_lease(lease: Any) -> None:
+        if end == "expired":
+            lease.deadline = time.monotonic()
+        elif end == "revoked":
+            other.find_lease(lease.id).revoke()
+
+    def with_threads() -> None:
+        with Client(gateway.address) as kv:
+            handle, lease_of = _hold(kind, kv, session := kv.session(600).open())
+            with closing(session), handle as held:
+                if kind == "election":
+                    held.campaign("me")
+                end_lease(lease_of(held))
+
+    async def with_tasks() -> None:
+        async with AsyncClient(gateway.address) as kv:
+            handle, lease_of = _hold(kind, kv, await kv.session(600).open())
+            async with handle as held:
+                if kind == "election":
+                    await held.campaign("me")
+                end_lease(lease_of(held))
+
+    error = LeaseLostError if kind in ("session", "election") else LockLostError
+    with Client(gateway.address) as other:
+        for run in (with_threads, lambda: asyncio.run(with_tasks())):
+            with nullcontext() if end == "none" else pytest.raises(error):
+                run()
+
+
+def test_a_release_inside_the_block_is_no_loss_and_hides_none(gateway) -> None:
+    with Client(gateway.address) as kv:
+        with kv.session(600) as session, kv.semaphore("s", 1) as permit, kv.lock("l") as lock:
+            lock.release()
+            permit.release()
+            session.close()
+            session.lease.deadline = permit._lease.deadline = 0.0
+        lock.__enter__()
+        kv.find_lease(lock.place.lease_id).revoke()
+        lock.release()
+        with pytest.raises(LockLostError):
+            lock.__exit__(None, None, None)
+
+
+def test_a_handle_that_is_in_use_refuses_a_second_thread(gateway) -> None:
+    with Client(gateway.address) as kv, kv.session() as session, ThreadPoolExecutor(1) as pool:
+        shared = kv.lock("shared", session=session)
+        with kv.lock("shared"):
+            waiting = pool.submit(shared.acquire)
+            until_queued(kv, "shared", 2)
+            for use in (shared.acquire, shared.__enter__):
+                with pytest.raises(RuntimeError, match="create one for each holder"):
+                    use()
+        assert waiting.result(10)
+        shared.release()
+        with shared, kv.election("shared election") as election:
+            for handle in (shared, election, session):
+                with pytest.raises(RuntimeError, match=r"is in use|only once"):
+                    pool.submit(handle.__enter__).result(10)

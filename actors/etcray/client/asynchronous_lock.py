@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 from itertools import takewhile
@@ -11,7 +12,7 @@ from typing import Self
 from etcray.client import calls, recipes
 from etcray.client.asynchronous_calls import AsyncCaller
 from etcray.client.asynchronous_keeper import Owner
-from etcray.client.asynchronous_lease import AsyncSession, leave_block
+from etcray.client.asynchronous_lease import AsyncSession, call_once, leave_block
 from etcray.client.asynchronous_watch import AsyncWatch
 from etcray.client.errors import (
     CompactedError,
@@ -24,6 +25,7 @@ from etcray.client.errors import (
 from etcray.client.forks import PARENT
 from etcray.client.keeping import logger
 from etcray.client.objects.asynchronous_base import run
+from etcray.client.objects.handles import SingleUser
 from etcray.client.recipes import PlaceHolder
 from etcray.client.results import KeyValue
 from etcray.client.values import Data
@@ -41,6 +43,8 @@ class _Contender(PlaceHolder):
         self._session: AsyncSession | None = None
         self._owner: Owner | None = None
         """Who is inside our `async with` block, and needs the place."""
+        refusal = f"this handle of {name!r} is in use. It is not reentrant: create one for each holder"
+        self._block, self._attempt = SingleUser(refusal), SingleUser(refusal)
 
     @property
     def _its_session(self) -> AsyncSession:
@@ -73,7 +77,7 @@ class AsyncLock(_Contender):
     The task inside the block is cancelled when the lease is lost.
 
     Without a `session` each lock has its own lease. Two locks with the same name and session are the same
-    lock. It is not reentrant, and an instance is for one task at a time.
+    lock. It is not reentrant, and an instance is for one task at a time: a second one gets RuntimeError.
     """
 
     def __init__(
@@ -81,13 +85,22 @@ class AsyncLock(_Contender):
     ) -> None:
         super().__init__(client, name, ttl, session)
         self._timeout = timeout
+        self._was_lost = False
+        """What the last `release` found."""
 
     async def acquire(self, timeout: float | None = None) -> bool:
         """Return True once the lock is held, or False after `timeout` seconds; 0 tries once.
 
         Raises LeaseLostError if the lease is lost while waiting.
         """
-        assert self._place is None, f"lock {self.name!r} is already held by this instance"
+        self._attempt.claim()
+        try:
+            return await self._acquire(timeout)
+        finally:
+            if self._place is None:
+                self._attempt.release()
+
+    async def _acquire(self, timeout: float | None) -> bool:
         session = self._given or await AsyncSession(self._client, self._ttl).open()
         session.lease.check_process()
         try:
@@ -104,9 +117,18 @@ class AsyncLock(_Contender):
     async def release(self) -> None:
         """Release the lock; no error if it was lost. Raises LeaseLostError in a forked child."""
         assert self._place is not None, f"lock {self.name!r} is not held"
-        self._its_session.lease.check_process()
+        session = self._its_session
+        session.lease.check_process()
         self._place = None
-        await self._leave(self._its_session)
+        self._was_lost = session.lease.has_ended(time.monotonic())
+        try:
+            if self._given is None:
+                await session.close()
+                self._was_lost = session.lost.is_set()
+            elif answer := await call_once(self._client, recipes.leave(self.name, session.lease.id)):
+                self._was_lost |= not answer.deleted and not session.lease.is_released
+        finally:
+            self._attempt.release()
 
     async def _leave(self, session: AsyncSession) -> None:
         if self._given is None:
@@ -126,21 +148,28 @@ class AsyncLock(_Contender):
         return LockLostError(Code.NOT_FOUND, f"lock {self.name!r} {what}")
 
     async def __aenter__(self) -> Self:
-        if not await self.acquire(self._timeout):
-            raise LockTimeoutError(
-                Code.DEADLINE_EXCEEDED, f"timed out waiting for lock {self.name!r} after {self._timeout} s"
-            )
+        self._block.claim()
+        try:
+            if not await self.acquire(self._timeout):
+                message = f"timed out waiting for lock {self.name!r} after {self._timeout} s"
+                raise LockTimeoutError(Code.DEADLINE_EXCEEDED, message)
+        except BaseException:
+            self._block.release()
+            raise
         self._owner = Owner(self._its_session.lease)
         return self
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         owner, self._owner = self._owner, None
-        if self._place is None:  # it was released inside
-            if owner is not None:
+        try:
+            if self._place is not None:
+                await leave_block(self.release, owner, error, self._its_session.lease, self._lost_error)
+            elif owner is not None:  # it was released inside
                 owner.release()
-            return
-        lost = self._lost_error() if self.lost.is_set() else None
-        await leave_block(self.release, owner, lost, error)
+            if self._was_lost and (error is None or (owner is not None and owner.was_interrupted(error))):
+                raise self._lost_error() from error
+        finally:
+            self._block.release()
 
     def __reduce__(self) -> tuple[object, ...]:
         if self._place is not None:
@@ -166,6 +195,13 @@ class AsyncElection(_Contender):
 
     async def campaign(self, value: Data) -> None:
         """Wait until elected, with this value; campaigning again changes it. Raises LeaseLostError."""
+        self._attempt.claim()
+        try:
+            await self._campaign(value)
+        finally:
+            self._attempt.release()
+
+    async def _campaign(self, value: Data) -> None:
         if self._session is None:
             self._session = await AsyncSession(self._client, self._ttl).open()
         self._session.lease.check_process()
@@ -225,16 +261,22 @@ class AsyncElection(_Contender):
             await session.close()
 
     async def __aenter__(self) -> Self:
+        self._block.claim()
         self._is_in_block = True
         return self
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        lost = None
-        if self._session is not None and self._session.lost.is_set():
-            loss = self._session.lease.loss()
-            lost = LeaseLostError(loss.code, f"election {self.name!r}: {loss.message}")
+        lease = None if self._session is None else self._session.lease
+
+        def loss() -> LeaseLostError:
+            assert lease is not None
+            return LeaseLostError(Code.NOT_FOUND, f"election {self.name!r}: {lease.loss().message}")
+
         owner, self._owner, self._is_in_block = self._owner, None, False
-        await leave_block(self.close, owner, lost, error)
+        try:
+            await leave_block(self.close, owner, error, lease, loss)
+        finally:
+            self._block.release()
 
     def __reduce__(self) -> tuple[object, ...]:
         if self._place is not None:

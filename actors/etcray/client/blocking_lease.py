@@ -6,15 +6,20 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from typing import Self
+from contextlib import suppress
+from dataclasses import replace
+from typing import Self, TypeVar
 
 from etcray.client import calls, results
 from etcray.client.blocking_calls import Caller
 from etcray.client.blocking_keeper import Loss, Owner
-from etcray.client.errors import EtcrayError, LeaseLostError, NotFoundError
+from etcray.client.errors import EtcrayError, LeaseLostError, NotAnsweredError, NotFoundError
 from etcray.client.keeping import OnLost, OwnedLease, logger, loss_is_news
+from etcray.client.objects.handles import SingleUser
 from etcray_storage import errors as store
 from etcray_storage.errors import Code
+
+T = TypeVar("T")
 
 
 class GrantedLease(OwnedLease):
@@ -76,12 +81,19 @@ class GrantedLease(OwnedLease):
     def revoke(self) -> None:
         """Revoke the lease and delete its keys; no error if it is already gone. Raises LeaseLostError in a
         forked child."""
+        self._revoke()
+
+    def _revoke(self) -> bool:
+        """False if the lease had already ended by itself, or somebody else had revoked it."""
         self.check_process()
+        has_ended, was_released = self.has_ended(time.monotonic()), self.is_released
+        self.is_released = True
         self._client._keeper.remove(self)
         try:
-            self._client._call(calls.revoke_lease(self.id))
+            call_once(self._client, calls.revoke_lease(self.id))
         except NotFoundError:
-            return
+            return was_released and not has_ended
+        return not has_ended
 
     def __reduce__(self) -> tuple[object, ...]:
         # Machines do not share a monotonic clock.
@@ -94,6 +106,17 @@ class GrantedLease(OwnedLease):
         self.deadline, self._is_copy = time.monotonic() + min(expiry - time.time(), self.ttl), True
         if is_lost:
             self.lost.set()
+
+
+def call_once(client: Caller, call: calls.Call[T]) -> T | None:
+    """The answer to a repeatable call. None if it had to be repeated: the second answer may only show what
+    the first copy did."""
+    try:
+        return client._call(replace(call, writes=True))
+    except NotAnsweredError:
+        with suppress(NotFoundError):
+            client._call(call)
+        return None
 
 
 def grant(client: Caller, ttl: int, lease_id: int = 0) -> GrantedLease:
@@ -125,6 +148,7 @@ class Session:
         self._on_lost = on_lost
         self._lease: GrantedLease | None = None
         self._owner: Owner | None = None
+        self._opening = SingleUser("a session can be opened only once: share the open session instead")
 
     @property
     def lease(self) -> GrantedLease:
@@ -137,8 +161,12 @@ class Session:
 
     def open(self) -> Self:
         """Grant the lease and start renewing it."""
-        assert self._lease is None, "a session can be opened only once"
-        self._lease = grant(self._client, self._ttl)
+        self._opening.claim()
+        try:
+            self._lease = grant(self._client, self._ttl)
+        except BaseException:
+            self._opening.release()
+            raise
         self._lease.keep_alive(self._on_lost)
         return self
 
@@ -148,7 +176,8 @@ class Session:
 
     def close(self) -> None:
         """Revoke the lease, which deletes its keys."""
-        self.lease.revoke()
+        if not self.lease._revoke():
+            self.lease.set_lost()
 
     def __enter__(self) -> Self:
         self.open()
@@ -156,8 +185,7 @@ class Session:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        lost = self.lease.loss() if self.lost.is_set() else None
-        leave_block(self.close, self._owner, lost, error)
+        leave_block(self.close, self._owner, error, self.lease)
 
     def __reduce__(self) -> tuple[object, ...]:
         if self._lease is not None:
@@ -168,19 +196,23 @@ class Session:
 def leave_block(
     release: Callable[[], None],
     owner: Owner | None,
-    lost: LeaseLostError | None,
     error: BaseException | None,
+    lease: OwnedLease | None = None,
+    loss: Callable[[], LeaseLostError] | None = None,
 ) -> None:
-    """The end of a block that needed a lease. Raises the loss if there was one, or what kept `release` from
-    working; but never in place of an error of the block that says more."""
+    """End a block. Raises `loss()` if `lease` ended during it, which `release` may be the first to find out,
+    or else the error of `release`; but never in place of an error of the block that says more."""
     if owner is not None:
         owner.release()
+    if lease is not None and lease.has_ended(time.monotonic()):
+        lease.set_lost()
     try:
         release()
     except EtcrayError as failure:
-        if error is None and lost is None:
+        if error is None and not (lease is not None and lease.lost.is_set()):
             raise
         if not isinstance(failure, LeaseLostError):
             logger.warning("could not release; it expires with its lease: %s", failure)
-    if lost is not None and (loss_is_news(error) or (owner is not None and owner.was_interrupted(error))):
-        raise lost from error
+    is_news = loss_is_news(error) or (owner is not None and owner.was_interrupted(error))
+    if is_news and lease is not None and lease.lost.is_set():
+        raise (loss or lease.loss)() from error

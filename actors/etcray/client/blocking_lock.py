@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Generator
 from contextlib import suppress
 from itertools import takewhile
@@ -12,7 +13,7 @@ from typing import Self
 from etcray.client import calls, recipes
 from etcray.client.blocking_calls import Caller
 from etcray.client.blocking_keeper import Owner
-from etcray.client.blocking_lease import Session, leave_block
+from etcray.client.blocking_lease import Session, call_once, leave_block
 from etcray.client.blocking_watch import Watch
 from etcray.client.errors import (
     CompactedError,
@@ -25,6 +26,7 @@ from etcray.client.errors import (
 from etcray.client.forks import PARENT
 from etcray.client.keeping import logger
 from etcray.client.objects.blocking_base import run
+from etcray.client.objects.handles import SingleUser
 from etcray.client.recipes import PlaceHolder
 from etcray.client.results import KeyValue
 from etcray.client.values import Data
@@ -42,6 +44,8 @@ class _Contender(PlaceHolder):
         self._session: Session | None = None
         self._owner: Owner | None = None
         """Who is inside our `with` block, and needs the place."""
+        refusal = f"this handle of {name!r} is in use. It is not reentrant: create one for each holder"
+        self._block, self._attempt = SingleUser(refusal), SingleUser(refusal)
 
     @property
     def _its_session(self) -> Session:
@@ -73,7 +77,7 @@ class Lock(_Contender):
     the protected resource, and have it reject tokens lower than the highest it has seen.
 
     Without a `session` each lock has its own lease. Two locks with the same name and session are the same
-    lock. It is not reentrant, and an instance is for one thread at a time.
+    lock. It is not reentrant, and an instance is for one thread at a time: a second one gets RuntimeError.
     """
 
     def __init__(
@@ -81,13 +85,22 @@ class Lock(_Contender):
     ) -> None:
         super().__init__(client, name, ttl, session)
         self._timeout = timeout
+        self._was_lost = False
+        """What the last `release` found."""
 
     def acquire(self, timeout: float | None = None) -> bool:
         """Return True once the lock is held, or False after `timeout` seconds; 0 tries once.
 
         Raises LeaseLostError if the lease is lost while waiting.
         """
-        assert self._place is None, f"lock {self.name!r} is already held by this instance"
+        self._attempt.claim()
+        try:
+            return self._acquire(timeout)
+        finally:
+            if self._place is None:
+                self._attempt.release()
+
+    def _acquire(self, timeout: float | None) -> bool:
         session = self._given or Session(self._client, self._ttl).open()
         session.lease.check_process()
         try:
@@ -104,9 +117,18 @@ class Lock(_Contender):
     def release(self) -> None:
         """Release the lock; no error if it was lost. Raises LeaseLostError in a forked child."""
         assert self._place is not None, f"lock {self.name!r} is not held"
-        self._its_session.lease.check_process()
+        session = self._its_session
+        session.lease.check_process()
         self._place = None
-        self._leave(self._its_session)
+        self._was_lost = session.lease.has_ended(time.monotonic())
+        try:
+            if self._given is None:
+                session.close()
+                self._was_lost = session.lost.is_set()
+            elif answer := call_once(self._client, recipes.leave(self.name, session.lease.id)):
+                self._was_lost |= not answer.deleted and not session.lease.is_released
+        finally:
+            self._attempt.release()
 
     def _leave(self, session: Session) -> None:
         if self._given is None:
@@ -126,21 +148,28 @@ class Lock(_Contender):
         return LockLostError(Code.NOT_FOUND, f"lock {self.name!r} {what}")
 
     def __enter__(self) -> Self:
-        if not self.acquire(self._timeout):
-            raise LockTimeoutError(
-                Code.DEADLINE_EXCEEDED, f"timed out waiting for lock {self.name!r} after {self._timeout} s"
-            )
+        self._block.claim()
+        try:
+            if not self.acquire(self._timeout):
+                message = f"timed out waiting for lock {self.name!r} after {self._timeout} s"
+                raise LockTimeoutError(Code.DEADLINE_EXCEEDED, message)
+        except BaseException:
+            self._block.release()
+            raise
         self._owner = Owner(self._its_session.lease)
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         owner, self._owner = self._owner, None
-        if self._place is None:  # it was released inside
-            if owner is not None:
+        try:
+            if self._place is not None:
+                leave_block(self.release, owner, error, self._its_session.lease, self._lost_error)
+            elif owner is not None:  # it was released inside
                 owner.release()
-            return
-        lost = self._lost_error() if self.lost.is_set() else None
-        leave_block(self.release, owner, lost, error)
+            if self._was_lost and (error is None or (owner is not None and owner.was_interrupted(error))):
+                raise self._lost_error() from error
+        finally:
+            self._block.release()
 
     def __reduce__(self) -> tuple[object, ...]:
         if self._place is not None:
@@ -165,6 +194,13 @@ class Election(_Contender):
 
     def campaign(self, value: Data) -> None:
         """Wait until elected, with this value; campaigning again changes it. Raises LeaseLostError."""
+        self._attempt.claim()
+        try:
+            self._campaign(value)
+        finally:
+            self._attempt.release()
+
+    def _campaign(self, value: Data) -> None:
         if self._session is None:
             self._session = Session(self._client, self._ttl).open()
         self._session.lease.check_process()
@@ -224,16 +260,22 @@ class Election(_Contender):
             session.close()
 
     def __enter__(self) -> Self:
+        self._block.claim()
         self._is_in_block = True
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        lost = None
-        if self._session is not None and self._session.lost.is_set():
-            loss = self._session.lease.loss()
-            lost = LeaseLostError(loss.code, f"election {self.name!r}: {loss.message}")
+        lease = None if self._session is None else self._session.lease
+
+        def loss() -> LeaseLostError:
+            assert lease is not None
+            return LeaseLostError(Code.NOT_FOUND, f"election {self.name!r}: {lease.loss().message}")
+
         owner, self._owner, self._is_in_block = self._owner, None, False
-        leave_block(self.close, owner, lost, error)
+        try:
+            leave_block(self.close, owner, error, lease, loss)
+        finally:
+            self._block.release()
 
     def __reduce__(self) -> tuple[object, ...]:
         if self._place is not None:

@@ -54,7 +54,13 @@ class OwnedLease(Belonging):
         """When it is over if nothing more is done, on this process's monotonic clock."""
         self.is_abandoned = False
         """Set it to stop the renewals. Unlike `revoke`, that is safe in a finalizer."""
+        self.is_released = False
+        """This process has begun to revoke it, so its end is no loss."""
         self._on_lost: list[OnLost] = []
+
+    def has_ended(self, now: float) -> bool:
+        """Whether it is lost or expired. `lost` alone can lag: the renewals may have had no chance to run."""
+        return self.lost.is_set() or (not self.is_released and now >= self.deadline)
 
     def tell_when_lost(self, on_lost: OnLost) -> None:
         """Also call this when it is lost; at once if it is already."""

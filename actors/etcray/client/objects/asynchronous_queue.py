@@ -122,7 +122,7 @@ class AsyncQueue(AsyncHandle, Generic[V]):
         return self
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        await leave_block(self.close, None, None, error)
+        await leave_block(self.close, None, error)
 
     # --- administration ---------------------------------------------------------------------------
 

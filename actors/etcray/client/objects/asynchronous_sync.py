@@ -102,7 +102,8 @@ class AsyncPermit:
 
     async def release(self) -> None:
         """No error if it is released or lost already."""
-        await self._semaphore._run(steps.revoke(self._semaphore._context, self._lease))
+        if not await self._semaphore._run(steps.revoke(self._semaphore._context, self._lease)):
+            self._lease.set_lost()
 
     async def __aenter__(self) -> Self:
         self._owner = Owner(self._lease)
@@ -110,7 +111,7 @@ class AsyncPermit:
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         owner, self._owner = self._owner, None
-        await leave_block(self.release, owner, self._lost_error() if self.lost.is_set() else None, error)
+        await leave_block(self.release, owner, error, self._lease, self._lost_error)
 
     def __reduce__(self) -> str:
         raise TypeError("a permit stays with its process: pass the semaphore, `fencing_token` or `is_held`")
@@ -162,4 +163,4 @@ class AsyncBarrier(AsyncHandle):
         failure = None
         if error is not None:
             failure = f"a participant failed with {type(error).__name__}"
-        await leave_block(lambda: self._run(participant.leave(failure)), None, None, error)
+        await leave_block(lambda: self._run(participant.leave(failure)), None, error)

@@ -119,7 +119,7 @@ class Queue(Handle, Generic[V]):
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        leave_block(self.close, None, None, error)
+        leave_block(self.close, None, error)
 
     # --- administration ---------------------------------------------------------------------------
 

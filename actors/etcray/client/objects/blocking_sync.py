@@ -102,7 +102,8 @@ class Permit:
 
     def release(self) -> None:
         """No error if it is released or lost already."""
-        self._semaphore._run(steps.revoke(self._semaphore._context, self._lease))
+        if not self._semaphore._run(steps.revoke(self._semaphore._context, self._lease)):
+            self._lease.set_lost()
 
     def __enter__(self) -> Self:
         self._owner = Owner(self._lease)
@@ -110,7 +111,7 @@ class Permit:
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         owner, self._owner = self._owner, None
-        leave_block(self.release, owner, self._lost_error() if self.lost.is_set() else None, error)
+        leave_block(self.release, owner, error, self._lease, self._lost_error)
 
     def __reduce__(self) -> str:
         raise TypeError("a permit stays with its process: pass the semaphore, `fencing_token` or `is_held`")
@@ -160,4 +161,4 @@ class Barrier(Handle):
         failure = None
         if error is not None:
             failure = f"a participant failed with {type(error).__name__}"
-        leave_block(lambda: self._run(participant.leave(failure)), None, None, error)
+        leave_block(lambda: self._run(participant.leave(failure)), None, error)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from abc import abstractmethod
 from collections.abc import ItemsView, Iterator, MutableMapping, ValuesView
 from contextvars import ContextVar
@@ -30,6 +31,21 @@ def exit_block(handle: object) -> Any:
         raise RuntimeError(f"the block of {handle!r} must end in the thread or task that began it")
     _blocks.set(tuple(block for block in _blocks.get() if block[1] is not held))
     return held
+
+
+class SingleUser:
+    """Refuses a second thread or task, for a handle whose state describes one holder."""
+
+    def __init__(self, refusal: str) -> None:
+        self._refusal = refusal
+        self._taken = threading.Lock()
+
+    def claim(self) -> None:
+        if not self._taken.acquire(blocking=False):
+            raise RuntimeError(self._refusal)
+
+    def release(self) -> None:
+        self._taken.release()
 
 
 class Operators(MutableMapping[str, V]):

@@ -217,13 +217,19 @@ def kept_lease(context: Context, ttl: int) -> Steps[OwnedLease]:
     return lease
 
 
-def revoke(context: Context, lease: OwnedLease) -> Steps[None]:
+def revoke(context: Context, lease: OwnedLease) -> Steps[bool]:
+    """False if the lease had already ended by itself, or somebody else had revoked it."""
     lease.check_process()
-    lease.is_abandoned = True
+    has_ended, was_released = lease.has_ended(context.clock()), lease.is_released
+    lease.is_abandoned = lease.is_released = True
     try:
-        yield from send(context, calls.revoke_lease(lease.id))
+        yield from send(context, replace(calls.revoke_lease(lease.id), writes=True))
     except NotFoundError:
-        return
+        return was_released and not has_ended
+    except NotAnsweredError as error:
+        if error.code is not Code.NOT_FOUND:  # else the copy without an answer may have revoked it
+            raise
+    return not has_ended
 
 
 @dataclass(frozen=True, slots=True)
