@@ -32,7 +32,7 @@ WORDS: Final = (
     (r"\basync (?=def|with|for)", ""),
     (r"\bawait ", ""),
     (r"\bAwaitable\[(\w+)\]", r"\1"),
-    (r"\bAsyncGenerator\[(\w+), None\]", r"Generator[\1, None, None]"),
+    (r"\bAsyncGenerator\[([\w.\[\]]+), None\]", r"Generator[\1, None, None]"),
     (r"\b__a(?=enter|exit|iter|next)", "__"),
     (r"\bStopAsyncIteration\b", "StopIteration"),
     (r"\basyncio\.sleep\b", "time.sleep"),

@@ -6,6 +6,9 @@ import asyncio
 import json
 import os
 import pickle
+import signal
+import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -13,9 +16,19 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray.cli.main import app
-from etcray.client import AsyncClient, Client, CodecError, ExhaustedError, FencedError, Put, Version
+from etcray.client import (
+    AsyncClient,
+    Client,
+    CodecError,
+    ExhaustedError,
+    FencedError,
+    NotFoundError,
+    Put,
+    Version,
+)
 from etcray.client.objects import queue_consumer
 from etcray.errors import CommandFailedError
+from etcray.support.processes import descendants, wait_until_gone
 from etcray_bench.etcd import EtcdCluster
 from tests.gateway.serving import until
 
@@ -262,3 +275,74 @@ def test_the_command_line_lists_queues_and_retries_dead_letters(local):
         etcray("retry", mail.name, slow.id)
     assert json.loads(etcray("retry", mail.name, "--json"))["retried"] == 1
     assert mail.stats().ready == 4
+
+
+def test_a_block_returns_the_item_after_an_acknowledgement_that_failed(local):
+    def with_missing_lease(message):
+        with pytest.raises(NotFoundError):
+            message.ack(Put("/out", "", lease=12345))
+
+    def with_bad_delay(message):
+        with pytest.raises(ValueError, match="delay"):
+            message.nack(delay=-1)
+
+    never = [Version("/out") == 7]
+    failures = [
+        lambda message: message.ack(Put("/out", ""), compare=never),
+        lambda message: queue.ack_many([message], compare=never),
+        with_missing_lease,
+        with_bad_delay,
+    ]
+    with local.queue("q") as queue:
+        queue.put("a")
+        for attempt, fail in enumerate(failures, 1):
+            with queue.get(timeout=0) as message:
+                assert message.attempt == attempt
+                assert not fail(message)
+        with queue.get(timeout=0) as message:
+            assert not message.ack(compare=never)
+            assert message.ack(Put("/out", "done"))
+        assert (queue.stats().unfinished, queue.stats().dead, local.get("/out").text) == (0, 0, "done")
+
+
+def test_draining_waits_for_the_items_of_other_consumers(local):
+    def drain():
+        return [message.value for message in queue.drain() if message.ack()]
+
+    with local.queue("q") as dying, local.queue("q") as queue, ThreadPoolExecutor(1) as pool:
+        dying.put_many("abc")
+        held = dying.get()
+        queue.put("d", delay=0.2)
+        drained = pool.submit(drain)
+        until(lambda: queue.stats().unfinished == 1)
+        assert not drained.done()
+        local.find_lease(held._holder.lease.id).revoke()
+        assert drained.result(30) == list("bcda")
+
+
+HOLDS_THE_GIL = """
+import ctypes, sys
+from etcray import Client
+queue = Client(sys.argv[1]).queue("gil", ttl=6)
+first, second = queue.get_many(2)
+ctypes.PyDLL(None).sleep(8)
+print(queue.stats().consumers, first.ack(), queue.get(timeout=0), flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.slow
+def test_a_consumer_keeps_its_messages_while_it_holds_the_gil_and_not_once_it_is_stopped(etcd):
+    command = [sys.executable, "-c", HOLDS_THE_GIL, etcd.endpoints[0]]
+    with Client(etcd.endpoints) as kv, kv.queue("gil") as queue:
+        queue.put_many("ab")
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as consumer:
+            try:
+                assert consumer.stdout.readline() == "1 True None\n"
+                (standby,) = descendants(consumer.pid)
+                consumer.send_signal(signal.SIGSTOP)
+                message = queue.get(timeout=30)
+                assert (message.value, message.attempt) == ("b", 2)
+            finally:
+                consumer.kill()
+        assert not wait_until_gone([standby], 10)

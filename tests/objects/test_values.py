@@ -145,7 +145,7 @@ def test_state_is_taken_over_by_the_next_load(kv):
 def test_a_lost_receipt_lease_is_replaced_and_a_missing_lease_of_the_caller_is_reported(kv):
     counter, state = kv.counter("c"), kv.state("s")
     counter.add()
-    kv.find_lease(kv._objects.receipt_lease[0]).revoke()
+    kv.find_lease(kv._objects.receipts.lease[0]).revoke()
     assert counter.add() == 2
     state.load()
     with pytest.raises(NotFoundError):
@@ -196,3 +196,103 @@ def test_the_asyncio_handles_do_the_same(server):
                 config["n"]
 
     asyncio.run(use())
+
+
+def test_a_dictionary_hides_the_receipts_of_those_inside_it(kv):
+    outer = kv.dict("/runs/")
+    with outer.watch() as changes:
+        kv.dict("/runs/7/").modify("epoch", lambda n: n + 1, default=0)
+        kv.dict("/runs/8-").setdefault("epoch", 2)
+        outer["notes.etcray/x"] = 3
+        assert [next(changes).value for _ in range(3)] == [1, 2, 3]
+    assert outer.snapshot() == {"7/epoch": 1, "8-epoch": 2, "notes.etcray/x": 3}
+    assert len(outer) == len(list(outer)) == 3
+    with pytest.raises(ValueError, match="reserved"):
+        outer["7/.etcray/1f-2"] = 1
+
+
+def test_a_prefix_without_a_separator_is_warned_of_where_it_is_given(local):
+    with pytest.warns(UserWarning, match="also reads and clears the keys of 'run10'") as caught:
+        handle = local.dict("run1")
+    assert caught[0].filename == __file__
+    assert pickle.loads(pickle.dumps(handle)).prefix == "run1"
+
+
+def test_copies_of_a_client_share_one_lease_for_their_receipts(kv):
+    before, counter = set(kv.leases()), pickle.dumps(kv.counter("c"))
+    for number in range(1, 6):
+        with (copy := pickle.loads(counter))._client:
+            assert copy.add() == number
+    assert len(set(kv.leases()) - before) <= 1
+
+
+def test_the_lease_of_an_entry_ends_with_it_and_a_users_lease_does_not(kv):
+    def leases():
+        return set(kv.leases()) - before - {kv._objects.receipts.lease[0]}
+
+    before, entries = set(kv.leases()), kv.dict("/ttl/")
+    for end in (entries.delete, entries.pop, lambda key: entries.set(key, 1), lambda _: entries.clear()):
+        entries.set("k", 1, ttl=600)
+        entries.set("k", 2, ttl=600)
+        entries.modify("k", abs, ttl=600)
+        entries.modify("k", abs)
+        with pytest.raises(KeyError):
+            entries.modify("missing", abs, ttl=600)
+        assert leases() == {kv.get("/ttl/k").lease}
+        end("k")
+        assert not leases()
+    kv.put("/ttl/own", "1", lease=(own := kv.lease(600)))
+    entries.set("k", 1, ttl=600)
+    kv.put("/beside", "", lease=(shared := kv.get("/ttl/k").lease))
+    entries.clear()
+    assert leases() == {own.id, shared}
+
+
+CLASSES = """
+import collections, dataclasses, enum, sys, warnings
+from etcray import Client
+warnings.simplefilter("error")
+class Label(enum.Enum):
+    GOOD, BAD = 0, 1
+@dataclasses.dataclass(frozen=True)
+class Score:
+    label: Label
+    value: float = 0.5
+    def doubled(self): return 2 * self.value
+Pair = collections.namedtuple("Pair", "a b")
+values = Client(sys.argv[1]).dict("/classes/", codec="pickle")
+def value(): return Pair(Score(Label.BAD), [Label.GOOD])
+def check():
+    found = values["v"]
+    assert found == value() and type(found) is Pair, found
+"""
+
+
+@pytest.mark.slow
+def test_pickled_values_come_back_with_the_readers_class(local):
+    def run(script, given=b""):
+        command = [sys.executable, "-c", script, local.endpoints[0]]
+        return subprocess.run(command, input=given, capture_output=True)
+
+    assert not run(CLASSES + "values['v'] = value()").stderr
+    # A new run of the script, and then a process that gets its classes as a Ray worker does.
+    sent = run(CLASSES + "check(); import ray; sys.stdout.buffer.write(ray.cloudpickle.dumps(check))")
+    assert sent.returncode == 0, sent.stderr
+    worker = run("import pickle, sys; pickle.load(sys.stdin.buffer)()", sent.stdout)
+    assert worker.returncode == 0, worker.stderr
+    edited = run(CLASSES.replace("2 * self", "3 * self") + "check()")
+    assert b"another definition of __main__.Score" in edited.stderr
+    assert local.dict("/classes/", codec="pickle")["v"].a.doubled() == 1.0
+
+
+def test_a_scan_reads_pages_at_one_revision(kv):
+    kv.txn().then(*(Put(f"/scan/{n:02}", str(n)) for n in range(25)), Put("/scan0", "beyond")).commit()
+    pairs = kv.scan("/scan/", prefix=True, page_size=10)
+    first = next(pairs)
+    kv.delete("/scan/20")
+    assert [int(pair.value) for pair in (first, *pairs)] == list(range(25))
+    assert [pair.value for pair in kv.scan("/scan/23", from_key=True, keys_only=True, page_size=1)] == [
+        b""
+    ] * 3
+    assert [pair.text for pair in kv.scan("/scan/03")] == ["3"]
+    assert not list(kv.scan("/scan/20", "/scan/21"))

@@ -25,10 +25,10 @@ Modules
     users        the same for users and roles; identity: the client's own user and token (pure)
     watching     watches that resume, all on one stream (pure)
     keeping      when leases are renewed and when they are lost (pure)
+    standby      renews queue leases from a second process, standby_program, while the GIL is held
     recipes      locks and elections as generators of steps (pure)
     objects      dictionaries, counters, semaphores, barriers, queues and actor state
-    sql          queries over HTTP, and their results; watchers: watcher counts
-    changes      the change feed's position and queries
+    sql          queries over HTTP; watchers: watcher counts; changes: the change feed's position and queries
     retry        endpoint rotation and backoff (pure: time is an argument)
     gateways     the gateway of this machine; following gateways that come and go
     errors       the exceptions, and which one a status code and text become

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import builtins
+import warnings
+from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from etcray.client import calls, results
@@ -14,7 +16,7 @@ from etcray.client.asynchronous_lock import AsyncElection, AsyncLock
 from etcray.client.asynchronous_watch import AsyncWatch
 from etcray.client.keeping import LeaseOrId, OnLost, id_of
 from etcray.client.local_sql import Directory, LocalCopy
-from etcray.client.objects import queue_calls
+from etcray.client.objects import queue_calls, steps
 from etcray.client.objects.asynchronous_base import run
 from etcray.client.objects.asynchronous_queue import AsyncQueue
 from etcray.client.objects.asynchronous_sync import AsyncBarrier, AsyncSemaphore
@@ -29,7 +31,7 @@ from etcray.client.requests import (
 )
 from etcray.client.retry import parse_endpoints
 from etcray.client.sql import Parameters, SqlCall, SqlResult
-from etcray.client.values import Data
+from etcray.client.values import Data, key_interval
 from etcray.client.watchers import WatchersCall
 from etcray.client.watching import WatchOptions
 
@@ -74,6 +76,30 @@ class AsyncClient(AsyncCaller):
         return await self._call(
             calls.range(prefix, None, RangeOptions(prefix=True, from_key=False, **options))
         )
+
+    async def scan(
+        self,
+        key: Data,
+        range_end: Data | None = None,
+        *,
+        prefix: bool = False,
+        from_key: bool = False,
+        revision: int = 0,
+        keys_only: bool = False,
+        page_size: int = 1_000,
+    ) -> AsyncGenerator[results.KeyValue, None]:
+        """Yield the keys of a range in order, reading `page_size` at a time, all at one revision. Raises
+        CompactedError if that revision is compacted before the last page."""
+        start, end = key_interval(key, range_end, prefix=prefix, from_key=from_key)
+        limit = steps.positive("page_size", page_size)
+        while True:
+            page = await self.range(start, end, limit=limit, revision=revision, keys_only=keys_only)
+            for pair in page:
+                start = pair.key + b"\0"
+                yield pair
+            if not page.more:
+                return
+            revision = revision or page.revision
 
     async def delete(
         self, key: Data, range_end: Data | None = None, **options: Unpack[DeleteOptions]
@@ -134,8 +160,16 @@ class AsyncClient(AsyncCaller):
 
     def dict(self, prefix: str, codec: Codec = "json") -> AsyncDict[Any]:
         """The keys below `prefix` as a dictionary of Python values. `codec="pickle"` stores any object, and
-        lets whoever can write these keys run code in this process."""
-        return AsyncDict(self, prefix, codec)
+        lets whoever can write these keys run code in this process. Warns if the prefix does not end in a
+        separator: `run1` also covers the keys of `run10`."""
+        handle: AsyncDict[Any] = AsyncDict(self, prefix, codec)
+        if prefix[-1].isalnum():
+            warnings.warn(
+                f"the dictionary {prefix!r} is a prefix, so it also reads and clears the keys of "
+                f"{prefix + '0'!r}: end it with a separator, as in {prefix + '/'!r}",
+                stacklevel=2,
+            )
+        return handle
 
     def counter(self, name: str) -> AsyncCounter:
         """An integer that stays exact under retries and failover."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -16,6 +17,7 @@ from etcray.client.asynchronous_watch import AsyncWatchStream
 from etcray.client.errors import CallError, EtcrayError
 from etcray.client.http2 import Metadata
 from etcray.client.identity import Identity, identity_of
+from etcray.client.objects.handles import receipts_of
 from etcray.client.objects.steps import Context
 from etcray.client.retry import Attempts, EndpointRound, parse_endpoints
 from etcray.client.tls import Tls, TlsOptions
@@ -67,7 +69,11 @@ class AsyncCaller:
         identity = self._identity
         self._channels = AsyncChannels(self._tls) if identity is None else AsyncLogin(self._tls, identity)
         self._jitter = random.Random()
-        self._objects = Context(self.timeout, time.monotonic, time.time_ns, random.Random())
+        user = identity and (identity.user or identity.metadata())
+        receipts = receipts_of(
+            (os.getpid(), frozenset(self.endpoints), user, self._tls_options, self.timeout)
+        )
+        self._objects = Context(self.timeout, time.monotonic, time.time_ns, random.Random(), receipts)
         self._watches = AsyncWatchStream(self._channels, self._round)
         self._keeper = AsyncKeeper(self._channels, self._round)
 

@@ -54,13 +54,15 @@ class OwnedLease(Belonging):
         """When it is over if nothing more is done, on this process's monotonic clock."""
         self.is_abandoned = False
         """Set it to stop the renewals. Unlike `revoke`, that is safe in a finalizer."""
+        self.has_standby = False
+        """Another process renews it too, so `deadline` may pass, and only the server can say it is lost."""
         self.is_released = False
         """This process has begun to revoke it, so its end is no loss."""
         self._on_lost: list[OnLost] = []
 
     def has_ended(self, now: float) -> bool:
         """Whether it is lost or expired. `lost` alone can lag: the renewals may have had no chance to run."""
-        return self.lost.is_set() or (not self.is_released and now >= self.deadline)
+        return self.lost.is_set() or (not self.is_released and not self.has_standby and now >= self.deadline)
 
     def tell_when_lost(self, on_lost: OnLost) -> None:
         """Also call this when it is lost; at once if it is already."""
@@ -113,6 +115,10 @@ class _Kept:
     deadline: float
     next_renewal: float
 
+    @property
+    def lost_at(self) -> float:
+        return float("inf") if self.lease.has_standby else self.deadline
+
 
 class KeepAliveSchedule:
     """The leases that one client keeps alive. Times are in seconds of the caller's clock."""
@@ -135,6 +141,9 @@ class KeepAliveSchedule:
             del self._kept[lease.id]
 
     def clear(self) -> None:
+        for kept in self._kept.values():
+            if kept.lease.has_standby:
+                kept.lease.is_abandoned = True
         self._kept.clear()
 
     def due(self, now: float, most: int) -> list[int]:
@@ -178,7 +187,7 @@ class KeepAliveSchedule:
     def take_expired(self, now: float) -> list[OwnedLease]:
         """The leases whose time ran out; they are kept no longer."""
         self._kept = {number: kept for number, kept in self._kept.items() if not kept.lease.is_abandoned}
-        expired = [kept.lease for kept in self._kept.values() if kept.deadline <= now]
+        expired = [kept.lease for kept in self._kept.values() if kept.lost_at <= now]
         for lease in expired:
             del self._kept[lease.id]
         return expired
@@ -187,7 +196,7 @@ class KeepAliveSchedule:
         """Until something has to be done; None if no lease is kept."""
         if not self._kept:
             return None
-        return max(0.0, min(min(k.next_renewal, k.deadline) for k in self._kept.values()) - now)
+        return max(0.0, min(min(k.next_renewal, k.lost_at) for k in self._kept.values()) - now)
 
 
 def loss_is_news(error: BaseException | None) -> bool:

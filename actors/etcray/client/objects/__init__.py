@@ -19,6 +19,7 @@ Protocols are pure generators of `steps`, which tests interleave under a seed:
     permits, rounds  semaphores, barriers
     queue_items      the keys of a queue; queue_consumer claims items; queue_calls does everything else
     codecs, errors   values to bytes; the exceptions
+    pickling         pickles whose instances keep their class
 
 asynchronous_base runs a protocol with a client. asynchronous_values, asynchronous_sync and asynchronous_queue
 are the handles that users get; blocking_base, blocking_values, blocking_sync and blocking_queue are generated

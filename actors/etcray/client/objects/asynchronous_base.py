@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import pickle
 import time
 from typing import Any, TypeVar
 
-from etcray.client import calls
+from etcray.client import calls, standby
 from etcray.client.asynchronous_calls import AsyncCaller
 from etcray.client.asynchronous_lease import AsyncGrantedLease
 from etcray.client.asynchronous_watch import AsyncWatch
@@ -45,7 +46,13 @@ async def _perform(client: AsyncCaller, step: calls.Call[Any] | Pause | Wait | K
             return await _wait(client, step)
         case Keep():
             lease = AsyncGrantedLease(client, step.granted.id, step.granted.ttl, step.deadline)
+            lease.has_standby = step.has_standby
             await lease.keep_alive()
+            if step.has_standby:
+                access = client.endpoints, client.timeout, client._tls_options, client._identity
+                standby.guard(
+                    pickle.dumps(access), lease, lambda: not (lease.is_abandoned or lease.lost.is_set())
+                )
             return lease
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Any, Generic, Self, TypeVar
+from collections.abc import AsyncGenerator, Iterable, Sequence
+from typing import Any, Final, Generic, Self, TypeVar
 
 from etcray.client.asynchronous_calls import AsyncCaller
 from etcray.client.asynchronous_lease import leave_block
@@ -19,6 +19,8 @@ from etcray.client.objects.steps import BATCH_ITEMS_MAX
 from etcray.client.requests import Operation, Put
 
 V = TypeVar("V")
+
+DRAIN_POLL_SECONDS: Final = 0.5
 
 
 class AsyncQueue(AsyncHandle, Generic[V]):
@@ -97,10 +99,24 @@ class AsyncQueue(AsyncHandle, Generic[V]):
         holder, deliveries = await self._run(self._consumer.get(self._context, limit, timeout))
         return [AsyncMessage(self, delivery, holder) for delivery in deliveries]
 
+    async def drain(self) -> AsyncGenerator[AsyncMessage[V], None]:
+        """Yield messages until every item is acknowledged or dead. While other consumers hold the last
+        items, it waits: they return if those consumers die. Settle each message before you take the next."""
+        while True:
+            if message := await self.get(timeout=0):
+                yield message
+            elif await self.join(timeout=0):
+                return
+            elif message := await self.get(timeout=DRAIN_POLL_SECONDS):
+                yield message
+            del message  # one that was dropped unsettled has to return to the queue
+
     async def ack_many(
         self, messages: Sequence[AsyncMessage[V]], *operations: Operation, compare: Sequence[Condition] = ()
     ) -> bool:
         """As `Message.ack`, for up to 100 messages in one transaction: all of them, or none."""
+        for message in messages:
+            message._was_tried = True
         if len(messages) > BATCH_ITEMS_MAX:
             raise ValueError(f"one transaction acknowledges at most {BATCH_ITEMS_MAX} messages")
         if any(message._queue.name != self.name for message in messages):
@@ -154,7 +170,8 @@ class AsyncQueue(AsyncHandle, Generic[V]):
 
 
 class AsyncMessage(Generic[V]):
-    """One delivery of an item. `async with` acknowledges it, or calls `nack` if the block raises.
+    """One delivery of an item. `async with` acknowledges it, or calls `nack` if the block raises or an
+    `ack` inside it has failed.
 
     A message that is garbage-collected unsettled returns to the queue. One that was pickled does not: the
     copy can settle it, for as long as the receiving queue handle keeps its lease."""
@@ -163,7 +180,7 @@ class AsyncMessage(Generic[V]):
         self._holder = holder
         self._queue = queue
         self._delivery = delivery
-        self._is_settled = self._is_copied = False
+        self._is_settled = self._is_copied = self._was_tried = False
         self._decoded: list[V] = []
 
     @property
@@ -193,7 +210,7 @@ class AsyncMessage(Generic[V]):
     async def nack(self, error: str = "", delay: float | None = None) -> None:
         """Return the item to the queue after `delay` seconds (default: the queue's `retry_delay`), or make
         it a dead letter if this was its last attempt. Raises FencedError as `ack` does."""
-        queue, delivery = self._queue, self._delivery
+        queue, delivery, self._was_tried = self._queue, self._delivery, True
         wait_ns = queue._retry_delay_ns if delay is None else delay_ns(delay)
         due = queue._context.wall_ns() + wait_ns if wait_ns else None
         await self.ack(Put(*queue._layout.after_failure(delivery.key, delivery.item, str(error), due)))
@@ -211,7 +228,8 @@ class AsyncMessage(Generic[V]):
         if self._is_settled:
             return
         if error is None:
-            await self.ack()
+            # A plain acknowledgement after a failed one would drop the item without its writes.
+            await (self.nack("its ack or nack did not take effect") if self._was_tried else self.ack())
             return
         try:
             await self.nack(f"{type(error).__name__}: {error}")

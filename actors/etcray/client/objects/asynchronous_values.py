@@ -11,6 +11,7 @@ from typing import Any, Generic, Self, TypeVar
 from etcray.client.asynchronous_calls import AsyncCaller
 from etcray.client.asynchronous_watch import AsyncWatch
 from etcray.client.compare import Condition, ModRevision
+from etcray.client.errors import NotAnsweredError, UnavailableError
 from etcray.client.objects import codecs, steps, updates
 from etcray.client.objects.asynchronous_base import AsyncHandle
 from etcray.client.objects.codecs import Codec
@@ -37,8 +38,8 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
     def _key(self, key: str) -> bytes:
         if not isinstance(key, str):
             raise TypeError(f"a key of a dictionary is a str, not {type(key).__name__}")
-        if key.encode().startswith(steps.RECEIPTS):
-            raise ValueError(f"keys that start with {steps.RECEIPTS.decode()} are reserved: {key!r}")
+        if not updates.is_entry(self._prefix, self._prefix + key.encode()):
+            raise ValueError(f"keys below {steps.RECEIPTS.decode()} are reserved: {key!r}")
         return self._prefix + key.encode()
 
     def _value(self, pair: KeyValue | None, key: str, default: Any) -> Any:
@@ -55,13 +56,21 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
     async def set(self, key: str, value: V, ttl: int | None = None) -> None:
         """With `ttl`, the entry is deleted after so many seconds; without, it loses any TTL that it had."""
         full, data = self._key(key), codecs.encode(value, self._codec)
-        lease = await self._run(updates.lease_for(self._context, ttl))
-        await self._run(updates.overwrite(self._context, full, Put(full, data, lease=lease)))
+        lease = await self._run(updates.lease_for(self._context, full, ttl))
+        await self._drop_lease(
+            await self._run(updates.overwrite(self._context, full, Put(full, data, lease=lease)))
+        )
+
+    async def _drop_lease(self, previous: KeyValue | None) -> None:
+        if previous is not None:
+            await self._run(updates.drop_lease(previous.key, previous.lease))
 
     async def delete(self, key: str) -> bool:
         """Returns whether the entry existed."""
         full = self._key(key)
-        return await self._run(updates.overwrite(self._context, full, Delete(full)))
+        previous = await self._run(updates.overwrite(self._context, full, Delete(full)))
+        await self._drop_lease(previous)
+        return previous is not None
 
     async def modify(
         self, key: str, function: Callable[[V], V], default: V = MISSING, ttl: int | None = None
@@ -72,7 +81,7 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         entry counts as `default`, or raises KeyError. The entry keeps its TTL unless `ttl` is given."""
         full, new = self._key(key), b""
         initial = None if default is MISSING else codecs.encode(default, self._codec)
-        lease = await self._run(updates.lease_for(self._context, ttl))
+        lease = await self._run(updates.lease_for(self._context, full, ttl))
 
         def change(pair: KeyValue | None) -> Put:
             nonlocal new
@@ -82,7 +91,14 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
             new = codecs.encode(function(codecs.decode(data, self._codec, full)), self._codec)
             return Put(full, new, lease=lease or (pair.lease if pair else 0))
 
-        await self._run(updates.update(self._context, self._prefix, full, change))
+        try:
+            previous = await self._run(updates.update(self._context, self._prefix, full, change))
+        except Exception as error:
+            if not isinstance(error, NotAnsweredError | UnavailableError):
+                await self._run(updates.drop_lease(full, lease))
+            raise
+        if lease:
+            await self._drop_lease(previous)
         value: V = codecs.decode(new, self._codec, full)
         return value
 
@@ -104,14 +120,14 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
             value = self._value(pair, key, default)  # before the delete: it may not be decodable
             return Delete(full) if pair else None
 
-        await self._run(updates.update(self._context, self._prefix, full, change))
+        await self._drop_lease(await self._run(updates.update(self._context, self._prefix, full, change)))
         return value
 
     async def contains(self, key: str) -> bool:
         return await self._run(steps.get(self._context, self._key(key))) is not None
 
     async def size(self) -> int:
-        return await self._run(updates.count_entries(self._context, self._prefix))
+        return len(await self._run(updates.snapshot(self._context, self._prefix, keys_only=True)))
 
     async def sorted_keys(self) -> list[str]:
         pairs = await self._run(updates.snapshot(self._context, self._prefix, keys_only=True))
@@ -154,7 +170,7 @@ class AsyncDictWatch(Generic[V]):
 
     async def __anext__(self) -> DictChange[V]:
         event = await self._watch.__anext__()
-        while event.key.startswith(self._prefix + steps.RECEIPTS):
+        while not updates.is_entry(self._prefix, event.key):
             event = await self._watch.__anext__()
         value = None if event.is_delete else codecs.decode(event.value, self._codec, event.key)
         return DictChange(updates.entry_name(self._prefix, event.key), value, event.is_delete, event.revision)

@@ -3,10 +3,11 @@
 
 from __future__ import annotations
 
+import pickle
 import time
 from typing import Any, TypeVar
 
-from etcray.client import calls
+from etcray.client import calls, standby
 from etcray.client.blocking_calls import Caller
 from etcray.client.blocking_lease import GrantedLease
 from etcray.client.blocking_watch import Watch
@@ -45,7 +46,13 @@ def _perform(client: Caller, step: calls.Call[Any] | Pause | Wait | Keep) -> Any
             return _wait(client, step)
         case Keep():
             lease = GrantedLease(client, step.granted.id, step.granted.ttl, step.deadline)
+            lease.has_standby = step.has_standby
             lease.keep_alive()
+            if step.has_standby:
+                access = client.endpoints, client.timeout, client._tls_options, client._identity
+                standby.guard(
+                    pickle.dumps(access), lease, lambda: not (lease.is_abandoned or lease.lost.is_set())
+                )
             return lease
 
 

@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Any, Generic, Self, TypeVar
+from collections.abc import Generator, Iterable, Sequence
+from typing import Any, Final, Generic, Self, TypeVar
 
 from etcray.client.blocking_calls import Caller
 from etcray.client.blocking_lease import leave_block
@@ -20,6 +20,8 @@ from etcray.client.objects.steps import BATCH_ITEMS_MAX
 from etcray.client.requests import Operation, Put
 
 V = TypeVar("V")
+
+DRAIN_POLL_SECONDS: Final = 0.5
 
 
 class Queue(Handle, Generic[V]):
@@ -96,10 +98,24 @@ class Queue(Handle, Generic[V]):
         holder, deliveries = self._run(self._consumer.get(self._context, limit, timeout))
         return [Message(self, delivery, holder) for delivery in deliveries]
 
+    def drain(self) -> Generator[Message[V], None, None]:
+        """Yield messages until every item is acknowledged or dead. While other consumers hold the last
+        items, it waits: they return if those consumers die. Settle each message before you take the next."""
+        while True:
+            if message := self.get(timeout=0):
+                yield message
+            elif self.join(timeout=0):
+                return
+            elif message := self.get(timeout=DRAIN_POLL_SECONDS):
+                yield message
+            del message  # one that was dropped unsettled has to return to the queue
+
     def ack_many(
         self, messages: Sequence[Message[V]], *operations: Operation, compare: Sequence[Condition] = ()
     ) -> bool:
         """As `Message.ack`, for up to 100 messages in one transaction: all of them, or none."""
+        for message in messages:
+            message._was_tried = True
         if len(messages) > BATCH_ITEMS_MAX:
             raise ValueError(f"one transaction acknowledges at most {BATCH_ITEMS_MAX} messages")
         if any(message._queue.name != self.name for message in messages):
@@ -151,7 +167,8 @@ class Queue(Handle, Generic[V]):
 
 
 class Message(Generic[V]):
-    """One delivery of an item. `with` acknowledges it, or calls `nack` if the block raises.
+    """One delivery of an item. `with` acknowledges it, or calls `nack` if the block raises or an
+    `ack` inside it has failed.
 
     A message that is garbage-collected unsettled returns to the queue. One that was pickled does not: the
     copy can settle it, for as long as the receiving queue handle keeps its lease."""
@@ -160,7 +177,7 @@ class Message(Generic[V]):
         self._holder = holder
         self._queue = queue
         self._delivery = delivery
-        self._is_settled = self._is_copied = False
+        self._is_settled = self._is_copied = self._was_tried = False
         self._decoded: list[V] = []
 
     @property
@@ -190,7 +207,7 @@ class Message(Generic[V]):
     def nack(self, error: str = "", delay: float | None = None) -> None:
         """Return the item to the queue after `delay` seconds (default: the queue's `retry_delay`), or make
         it a dead letter if this was its last attempt. Raises FencedError as `ack` does."""
-        queue, delivery = self._queue, self._delivery
+        queue, delivery, self._was_tried = self._queue, self._delivery, True
         wait_ns = queue._retry_delay_ns if delay is None else delay_ns(delay)
         due = queue._context.wall_ns() + wait_ns if wait_ns else None
         self.ack(Put(*queue._layout.after_failure(delivery.key, delivery.item, str(error), due)))
@@ -208,7 +225,8 @@ class Message(Generic[V]):
         if self._is_settled:
             return
         if error is None:
-            self.ack()
+            # A plain acknowledgement after a failed one would drop the item without its writes.
+            (self.nack("its ack or nack did not take effect") if self._was_tried else self.ack())
             return
         try:
             self.nack(f"{type(error).__name__}: {error}")

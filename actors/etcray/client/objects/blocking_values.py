@@ -12,6 +12,7 @@ from typing import Any, Generic, Self, TypeVar
 from etcray.client.blocking_calls import Caller
 from etcray.client.blocking_watch import Watch
 from etcray.client.compare import Condition, ModRevision
+from etcray.client.errors import NotAnsweredError, UnavailableError
 from etcray.client.objects import codecs, steps, updates
 from etcray.client.objects.blocking_base import Handle
 from etcray.client.objects.codecs import Codec
@@ -38,8 +39,8 @@ class Dict(Handle, Operators[V]):
     def _key(self, key: str) -> bytes:
         if not isinstance(key, str):
             raise TypeError(f"a key of a dictionary is a str, not {type(key).__name__}")
-        if key.encode().startswith(steps.RECEIPTS):
-            raise ValueError(f"keys that start with {steps.RECEIPTS.decode()} are reserved: {key!r}")
+        if not updates.is_entry(self._prefix, self._prefix + key.encode()):
+            raise ValueError(f"keys below {steps.RECEIPTS.decode()} are reserved: {key!r}")
         return self._prefix + key.encode()
 
     def _value(self, pair: KeyValue | None, key: str, default: Any) -> Any:
@@ -56,13 +57,19 @@ class Dict(Handle, Operators[V]):
     def set(self, key: str, value: V, ttl: int | None = None) -> None:
         """With `ttl`, the entry is deleted after so many seconds; without, it loses any TTL that it had."""
         full, data = self._key(key), codecs.encode(value, self._codec)
-        lease = self._run(updates.lease_for(self._context, ttl))
-        self._run(updates.overwrite(self._context, full, Put(full, data, lease=lease)))
+        lease = self._run(updates.lease_for(self._context, full, ttl))
+        self._drop_lease(self._run(updates.overwrite(self._context, full, Put(full, data, lease=lease))))
+
+    def _drop_lease(self, previous: KeyValue | None) -> None:
+        if previous is not None:
+            self._run(updates.drop_lease(previous.key, previous.lease))
 
     def delete(self, key: str) -> bool:
         """Returns whether the entry existed."""
         full = self._key(key)
-        return self._run(updates.overwrite(self._context, full, Delete(full)))
+        previous = self._run(updates.overwrite(self._context, full, Delete(full)))
+        self._drop_lease(previous)
+        return previous is not None
 
     def modify(self, key: str, function: Callable[[V], V], default: V = MISSING, ttl: int | None = None) -> V:
         """Atomically replace the value by `function(value)`, exactly once, and return the new one.
@@ -71,7 +78,7 @@ class Dict(Handle, Operators[V]):
         entry counts as `default`, or raises KeyError. The entry keeps its TTL unless `ttl` is given."""
         full, new = self._key(key), b""
         initial = None if default is MISSING else codecs.encode(default, self._codec)
-        lease = self._run(updates.lease_for(self._context, ttl))
+        lease = self._run(updates.lease_for(self._context, full, ttl))
 
         def change(pair: KeyValue | None) -> Put:
             nonlocal new
@@ -81,7 +88,14 @@ class Dict(Handle, Operators[V]):
             new = codecs.encode(function(codecs.decode(data, self._codec, full)), self._codec)
             return Put(full, new, lease=lease or (pair.lease if pair else 0))
 
-        self._run(updates.update(self._context, self._prefix, full, change))
+        try:
+            previous = self._run(updates.update(self._context, self._prefix, full, change))
+        except Exception as error:
+            if not isinstance(error, NotAnsweredError | UnavailableError):
+                self._run(updates.drop_lease(full, lease))
+            raise
+        if lease:
+            self._drop_lease(previous)
         value: V = codecs.decode(new, self._codec, full)
         return value
 
@@ -103,14 +117,14 @@ class Dict(Handle, Operators[V]):
             value = self._value(pair, key, default)  # before the delete: it may not be decodable
             return Delete(full) if pair else None
 
-        self._run(updates.update(self._context, self._prefix, full, change))
+        self._drop_lease(self._run(updates.update(self._context, self._prefix, full, change)))
         return value
 
     def contains(self, key: str) -> bool:
         return self._run(steps.get(self._context, self._key(key))) is not None
 
     def size(self) -> int:
-        return self._run(updates.count_entries(self._context, self._prefix))
+        return len(self._run(updates.snapshot(self._context, self._prefix, keys_only=True)))
 
     def sorted_keys(self) -> list[str]:
         pairs = self._run(updates.snapshot(self._context, self._prefix, keys_only=True))
@@ -153,7 +167,7 @@ class DictWatch(Generic[V]):
 
     def __next__(self) -> DictChange[V]:
         event = self._watch.__next__()
-        while event.key.startswith(self._prefix + steps.RECEIPTS):
+        while not updates.is_entry(self._prefix, event.key):
             event = self._watch.__next__()
         value = None if event.is_delete else codecs.decode(event.value, self._codec, event.key)
         return DictChange(updates.entry_name(self._prefix, event.key), value, event.is_delete, event.revision)

@@ -7,6 +7,7 @@ import json
 import pickle
 from typing import Any, Final, Literal
 
+from etcray.client.objects import pickling
 from etcray.client.objects.errors import CodecError, ValueTooLargeError
 from etcray_storage.errors import Code
 from etcray_storage.limits import MIB
@@ -38,9 +39,7 @@ def encode(value: Any, codec: Codec) -> bytes:
         if codec == "json":
             data = _to_json(value).encode()
         else:
-            import cloudpickle  # type: ignore[import-untyped]
-
-            data = cloudpickle.dumps(value)
+            data = pickling.dumps(value)
     except (TypeError, ValueError, RecursionError, pickle.PicklingError) as error:
         advice = '; convert it, or use codec="pickle"' if codec == "json" else ""
         message = f"cannot encode the value as {codec}: {error}{advice}"

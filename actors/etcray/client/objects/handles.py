@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import threading
 from abc import abstractmethod
-from collections.abc import ItemsView, Iterator, MutableMapping, ValuesView
+from collections.abc import Hashable, ItemsView, Iterator, MutableMapping, ValuesView
 from contextvars import ContextVar
+from functools import lru_cache
 from typing import Any, Final, Generic, NoReturn, TypeVar
 
+from etcray.client.objects.steps import Receipts
+
 V = TypeVar("V")
+
+STORES_MAX: Final = 64
 
 MISSING: Final[Any] = object()
 
@@ -31,6 +36,12 @@ def exit_block(handle: object) -> Any:
         raise RuntimeError(f"the block of {handle!r} must end in the thread or task that began it")
     _blocks.set(tuple(block for block in _blocks.get() if block[1] is not held))
     return held
+
+
+@lru_cache(STORES_MAX)
+def receipts_of(store: Hashable) -> Receipts:
+    """`store` stands for the process, endpoints, credentials and timeout."""
+    return Receipts()
 
 
 class SingleUser:

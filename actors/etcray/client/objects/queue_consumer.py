@@ -207,7 +207,7 @@ class Consumer:
         if (holder := self._current_holder(context)) is not None:
             return holder
         layout = self._layout
-        holder = Holder(lease := (yield from steps.kept_lease(context, self._ttl)))
+        holder = Holder(lease := (yield from steps.kept_lease(context, self._ttl, has_standby=True)))
         try:
             keys = [
                 Put(layout.consumers + holder.name, b"", lease=lease),
@@ -225,7 +225,7 @@ class Consumer:
         holder = self._holder
         if holder is None or holder.is_retired:
             return None
-        if holder.lease.lost.is_set() or context.clock() >= holder.lease.deadline:
+        if holder.lease.is_abandoned or holder.lease.has_ended(context.clock()):
             holder.forget(None, is_settled=False)
             return None
         return holder
@@ -287,7 +287,7 @@ class Consumer:
             ]
             is_alive = CreateRevision(layout.consumers + holder.name) > 0
             applied = yield from steps.once(context, layout.prefix, [is_alive], [*moves, self._head(limit)])
-            if not applied.succeeded:
+            if not applied.succeeded:  # the lease has expired; `finally` retires it
                 return []
             if applied.responses is None:
                 found = yield from steps.read(context, *(Range(key, keys_only=True) for key in keys))

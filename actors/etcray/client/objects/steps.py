@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import random
+import re
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
@@ -46,6 +47,7 @@ WAIT_SECONDS_MAX: Final = 60.0
 
 RECEIPTS: Final = b".etcray/"
 """Below an object's own prefix, so that one permission covers both."""
+_RECEIPT_KEY: Final = re.compile(re.escape(RECEIPTS) + rb"[0-9a-f]+-[0-9]+\Z")
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,26 +74,42 @@ class Keep:
 
     granted: LeaseResult
     deadline: float
+    has_standby: bool = False
+    """For a lease on whose local deadline no guarantee rests; see `client.standby`."""
 
 
 Steps = Generator[calls.Call[Any] | Pause | Wait | Keep, Any, T]
+
+
+class Receipts:
+    """The state behind `once`. Clients of one store and user share it within a process, so that a client
+    that each Ray task receives anew does not take a lease of its own."""
+
+    def __init__(self) -> None:
+        self.numbers = itertools.count(1)
+        self.free_slots: list[int] = []
+        """Slots that no transaction is using. There are as many as ever ran at once."""
+        self.lease = (0, 0.0)
+        """Its id, and until when it is used."""
 
 
 class Context:
     """What the objects of one client share. Threads need no lock: each change is one atomic operation."""
 
     def __init__(
-        self, timeout: float, clock: Callable[[], float], wall_ns: Callable[[], int], rng: random.Random
+        self,
+        timeout: float,
+        clock: Callable[[], float],
+        wall_ns: Callable[[], int],
+        rng: random.Random,
+        receipts: Receipts | None = None,
     ) -> None:
         self.retry_seconds = timeout * RETRY_TIMEOUTS
         self.clock = clock
         self.wall_ns = wall_ns
         self.random = rng
-        self.numbers = itertools.count(1)
-        self.free_slots: list[int] = []
-        """Receipt slots that no transaction is using. There are as many as ever ran at once."""
-        self.receipt_lease = (0, 0.0)
-        """Its id, and until when it is used."""
+        self.receipts = receipts or Receipts()
+        self.numbers = self.receipts.numbers
 
     def deadline(self, timeout: float | None) -> float:
         if timeout is not None and not timeout >= 0:
@@ -104,6 +122,11 @@ def object_prefix(kind: str, name: str) -> bytes:
     if not isinstance(name, str) or not name:
         raise ValueError(f"name must be a non-empty str, not {name!r}")
     return f"/etcray/{kind}/{name.replace('%', '%25').replace('/', '%2F')}/".encode()
+
+
+def is_receipt(key: bytes) -> bool:
+    """Whatever the object's prefix: one dictionary may contain another."""
+    return _RECEIPT_KEY.search(key) is not None
 
 
 def positive(name: str, number: int) -> int:
@@ -203,7 +226,7 @@ def delete_object(context: Context, prefix: bytes) -> Steps[None]:
     yield from commit(context, TxnParts().then(Delete(prefix + b"a", prefix_end(prefix))))
 
 
-def kept_lease(context: Context, ttl: int) -> Steps[OwnedLease]:
+def kept_lease(context: Context, ttl: int, *, has_standby: bool = False) -> Steps[OwnedLease]:
     while True:
         asked_at = context.clock()
         granted = yield from send(context, calls.grant_lease(ttl, 0))
@@ -213,7 +236,7 @@ def kept_lease(context: Context, ttl: int) -> Steps[OwnedLease]:
         asked_at = context.clock()
         if (yield from send(context, calls.keep_alive(granted.id))) > 0:
             break
-    lease: OwnedLease = yield Keep(granted, asked_at + granted.ttl)
+    lease: OwnedLease = yield Keep(granted, asked_at + granted.ttl, has_standby)
     return lease
 
 
@@ -254,17 +277,17 @@ def once(
     lease, after which a late copy fails because that lease is missing.
     """
     try:
-        slot = context.free_slots.pop()
+        slot = context.receipts.free_slots.pop()
     except IndexError:
         slot = next(context.numbers)
     try:
         try:
             return (yield from _with_receipt(context, prefix, slot, conditions, then, otherwise))
         except NotFoundError:  # nothing was applied; the missing lease may be that of the receipts
-            context.receipt_lease = (0, 0.0)
+            context.receipts.lease = (0, 0.0)
             return (yield from _with_receipt(context, prefix, slot, conditions, then, otherwise))
     finally:
-        context.free_slots.append(slot)
+        context.receipts.free_slots.append(slot)
 
 
 def _with_receipt(
@@ -275,11 +298,11 @@ def _with_receipt(
     then: Sequence[Operation],
     otherwise: Sequence[Range],
 ) -> Steps[Applied]:
-    lease, used_until = context.receipt_lease
+    lease, used_until = context.receipts.lease
     if not lease or context.clock() >= used_until:
         ttl = RECEIPT_LEASE_USE_SECONDS + 2 * int(context.retry_seconds + 1)
         lease = (yield from send(context, calls.grant_lease(ttl, 0))).id
-        context.receipt_lease = (lease, context.clock() + RECEIPT_LEASE_USE_SECONDS)
+        context.receipts.lease = (lease, context.clock() + RECEIPT_LEASE_USE_SECONDS)
     key = prefix + RECEIPTS + b"%x-%d" % (lease, slot)
     number = b"%016d" % next(context.numbers)
 

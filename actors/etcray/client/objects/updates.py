@@ -3,13 +3,21 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
 from etcray.client import calls
 from etcray.client.compare import Condition, ModRevision
-from etcray.client.errors import CompactedError, ExhaustedError
+from etcray.client.errors import (
+    AccessDeniedError,
+    CompactedError,
+    EtcrayError,
+    ExhaustedError,
+    PreconditionError,
+)
 from etcray.client.objects import steps
 from etcray.client.objects.errors import CodecError, FencedError
 from etcray.client.objects.steps import RECEIPTS, Context, Pause, Steps, as_range, when
@@ -25,6 +33,7 @@ CONFLICTS_MAX: Final = 1_000
 BACKOFF_SECONDS_FIRST: Final = 0.002
 BACKOFF_SECONDS_MAX: Final = 0.5
 PAGE_KEYS: Final = 256
+PAGE_KEYS_WITHOUT_VALUES: Final = 10_000
 SNAPSHOT_ATTEMPTS_MAX: Final = 3
 """A paged read starts again if its revision is compacted."""
 
@@ -59,8 +68,8 @@ def update(
     return current
 
 
-def overwrite(context: Context, key: bytes, operation: Put | Delete) -> Steps[bool]:
-    """Put or delete without a receipt; returns whether the key existed.
+def overwrite(context: Context, key: bytes, operation: Put | Delete) -> Steps[KeyValue | None]:
+    """Put or delete without a receipt; returns the previous pair.
 
     If a resent copy finds the key changed, then either the first copy changed it, or another writer did
     during this call and this write counts as overwritten. It is not repeated in either case."""
@@ -74,13 +83,30 @@ def overwrite(context: Context, key: bytes, operation: Put | Delete) -> Steps[bo
             break
         conflicts += 1
         current = yield from _after_conflict(context, key, conflicts)
-    return current is not None
+    return current
 
 
-def lease_for(context: Context, ttl: int | None) -> Steps[int]:
+def _lease_tag(key: bytes) -> int:
+    return zlib.crc32(key) >> 1 | 1
+
+
+def lease_for(context: Context, key: bytes, ttl: int | None) -> Steps[int]:
+    """A lease for one entry. The upper half of its id is a hash of the key, by which `drop_lease` tells it
+    from a lease that a user has attached."""
     if ttl is None:
         return 0
-    return (yield from steps.send(context, calls.grant_lease(steps.positive("ttl", ttl), 0))).id
+    lease = _lease_tag(key) << 32 | context.random.getrandbits(32)
+    with suppress(PreconditionError):  # it exists: the first copy of the request has granted it
+        yield from steps.send(context, steps.repeatable(calls.grant_lease(steps.positive("ttl", ttl), lease)))
+    return lease
+
+
+def drop_lease(key: bytes, lease: int) -> Steps[None]:
+    """Revoke a lease from `lease_for` if it has no key any more. If that fails, it expires later."""
+    if lease >> 32 == _lease_tag(key):
+        with suppress(EtcrayError):
+            if not (yield calls.time_to_live(lease, True)).keys:
+                yield calls.revoke_lease(lease)
 
 
 # --- dictionaries -----------------------------------------------------------------------------
@@ -103,18 +129,23 @@ def entry_name(prefix: bytes, key: bytes) -> str:
         raise CodecError(Code.INVALID_ARGUMENT, f"the key {key!r} of a dictionary is not UTF-8") from None
 
 
-def entry_ranges(prefix: bytes) -> list[tuple[bytes, bytes]]:
-    """Everything below the prefix except receipts."""
-    return [(prefix, prefix + RECEIPTS), (prefix_end(prefix + RECEIPTS), prefix_end(prefix))]
-
-
-def count_entries(context: Context, prefix: bytes) -> Steps[int]:
-    found = yield from steps.read(context, *(Range(*part, count_only=True) for part in entry_ranges(prefix)))
-    return sum(part.count for part in found)
+def is_entry(prefix: bytes, key: bytes) -> bool:
+    return not key.startswith(prefix + RECEIPTS) and not steps.is_receipt(key)
 
 
 def clear_entries(context: Context, prefix: bytes) -> Steps[None]:
-    yield from steps.commit(context, TxnParts().then(*(Delete(*part) for part in entry_ranges(prefix))))
+    """Spares the dictionary's receipts: a retry under way needs them."""
+    keys: dict[int, bytes] = {}
+    with suppress(AccessDeniedError):  # only to find the entries' leases, which a read of keys omits
+        keys = {
+            _lease_tag(pair.key): pair.key for pair in (yield from snapshot(context, prefix, keys_only=True))
+        }
+    parts = (prefix, prefix + RECEIPTS), (prefix_end(prefix + RECEIPTS), prefix_end(prefix))
+    yield from steps.commit(context, TxnParts().then(*(Delete(*part) for part in parts)))
+    with suppress(EtcrayError):
+        for lease in (yield calls.leases()) if keys else ():
+            if lease >> 32 in keys:
+                yield from drop_lease(keys[lease >> 32], lease)
 
 
 def snapshot(context: Context, prefix: bytes, *, keys_only: bool) -> Steps[list[KeyValue]]:
@@ -131,9 +162,10 @@ def _pages(context: Context, prefix: bytes, keys_only: bool) -> Steps[list[KeyVa
     found: list[KeyValue] = []
     start, revision = prefix, 0
     while True:
-        wanted = Range(start, prefix_end(prefix), limit=PAGE_KEYS, revision=revision, keys_only=keys_only)
+        limit = PAGE_KEYS_WITHOUT_VALUES if keys_only else PAGE_KEYS
+        wanted = Range(start, prefix_end(prefix), limit=limit, revision=revision, keys_only=keys_only)
         (page,) = yield from steps.read(context, wanted)
-        found += (pair for pair in page if not pair.key.startswith(prefix + RECEIPTS))
+        found += (pair for pair in page if is_entry(prefix, pair.key))
         if not page.more:
             return found
         start, revision = page.kvs[-1].key + b"\0", revision or page.revision
