@@ -20,9 +20,11 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray_storage.history import HistoryBatch, HistoryStore, Query, QueryPool, Retention
+from etcray_storage.history import HistoryBatch, HistoryStore, Retention
 from etcray_storage.history.rows import ROWS_SCHEMA, empty_sides
 from etcray_storage.kubernetes import decoding
+from etcray_storage.query.messages import Query
+from etcray_storage.query.pool import QueryPool
 
 KEYS: Final = 100
 VERSIONS: Final = 100

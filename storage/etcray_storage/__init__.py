@@ -3,15 +3,13 @@
 Layers, from the disk up
 ------------------------
 - `engine`: the wrapper around DuckDB, with the settings and workarounds that everything else relies on.
-  `query_engine` is the one for users' SQL, `result_types` maps its result types, and `sql_tokens` is a lexer.
-  `postgres_types` maps result types to PostgreSQL's.
 - `data_directory`: ownership of a directory: identity, lock, incarnation. `disk_space` checks free space, and
   `syncing` fsyncs files and directories.
 - `log`: the durable Raft log: a journal, segments in DuckDB, a checksum chain and a high-water mark.
 - `mvcc`: the revisions of all keys: the in-memory index, and the tables that hold old values.
 - `machine`: the replicated state machine, without I/O. `loading` restores it from the tables.
-- `history`: the revisions for SQL, and the query processes, whose entry point is `query_worker`.
-  `extents` compares the revisions of its copies.
+- `history`: the revisions that outlive compaction. `extents` compares the revisions of its copies.
+- `query`: users' SQL over the history, in sandboxed processes whose entry point is `query_worker`.
 - `backup`: copies of the history's files, and restoring a cluster from them.
 - `bbolt`: etcd's snapshot format. `kubernetes`: the objects that Kubernetes stores, decoded to JSON.
 - `commands`, `types`, `errors`, `file_errors`, `limits`, `wire`, `proto`: shared definitions. `progress`

@@ -1,4 +1,6 @@
-"""Where a worker's process begins: `python -m etcray_storage.query_worker`, with what `history.worker` takes.
+"""Where a worker's process begins: `python -m etcray_storage.query_worker`, with what `query.worker` takes.
+
+A running history starts workers by this name, also after the package was upgraded under it.
 
 pyarrow and DuckDB import NumPy and pandas where they are installed: half of what the start of a worker would
 take, and 40 MB, for nothing that a worker needs. Here they find none.
@@ -18,6 +20,6 @@ class _Hidden(MetaPathFinder):
 
 if __name__ == "__main__":
     sys.meta_path.insert(0, _Hidden())
-    from etcray_storage.history.worker import main
+    from etcray_storage.query.worker import main
 
     main()

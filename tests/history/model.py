@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 import pyarrow.parquet
 
-from etcray_storage.history.messages import Query, QueryAnswer, Run
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, HistoryBatch, empty_sides
-from etcray_storage.history.sandbox import Sandbox
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.query.messages import Query, QueryAnswer, Run
+from etcray_storage.query.sandbox import Sandbox
 
 KEY_COLUMNS = ("key", "value", "mod_revision", "create_revision", "version", "lease")
 KEYS = (b"/a/x", b"/a/y", b"/b/x/1", b"/b/x/2", b"plain", b"\xff\x00", b"/a", b"")

@@ -23,9 +23,10 @@ from etcray.client import AsyncClient, Client
 from etcray.errors import CommandFailedError
 from etcray.sql import export as exporting
 from etcray.sql.export_files import DATABASE, STATE, TEMPORARY, opened
-from etcray_storage.history import erasing, schema
-from etcray_storage.history.pool import QueryPool
+from etcray_storage.history import erasing
 from etcray_storage.history.retention import Retention
+from etcray_storage.query import schema
+from etcray_storage.query.pool import QueryPool
 from tests.history.model import KEY_COLUMNS, Model, open_store
 from tests.history.test_users import served  # noqa: F401
 from tests.kubernetes.samples import field, stored

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from etcray_storage.history.manifest import PARTS
-from etcray_storage.history.messages import Query, QueryAnswer
-from etcray_storage.history.pool import QueryPool
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.query.messages import Query, QueryAnswer
+from etcray_storage.query.pool import QueryPool
 from tests.history.hostile import Hostile, corpus
 from tests.history.model import Model, open_store, rows_of
 

@@ -15,9 +15,9 @@ from etcray.member.log_reads import log_entries
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Upkeep
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.history.messages import LogRange
 from etcray_storage.log import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS, table
 from etcray_storage.log.columns import entry_row
+from etcray_storage.query.messages import LogRange
 from etcray_storage.types import Index
 from etcray_storage.versions import LOG_COLUMNS
 from tests.history.local_history import ask_sql, rows_from, serving_history

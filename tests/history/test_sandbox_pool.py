@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
-from etcray_storage.history.messages import Query, QueryAnswer
-from etcray_storage.history.pool import QueryPool
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.limits import HISTORY_QUERIES_WAITING_MAX
+from etcray_storage.query.messages import Query, QueryAnswer
+from etcray_storage.query.pool import QueryPool
 from tests.history.endless import ENDLESS
 from tests.history.model import Model, open_store, rows_of
 

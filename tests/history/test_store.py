@@ -9,10 +9,10 @@ import pytest
 
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, StorageFullError
 from etcray_storage.history.manifest import PARTS
-from etcray_storage.history.messages import QueryAnswer
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import Compaction, Gap, HistoryBatch
-from etcray_storage.result_types import WARNING
+from etcray_storage.query.messages import QueryAnswer
+from etcray_storage.query.result_types import WARNING
 from tests.history.model import (
     Model,
     all_rows,

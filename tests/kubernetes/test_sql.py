@@ -7,7 +7,7 @@ import json
 import duckdb
 import pytest
 
-from etcray_storage.history.schema import EXPORT_COLUMNS, statements
+from etcray_storage.query.schema import EXPORT_COLUMNS, statements
 from tests.history.model import Model, ask, open_store, rows_of, table_of
 from tests.kubernetes.scenario import recorded, stored_part
 

@@ -16,10 +16,10 @@ import pytest
 
 from etcray.protocol.history import QueryReply, decode_query_request, encode
 from etcray.protocol.spec import ListenAddress
-from etcray_storage.history.messages import Query
-from etcray_storage.history.pool import QueryPool
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.query.messages import Query
+from etcray_storage.query.pool import QueryPool
 from tests.gateway.serving import ServingGateway
 
 

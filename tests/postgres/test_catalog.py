@@ -6,7 +6,7 @@ import psycopg
 import pytest
 from psycopg.types import TypeInfo
 
-from etcray_storage.history import postgres_catalog, schema
+from etcray_storage.query import postgres_catalog, schema
 
 
 def rows(port, command):

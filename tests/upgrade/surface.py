@@ -26,7 +26,7 @@ from etcray.protocol.history import BackupStatus, HistoryStatus
 from etcray_bench.bench_command import app as bench_app
 from etcray_bench.experiments.commands import experiment_app
 from etcray_bench.experiments.registry import ANSWERED, experiments
-from etcray_storage.history.schema import TABLE_FUNCTIONS, TABLES
+from etcray_storage.query.schema import TABLE_FUNCTIONS, TABLES
 from tests.history.model import Model, ask, open_store, rows_of
 from tests.metrics.reading import read_page
 from tests.metrics.served_cluster import ServedCluster

@@ -36,7 +36,7 @@ from etcray.client.watchers import WatchersCall
 from etcray.client.watching import WatchOptions
 
 if TYPE_CHECKING:
-    from etcray_storage.history.exported import Connection
+    from etcray_storage.query.exported import Connection
 
 
 class AsyncClient(AsyncCaller):

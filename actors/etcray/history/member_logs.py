@@ -15,7 +15,11 @@ from etcray.protocol.member import encode
 from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.history.erasures import Erasure, without_payloads
-from etcray_storage.history.messages import (
+from etcray_storage.history.rows import MemberLogs, SideTables
+from etcray_storage.limits import MIB
+from etcray_storage.log.columns import arrow_table
+from etcray_storage.log.table import Piece
+from etcray_storage.query.messages import (
     CANCELLED,
     INVALID,
     TIMEOUT,
@@ -25,11 +29,7 @@ from etcray_storage.history.messages import (
     Query,
     QueryAnswer,
 )
-from etcray_storage.history.raft_log import LOG_ROWS_SCHEMA
-from etcray_storage.history.rows import MemberLogs, SideTables
-from etcray_storage.limits import MIB
-from etcray_storage.log.columns import arrow_table
-from etcray_storage.log.table import Piece
+from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.types import MemberId
 
 LOG_QUERY_BYTES_MAX: Final = 64 * MIB

@@ -26,12 +26,12 @@ from etcray.support.event_log import FILE_NAME, EventLog, own_output
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.backup.writing import Origin
 from etcray_storage.errors import DataDirectoryError
-from etcray_storage.history.pool import QueryPool
 from etcray_storage.history.pruning import make_reserve
 from etcray_storage.history.requests import REQUESTS, RequestLog
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import REQUESTS_SCHEMA, Requests, empty_sides
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.query.pool import QueryPool
 
 TROUBLE_SECONDS: Final = 5.0
 """A problem is logged once it has lasted this long, which a change of the leader does not."""

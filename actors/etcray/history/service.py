@@ -52,7 +52,6 @@ from etcray.support.quantities import show_key
 from etcray.transport.direct.handshake import credentials_of
 from etcray.transport.link import Link
 from etcray_storage.disk_space import directory_bytes, free_bytes
-from etcray_storage.history.messages import BUSY, CANCELLED, INVALID, TIMEOUT, UNAVAILABLE, Query, QueryAnswer
 from etcray_storage.history.parts import may_be_damage
 from etcray_storage.history.receiving import extent_in
 from etcray_storage.history.removal import remove_store
@@ -65,6 +64,7 @@ from etcray_storage.limits import (
     HISTORY_RESULT_ROWS,
     HISTORY_RESULT_ROWS_MAX,
 )
+from etcray_storage.query.messages import BUSY, CANCELLED, INVALID, TIMEOUT, UNAVAILABLE, Query, QueryAnswer
 from etcray_storage.types import NOBODY, MemberId
 
 HISTORY_FRESH_SECONDS: Final = 10.0

@@ -21,10 +21,10 @@ from pyarrow import compute, parquet
 
 from etcray.errors import OptionsError
 from etcray.sql.export_files import ExportDirectory, other_content
-from etcray_storage.history import exported
 from etcray_storage.history.rows import LOST_DELETION_SUB, Gap
-from etcray_storage.history.schema import EXPORT_COLUMNS
 from etcray_storage.limits import MIB
+from etcray_storage.query import exported
+from etcray_storage.query.schema import EXPORT_COLUMNS
 
 ROWS_PER_FILE: Final = 500_000
 BYTES_PER_FILE: Final = 32 * MIB

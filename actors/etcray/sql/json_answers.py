@@ -18,7 +18,7 @@ import pyarrow as pa
 
 from etcray.protocol.history import QueryReply
 from etcray.sql.values import exact_values, sql_type
-from etcray_storage.result_types import LOCAL_TIMES, TIME_ZONE, WARNING
+from etcray_storage.query.result_types import LOCAL_TIMES, TIME_ZONE, WARNING
 
 INTEGER_EXACT_MAX: Final = 2**53
 """Beyond it JSON parsers that only know doubles would change a number."""

@@ -23,7 +23,6 @@ from etcray_storage.bbolt.saving import DATABASE, FULL_STATUS
 from etcray_storage.bbolt.writer import Writer
 from etcray_storage.disk_space import FULL, check_free_space
 from etcray_storage.errors import OperatingError, StorageFullError
-from etcray_storage.history.confinement import end_with_parent
 from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.machine import alarms as alarms_part
 from etcray_storage.machine import auth as auth_part
@@ -36,6 +35,7 @@ from etcray_storage.machine.members import ListedMember, Members
 from etcray_storage.mvcc.rows import NoRows, StateItem
 from etcray_storage.mvcc.snapshot import ITEMS, MANIFEST, REVISIONS, Manifest, batches_of
 from etcray_storage.mvcc.store import Store
+from etcray_storage.query.confinement import end_with_parent
 
 NICENESS: Final = 10
 

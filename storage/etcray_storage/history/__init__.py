@@ -1,4 +1,4 @@
-"""The history store: a copy of the revisions that outlives compaction, and SQL over it.
+"""The history store: a copy of the revisions that outlives compaction. `etcray_storage.query` reads it.
 
 Guarantees
 ----------
@@ -7,7 +7,7 @@ Guarantees
 - It may lose its newest rows (power loss, a damaged part), but never loses earlier ones without reporting a
   gap. None of the cluster's guarantees depends on it.
 - A request to remove values (`erasures`) is carried out (`erasing`) despite crashes and refetched rows.
-- A query sees one snapshot throughout. It cannot affect the store, the members, files or other queries.
+- A snapshot never changes, and its files stay until it is released.
 
 On disk
 -------
@@ -23,26 +23,7 @@ New rows go to the tail. When it is large enough it becomes a part, atomically: 
 fsynced and renamed. 2. A new tail is created, holding the position. 3. The manifest is replaced. 4. The old
 tail is removed. Unlisted files are removed at the next start. `retention` replaces old parts with a base in
 the same way, and `pruning` does so on request; `base` restarts the store after a gap. Arrow writes all files,
-and `merge` reads several parts at once in bounded memory. DuckDB runs the queries.
-
-Queries
--------
-`pool` keeps a few processes, each a `worker_process` that runs `worker`; `messages` is their protocol. A
-worker creates an in-memory DuckDB, defines the tables over parts and tail (`schema`), runs the statement
-(`sandbox`) and returns an Arrow stream. `readable` hides the rows that the user may not read. SQL is
-untrusted code and DuckDB has no internal isolation, so there are four independent layers of defence:
-
-1. The syntax tree is checked against an allow list (`allow_list`, `functions`), because a SELECT can contain
-   a DELETE or a COPY.
-2. The DuckDB instance is locked (`query_engine`): no files but the parts, no extensions, no settings, limited
-   memory and time.
-3. The kernel confines the process (`confinement`): it cannot write, execute, connect or exceed its memory.
-4. The process is disposable: its parent kills it after the timeout, and does not trust its output.
-
-`preparing` rewrites a statement before it is checked: `pivots` finds the columns of a PIVOT, and for the
-PostgreSQL port `postgres_dialect` translates to DuckDB's spellings and `postgres_catalog` defines pg_catalog.
-`json_paths` and `kubernetes_view` are parts of `schema`. `raft_log` defines the table function over the
-members' logs. `exported` defines the tables in a stock DuckDB, over an export.
+and `merge` reads several parts at once in bounded memory. `rows` has the columns.
 
 Between copies of the history, `copying` merges erasures and `receiving` moves parts; `removal` deletes one.
 Parts are not merged, so a query about one key reads each of them. A damaged part and all later ones are
@@ -50,8 +31,6 @@ dropped and fetched again; whatever neither the members nor another copy have by
 """
 
 from etcray_storage.history.base import BaseBuilder
-from etcray_storage.history.messages import Query, QueryAnswer
-from etcray_storage.history.pool import QueryPool
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import Compaction, Gap, HistoryBatch, SideTables
 from etcray_storage.history.store import HistoryStore, Snapshot, StoreStatus
@@ -62,9 +41,6 @@ __all__ = [
     "Gap",
     "HistoryBatch",
     "HistoryStore",
-    "Query",
-    "QueryAnswer",
-    "QueryPool",
     "Retention",
     "SideTables",
     "Snapshot",

@@ -25,10 +25,10 @@ from etcray.gateway.postgres.messages import (
 )
 from etcray.sql.json_answers import plain
 from etcray.sql.values import exact_values, sql_type, text_of
-from etcray_storage import postgres_types as types
 from etcray_storage.limits import KIB
-from etcray_storage.postgres_types import PostgresType, postgres_type
-from etcray_storage.result_types import POSTGRES_FUNCTION, WARNING
+from etcray_storage.query import postgres_types as types
+from etcray_storage.query.postgres_types import PostgresType, postgres_type
+from etcray_storage.query.result_types import POSTGRES_FUNCTION, WARNING
 
 PIECE_ROWS: Final = 2_048
 PIECE_BYTES: Final = 256 * KIB

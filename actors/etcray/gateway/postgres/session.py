@@ -29,7 +29,7 @@ from etcray.gateway.postgres.settings import SETTINGS, Settings
 from etcray.gateway.postgres.stream import Stream
 from etcray.gateway.sql import SQL_BODY_BYTES_MAX
 from etcray_storage.limits import KIB
-from etcray_storage.postgres_types import TEXT, UNKNOWN
+from etcray_storage.query.postgres_types import TEXT, UNKNOWN
 
 STATEMENTS_MAX: Final = 1_024
 PORTALS_MAX: Final = 64

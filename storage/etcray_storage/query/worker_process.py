@@ -16,7 +16,13 @@ import pyarrow as pa
 from etcray_storage.child_environment import child_environment
 from etcray_storage.history.erasures import visible
 from etcray_storage.history.manifest import PARTS
-from etcray_storage.history.messages import (
+from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, SideTables
+from etcray_storage.history.store import Snapshot
+from etcray_storage.history.tail import above
+from etcray_storage.limits import (
+    MIB,
+)
+from etcray_storage.query.messages import (
     FrameError,
     Kind,
     Query,
@@ -25,13 +31,7 @@ from etcray_storage.history.messages import (
     read_frame,
     write_frame,
 )
-from etcray_storage.history.raft_log import LOG_ROWS_SCHEMA
-from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, SideTables
-from etcray_storage.history.store import Snapshot
-from etcray_storage.history.tail import above
-from etcray_storage.limits import (
-    MIB,
-)
+from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA
 
 HISTORY_QUERY_LEFTOVER_MIB: Final = 512
 """A worker that keeps more address space than this after a query is replaced. Allocators keep what they

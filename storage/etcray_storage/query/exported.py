@@ -11,9 +11,9 @@ from typing import Final, NamedTuple, TypeAlias
 import duckdb
 import pyarrow as pa
 
-from etcray_storage.history import schema
 from etcray_storage.history.rows import Gap
-from etcray_storage.sql_tokens import literal
+from etcray_storage.query import schema
+from etcray_storage.query.sql_tokens import literal
 
 Connection: TypeAlias = duckdb.DuckDBPyConnection
 DuckDbError = duckdb.Error

@@ -17,8 +17,19 @@ from pyarrow.compute import is_in
 from pyarrow.dataset import Dataset
 
 from etcray_storage.history import erasures
-from etcray_storage.history.allow_list import Allowed, RefusedError
-from etcray_storage.history.messages import (
+from etcray_storage.history.rows import Gap
+from etcray_storage.limits import MIB
+from etcray_storage.query.allow_list import Allowed, RefusedError
+from etcray_storage.query.engine import (
+    SCHEMA,
+    Failure,
+    Parser,
+    QueryEngine,
+    QueryFailedError,
+    QueryParameters,
+    failed,
+)
+from etcray_storage.query.messages import (
     CANCELLED,
     INVALID,
     OUT_OF_MEMORY,
@@ -32,11 +43,11 @@ from etcray_storage.history.messages import (
     QueryAnswer,
     Run,
 )
-from etcray_storage.history.preparing import Prepared, prepare
-from etcray_storage.history.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
-from etcray_storage.history.readable import readable_parts, readable_rows
-from etcray_storage.history.rows import Gap
-from etcray_storage.history.schema import (
+from etcray_storage.query.preparing import Prepared, prepare
+from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
+from etcray_storage.query.readable import readable_parts, readable_rows
+from etcray_storage.query.result_types import LOCAL_TIMES, REVISION, SQL_TYPE, TIME_ZONE, WARNING
+from etcray_storage.query.schema import (
     OF_MEMBERS,
     OF_TIMES,
     PYTHON_FUNCTIONS,
@@ -48,17 +59,6 @@ from etcray_storage.history.schema import (
     statements,
     warning,
 )
-from etcray_storage.limits import MIB
-from etcray_storage.query_engine import (
-    SCHEMA,
-    Failure,
-    Parser,
-    QueryEngine,
-    QueryFailedError,
-    QueryParameters,
-    failed,
-)
-from etcray_storage.result_types import LOCAL_TIMES, REVISION, SQL_TYPE, TIME_ZONE, WARNING
 
 ROWS_PER_BATCH: Final = 8_192
 LOCAL_TIMES_MAX: Final = 16

@@ -5,14 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from etcray_storage.history import postgres_catalog
-from etcray_storage.history.allow_list import Allowed, RefusedError, check
-from etcray_storage.history.messages import Query
-from etcray_storage.history.pivots import PIVOT_VALUES_MAX, value_queries, with_enums
-from etcray_storage.history.postgres_dialect import to_duckdb
-from etcray_storage.history.schema import ROOT_ONLY
 from etcray_storage.limits import HISTORY_QUERY_SQL_BYTES_MAX
-from etcray_storage.query_engine import (
+from etcray_storage.query import postgres_catalog
+from etcray_storage.query.allow_list import Allowed, RefusedError, check
+from etcray_storage.query.engine import (
     Failure,
     Parser,
     QueryEngine,
@@ -20,7 +16,11 @@ from etcray_storage.query_engine import (
     QueryParameters,
     without_explain,
 )
-from etcray_storage.sql_tokens import PARAMETER, tokenize
+from etcray_storage.query.messages import Query
+from etcray_storage.query.pivots import PIVOT_VALUES_MAX, value_queries, with_enums
+from etcray_storage.query.postgres_dialect import to_duckdb
+from etcray_storage.query.schema import ROOT_ONLY
+from etcray_storage.query.sql_tokens import PARAMETER, tokenize
 
 _ROWS_PER_BATCH: Final = 2_048
 

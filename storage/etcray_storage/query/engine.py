@@ -1,8 +1,8 @@
 """DuckDB for untrusted SQL: an instance of its own for each query, in memory, locked.
 
-The members' wrapper around DuckDB (`engine`) owns files. This one never opens a database file: it sees
-Parquet files that it is told by name, and Arrow tables that it is handed. Everything in here takes for
-granted that it runs in a process that may be killed.
+The members' wrapper around DuckDB (`etcray_storage.engine`) owns files. This one never opens a database
+file: it sees Parquet files that it is told by name, and Arrow tables that it is handed. It assumes that its
+process may be killed.
 
 What the lock consists of, and what each piece stops, in the order in which they are set:
 
@@ -27,7 +27,7 @@ import duckdb
 import pyarrow as pa
 from pyarrow.dataset import Dataset
 
-from etcray_storage.result_types import marked, projection, relabelled
+from etcray_storage.query.result_types import marked, projection, relabelled
 
 QueryParameters = Sequence[Any] | Mapping[str, Any]
 

@@ -26,12 +26,12 @@ from __future__ import annotations
 from collections.abc import Sequence, Set
 from typing import Final, NamedTuple
 
-from etcray_storage.history import json_paths
-from etcray_storage.history.kubernetes_view import OBJECTS, kubernetes_history
 from etcray_storage.history.parts import COLUMNS, KEY_TEXT, quoted_list
 from etcray_storage.history.rows import HIDDEN, LOST_DELETION_SUB, ROWS_SCHEMA, Gap
 from etcray_storage.kubernetes import MAGIC, identity_json, object_json
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
+from etcray_storage.query import json_paths
+from etcray_storage.query.kubernetes_view import OBJECTS, kubernetes_history
 
 RETENTION_MARK: Final = "etcray history: "
 

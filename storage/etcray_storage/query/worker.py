@@ -18,13 +18,13 @@ from typing import BinaryIO, Final
 import msgspec
 import pyarrow as pa
 
-from etcray_storage.history.confinement import confine
-from etcray_storage.history.messages import Kind, Query, QueryAnswer, Run, read_frame, write_frame
-from etcray_storage.history.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.history.requests import REQUESTS
 from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, empty_sides
-from etcray_storage.history.sandbox import Sandbox
 from etcray_storage.kubernetes.table import table as kubernetes_table
+from etcray_storage.query.confinement import confine
+from etcray_storage.query.messages import Kind, Query, QueryAnswer, Run, read_frame, write_frame
+from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA
+from etcray_storage.query.sandbox import Sandbox
 
 HISTORY_QUERY_ADDRESS_SPACE_MIB: Final = 1_536
 """What a worker may map on top of what it has mapped when it is ready. DuckDB does not count everything

@@ -42,7 +42,7 @@ class Query(msgspec.Struct, frozen=True):
     """Chosen by the caller; unique among the queries that run."""
     sql: str
     parameters: list[Any] | dict[str, Any] = msgspec.field(default_factory=list)
-    """Bound to `?` and `$1`, or to `$name`: as `query_engine.bound` takes them."""
+    """Bound to `?` and `$1`, or to `$name`: as `engine.bound` takes them."""
     timeout_ms: int = HISTORY_QUERY_MILLISECONDS
     rows_max: int = HISTORY_RESULT_ROWS
     bytes_max: int = HISTORY_RESULT_BYTES_MAX

@@ -15,9 +15,9 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from etcray_storage.history.allow_list import RefusedError
-from etcray_storage.history.messages import LogRange
 from etcray_storage.log.columns import ENTRY_SCHEMA
+from etcray_storage.query.allow_list import RefusedError
+from etcray_storage.query.messages import LogRange
 
 LOG_ROWS_SCHEMA: Final = ENTRY_SCHEMA.append(pa.field("member_name", pa.string()))
 PAYLOAD_MARK: Final = "etcray raft_log: the payloads were not fetched"

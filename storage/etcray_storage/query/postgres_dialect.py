@@ -11,11 +11,11 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
-from etcray_storage.history.postgres_catalog import FUNCTIONS, INFORMATION_SCHEMA, TABLES
-from etcray_storage.history.schema import NAMES
-from etcray_storage.postgres_types import parse_array
-from etcray_storage.result_types import POSTGRES_FUNCTION
-from etcray_storage.sql_tokens import (
+from etcray_storage.query.postgres_catalog import FUNCTIONS, INFORMATION_SCHEMA, TABLES
+from etcray_storage.query.postgres_types import parse_array
+from etcray_storage.query.result_types import POSTGRES_FUNCTION
+from etcray_storage.query.schema import NAMES
+from etcray_storage.query.sql_tokens import (
     PARAMETER,
     QUOTED,
     STRING,

@@ -18,7 +18,16 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage.history.messages import (
+from etcray_storage.history.rows import SideTables
+from etcray_storage.history.store import Snapshot
+from etcray_storage.limits import (
+    HISTORY_QUERIES_WAITING_MAX,
+    HISTORY_QUERY_MILLISECONDS_MAX,
+    HISTORY_QUERY_WORKERS,
+    HISTORY_RESULT_BYTES_MAX,
+    HISTORY_RESULT_ROWS_MAX,
+)
+from etcray_storage.query.messages import (
     BUSY,
     CANCELLED,
     INVALID,
@@ -30,16 +39,7 @@ from etcray_storage.history.messages import (
     Query,
     QueryAnswer,
 )
-from etcray_storage.history.rows import SideTables
-from etcray_storage.history.store import Snapshot
-from etcray_storage.history.worker_process import NotBegunError, WorkerProcess
-from etcray_storage.limits import (
-    HISTORY_QUERIES_WAITING_MAX,
-    HISTORY_QUERY_MILLISECONDS_MAX,
-    HISTORY_QUERY_WORKERS,
-    HISTORY_RESULT_BYTES_MAX,
-    HISTORY_RESULT_ROWS_MAX,
-)
+from etcray_storage.query.worker_process import NotBegunError, WorkerProcess
 
 HISTORY_QUERY_MEMORY_MIB: Final = 512
 """DuckDB's memory for one query."""
