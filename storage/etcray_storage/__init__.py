@@ -8,7 +8,8 @@ Layers, from the disk up
 - `log`: the durable Raft log: a journal, segments in DuckDB, a checksum chain and a high-water mark.
 - `mvcc`: the revisions of all keys: the in-memory index, and the tables that hold old values.
 - `machine`: the replicated state machine, without I/O. `loading` restores it from the tables.
-- `history`: the revisions that outlive compaction. `extents` compares the revisions of its copies.
+- `history`: the revisions that outlive compaction. `extents` compares the revisions of its copies, and
+  `lineage` says which clusters they come from.
 - `query`: users' SQL over the history, in sandboxed processes whose entry point is `query_worker`.
 - `backup`: copies of the history's files, and restoring a cluster from them.
 - `bbolt`: etcd's snapshot format. `kubernetes`: the objects that Kubernetes stores, decoded to JSON.

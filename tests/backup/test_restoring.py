@@ -17,7 +17,7 @@ from etcray.launching import restoring
 from etcray.launching.launch import launch
 from etcray.launching.options import LaunchOptions, check_options
 from etcray.launching.restoring import BackupMoment, RestoreOptions
-from etcray.protocol.spec import ClusterSpec, Timing
+from etcray.protocol.spec import ClusterSpec, Timing, derive_cluster_id
 from etcray.runtime import state_file
 from etcray_storage.backup import Point
 from etcray_storage.backup.files import Users, find
@@ -44,9 +44,11 @@ def stage(source: str | BackupMoment, directory: Path, options: RestoreOptions) 
     directory.mkdir()
     new = restoring.founded_by_first(make_spec(directory))
     timing = Timing(heartbeat_ms=30, election_ms=200)
-    new = msgspec.structs.replace(new, members=new.members[:1], timing=timing)
+    new = msgspec.structs.replace(
+        new, members=new.members[:1], timing=timing, cluster_id=derive_cluster_id(new.name, str(directory))
+    )
     told: list[str] = []
-    restoring.restore(source, new, directory, told.append, options)
+    new = restoring.restore(source, new, directory, told.append, options)
     return new, "\n".join(told)
 
 
@@ -103,6 +105,7 @@ def test_sql_continues_from_the_compacted_past(store, model, tmp_path, options) 
     store.append(model.batch(55, 61)._replace(compactions=[Compaction(50, model.time_ms + 5)]))
     back_up(store, tmp_path / "b", model.time_ms + 9)
     spec, _ = restore(BackupMoment(str(tmp_path / "b")), tmp_path / "here", options)
+    assert [(one.cluster_id, one.revision) for one in spec.ancestors] == [("cafe", 61)]
     revision = 61 + options.bump_revision
     with tables_of(spec) as stored:
         state = state_of(stored, 20)

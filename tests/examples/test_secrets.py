@@ -49,7 +49,7 @@ def test_redaction_erasure_and_following(machine):
     machine.run("etcray del /jobs/17/state")
     log.wait_for(r"deleted  \(was: running\)")
     log.interrupt()
-    machine.retry("grep -qx 7 position.txt")
+    machine.retry("grep -q '^7 ' position.txt")
     consumer.kill()
     machine.run("etcray put /jobs/18/state queued")
     resumed = machine.start("python consumer.py", until="None -> queued")

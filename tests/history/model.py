@@ -138,6 +138,8 @@ def ask(
             [],
             memory_mib,
             snapshot.forgets,
+            imports=snapshot.imports,
+            lineage=snapshot.lineage,
         )
         return _sandbox().run(run, relations)
     finally:

@@ -27,9 +27,12 @@ class Served(NamedTuple):
 
 
 @contextmanager
-def serving(directory, nodes=1):
+def serving(directory, nodes=1, spec=None):
+    """`spec` is that of a cluster that was restored in the directory."""
     with (
-        LocalCluster(directory / "members", nodes=nodes) as cluster,
+        LocalCluster(directory, spec=spec)
+        if spec
+        else LocalCluster(directory / "members", nodes=nodes) as cluster,
         serving_history(cluster, directory / "history") as service,
         ServingGateway(client_auth=ClientAuth(bcrypt_cost=4)) as gateway,
         Client(gateway.address, timeout=30) as kv,

@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 
 import duckdb
+import msgspec
 import pandas as pd
 import polars as pl
 import pyarrow as pa
@@ -254,6 +255,51 @@ def test_it_does_not_mix_histories_and_replaces_nothing_of_the_users(history):
     assert "from before a restore" in history.refusal()
     (history.directory / STATE).write_text('{"format": 2}')
     assert "upgrade etcray" in history.refusal()
+
+
+def forget_lineage(history):
+    """As an earlier etcray left it."""
+    state = json.loads((history.directory / STATE).read_text())
+    del state["lineage"], state["permissions"]
+    (history.directory / STATE).write_text(json.dumps(state))
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_another_cluster_is_refused_although_it_has_pruned_all_that_could_be_compared(history, is_old):
+    history.write({b"/a": b"first-1"}, {b"/a": b"first-2"})
+    history.export()
+    if is_old:
+        forget_lineage(history)
+    history.store.clear()
+    history.store._manifest = msgspec.structs.replace(history.store.manifest, cluster_id="beef")
+    history.model = Model()
+    history.write(*({b"/a": b"second-%d" % number} for number in range(8)))
+    history.write({b"/b": b""})
+    history.drop_old_parts()
+    history.erase(b"/a")
+    assert ("no change in common" if is_old else "of another cluster, cafe") in history.refusal()
+
+
+def test_an_export_without_a_lineage_is_recognized_by_a_change_that_retention_kept(history):
+    history.write({b"/stays": b""}, grow=3)
+    history.export()
+    forget_lineage(history)
+    history.write(grow=5)
+    history.write(grow=1)
+    history.drop_old_parts()
+    history.export()
+    assert json.loads((history.directory / STATE).read_text())["lineage"]["cluster_id"] == "cafe"
+
+
+def test_it_is_private_and_has_no_state_of_a_later_time(history):
+    history.write(*({b"/a": b"%d" % number} for number in range(3)))
+    history.export("--to=3")
+    paths = (history.directory, *history.directory.iterdir())
+    assert {path.stat().st_mode & 0o077 for path in paths} == {0}
+    for known in ("make_timestamptz(1020000)", "'infinity'"):
+        assert history.rows(f"SELECT value_text FROM kv_as_of({known})") == [("1",)]
+    with pytest.raises(duckdb.Error, match=r"this export ends at 1970-01-01 00:00:01\.020"):
+        history.rows("FROM kv_as_of(make_timestamptz(1021000))")
 
 
 def test_a_local_connection_has_the_users_rows_and_joins_with_dataframes(served, tmp_path):  # noqa: F811

@@ -121,10 +121,13 @@ class AsyncClient(AsyncCaller):
         """
         return AsyncWatch(self._watches, self.timeout, key, range_end, **options)
 
-    def changes(self, prefix: Data = "", since: int = 0, *, follow: bool = True) -> AsyncChanges:
+    def changes(
+        self, prefix: Data = "", since: int = 0, *, follow: bool = True, cluster_id: str = ""
+    ) -> AsyncChanges:
         """Every change under `prefix` after revision `since`, with its previous value: compacted ones from
-        the history, and then, if `follow` is set, live ones. Not supported by etcd."""
-        return AsyncChanges(self, prefix, since, follow)
+        the history, and then, if `follow` is set, live ones. `cluster_id` is that of the feed that gave
+        `since`. Not supported by etcd."""
+        return AsyncChanges(self, prefix, since, follow, cluster_id)
 
     async def request_progress(self) -> None:
         """Request a progress notification: a batch without events for every watch of this client. None is

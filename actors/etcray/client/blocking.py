@@ -117,10 +117,13 @@ class Client(Caller):
         """
         return Watch(self._watches, self.timeout, key, range_end, **options)
 
-    def changes(self, prefix: Data = "", since: int = 0, *, follow: bool = True) -> Changes:
+    def changes(
+        self, prefix: Data = "", since: int = 0, *, follow: bool = True, cluster_id: str = ""
+    ) -> Changes:
         """Every change under `prefix` after revision `since`, with its previous value: compacted ones from
-        the history, and then, if `follow` is set, live ones. Not supported by etcd."""
-        return Changes(self, prefix, since, follow)
+        the history, and then, if `follow` is set, live ones. `cluster_id` is that of the feed that gave
+        `since`. Not supported by etcd."""
+        return Changes(self, prefix, since, follow, cluster_id)
 
     def request_progress(self) -> None:
         """Request a progress notification: a batch without events for every watch of this client. None is

@@ -48,12 +48,13 @@ class Changes:
     """The changes under a prefix, ordered by revision and key, each exactly once. Iterate over it, or `poll`.
 
     Once the cluster has responded, it waits out failovers and restarts. It raises HistoryGapError when it
-    reaches revisions that the history lacks, and AccessDeniedError unless you may read the whole prefix.
+    reaches revisions that the history lacks, HistoryChangedError if a restore has undone changes that it
+    returned, and AccessDeniedError unless you may read the whole prefix.
     """
 
-    def __init__(self, client: Source, prefix: Data, since: int, follow: bool) -> None:
+    def __init__(self, client: Source, prefix: Data, since: int, follow: bool, cluster_id: str = "") -> None:
         self._client = client
-        self._cursor = ChangeCursor(to_bytes(prefix), since)
+        self._cursor = ChangeCursor(to_bytes(prefix), since, cluster_id)
         self._follow = follow
         self._queried_at = -math.inf
         self._has_answer = False
@@ -62,6 +63,11 @@ class Changes:
     def revision(self) -> int:
         """Every change up to this revision has been returned. Pass it as `since` to resume."""
         return self._cursor.revision
+
+    @property
+    def cluster_id(self) -> str:
+        """Whose revision that is. Pass it with `since`, so that a restore in between is noticed."""
+        return self._cursor.lineage.cluster_id
 
     def poll(self, timeout: float | None = None) -> Change | None:
         """The next change. None if there is none within about `timeout` seconds, or at the end of a feed that
@@ -110,6 +116,8 @@ class Changes:
         # SQL silently omits keys that the user may not read. Here that would be an unnoticed gap.
         self._client.get_prefix(cursor.prefix, count_only=True)
         self._has_answer = True
+        if not cursor.move_to(result.lineage):
+            return
         rows = [dict(zip(result.columns, row, strict=True)) for row in result]
         cursor.add(rows, result.arrow().nbytes, result.revision)
 

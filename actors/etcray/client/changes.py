@@ -2,7 +2,8 @@
 
 Every change comes from the history, live ones too, so there is no handover at which one could be lost or
 repeated. Pages are ordered by revision and key, and may end within a revision. One query returns the page,
-each key's row before it, and the next gap, all from one snapshot.
+each key's row before it, and the next gap, all from one snapshot. Its lineage says whether the position
+still means the same.
 """
 
 from __future__ import annotations
@@ -12,10 +13,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final
 
-from etcray.client.errors import FutureRevisionError, HistoryGapError
+from etcray.client.errors import FutureRevisionError, HistoryChangedError, HistoryGapError
 from etcray.client.values import FROM_KEY_END, prefix_end
 from etcray_storage.errors import Code
 from etcray_storage.limits import MIB
+from etcray_storage.lineage import Lineage
 
 PAGE_ROWS_FIRST: Final = 256
 PAGE_ROWS_MIN: Final = 2
@@ -70,6 +72,8 @@ class Change:
     """Its position within the transaction; None unless you may read all keys."""
     ends_revision: bool
     """It is the last change of its revision under the prefix. Save `revision` only then."""
+    cluster_id: str = ""
+    """Whose revision it is. Save it with `revision`."""
 
     @property
     def text(self) -> str | None:
@@ -85,9 +89,15 @@ class Change:
 class ChangeCursor:
     """A position in the history, and the changes that were fetched but not yet taken."""
 
-    def __init__(self, prefix: bytes, since: int) -> None:
+    def __init__(self, prefix: bytes, since: int, cluster_id: str = "") -> None:
         if isinstance(since, bool) or not isinstance(since, int) or not 0 <= since < _REVISION_MAX:
             raise ValueError(f"since must be a revision, or 0 for the beginning, not {since!r}")
+        if not isinstance(cluster_id, str):
+            raise ValueError(f"cluster_id must be the text that a feed gave, not {cluster_id!r}")
+        self.lineage = Lineage(cluster_id)
+        """Of the position. Its ID is empty until the first page, unless it was given."""
+        self._relied_on = since
+        """The caller has no change of a later revision."""
         self.prefix: Final = prefix
         self.revision = since
         """Every change up to this revision has been taken."""
@@ -121,6 +131,22 @@ class ChangeCursor:
         before, self._rows = self._rows, max(self._rows // 8, PAGE_ROWS_MIN)
         return self._rows < before
 
+    def move_to(self, lineage: Lineage) -> bool:
+        """Call this with each result, before `add`. False if the result has to be dropped: it is of a
+        restored cluster, and the position has gone back to the revision of the restore. Raises
+        HistoryChangedError if changes after that revision have been taken."""
+        if not lineage.cluster_id:  # an earlier etcray
+            return True
+        shared = self.lineage.shared_with(lineage) if self.lineage.cluster_id else _REVISION_MAX
+        if self._relied_on > max(shared, _FIRST_CHANGE - 1):
+            raise _changed_error(self.lineage.cluster_id, lineage.cluster_id, shared)
+        self.lineage, fork = lineage, (max(shared + 1, _FIRST_CHANGE), b"")
+        if self._next <= fork:
+            return True
+        self._next, self.is_caught_up = fork, False
+        self._advance()
+        return False
+
     def add(self, rows: list[dict[str, Any]], size_bytes: int, newest: int) -> None:
         """Take the result of `query`, which saw the revisions up to `newest`. Raises HistoryGapError or
         FutureRevisionError."""
@@ -150,7 +176,8 @@ class ChangeCursor:
         for row, following in zip(page, [*page[1:], None], strict=False):
             if _place(row) < self._next:
                 ends = following is None or following["mod_revision"] > row["mod_revision"]
-                self._ready.append(_change(row, previous.get(row["key"]), ends))
+                self._ready.append(_change(row, previous.get(row["key"]), ends, self.lineage.cluster_id))
+                self._relied_on = row["mod_revision"]
                 previous[row["key"]] = row
         self.is_caught_up = self._next[0] > newest
         self._advance()
@@ -171,7 +198,9 @@ def _place(row: dict[str, Any]) -> tuple[int, bytes]:
     return row["mod_revision"], row["key"]
 
 
-def _change(row: dict[str, Any], before: dict[str, Any] | None, ends_revision: bool) -> Change:
+def _change(
+    row: dict[str, Any], before: dict[str, Any] | None, ends_revision: bool, cluster_id: str
+) -> Change:
     is_delete = row["op"] == "delete"
     if before is not None and (before["op"] == "delete" or row["version"] == 1):
         before = None
@@ -190,7 +219,17 @@ def _change(row: dict[str, Any], before: dict[str, Any] | None, ends_revision: b
         lease_expired=bool(row["lease_expired"]),
         sub_revision=row["sub_revision"],
         ends_revision=ends_revision,
+        cluster_id=cluster_id,
     )
+
+
+def _changed_error(old: str, new: str, shared: int) -> HistoryChangedError:
+    what = f"was restored from it at revision {shared}" if shared else "shares no revision with it"
+    message = (
+        f"the feed's position is of cluster {old}, but this is {new}, which {what}. Discard the changes "
+        f"after revision {shared}, then follow the changes since that revision"
+    )
+    return HistoryChangedError(Code.OUT_OF_RANGE, message, shared)
 
 
 def _gap_error(first: int, last: int) -> HistoryGapError:

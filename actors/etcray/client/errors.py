@@ -72,6 +72,15 @@ class FutureRevisionError(InvalidRequestError):
     """The store has not reached this revision. Read at an older one, or wait."""
 
 
+class HistoryChangedError(FutureRevisionError):
+    """A change feed has read revisions that this cluster does not have: it was restored or replaced."""
+
+    def __init__(self, code: Code, message: str, shared_revision: int = 0) -> None:
+        super().__init__(code, message)
+        self.shared_revision = shared_revision
+        """The changes up to this one are still valid; 0 if it is an unrelated cluster."""
+
+
 class NotFoundError(EtcrayError):
     """The lease or the member that the request names does not exist."""
 

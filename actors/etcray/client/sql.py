@@ -32,6 +32,7 @@ from etcray.sql.parameters import Parameters as Parameters
 from etcray.sql.parameters import to_json
 from etcray.support.terminal import harmless
 from etcray_storage.errors import Code
+from etcray_storage.lineage import Lineage
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -67,6 +68,8 @@ class SqlResult:
         """In which the query understood times without a zone."""
         self.local_times: Final[dict[str, str]] = json.loads(metadata.get(b"etcray.local_times", b"{}"))
         """Those that it was given, each with the moment that it stood for and its offset."""
+        self.lineage: Final = msgspec.json.decode(metadata.get(b"etcray.lineage", b"{}"), type=Lineage)
+        """The `cluster_id` whose revisions these are, and the `ancestors` from which it was restored."""
 
     @property
     def columns(self) -> list[str]:

@@ -57,6 +57,7 @@ class Opened:
             raise DataDirectoryError(f"cannot create {directory}: {error.strerror}") from error
         retention = Retention(spec.retention_seconds, spec.retention_revisions, spec.retention_bytes)
         self.store = HistoryStore.open(directory, f"{cluster.cluster_id:x}", retention, wall_ms)
+        self.store.ancestors = cluster.ancestors
         self.requests: RequestLog | None = None
         self.keeps_requests = spec.audit_bytes is not None
         try:

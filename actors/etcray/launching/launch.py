@@ -172,7 +172,7 @@ def launch(
             environments.refuse_in_own_ray(options)
         if options.has_past:
             undo.callback(restoring.clear, directory)
-            restoring.restore(restore_source(options), new, directory, tell, restore_options(options))
+            new = restoring.restore(restore_source(options), new, directory, tell, restore_options(options))
         record = new_record(options, directory)
         run_file.write(record)
         if before is None:

@@ -11,6 +11,7 @@ import math
 import socket
 from contextlib import closing
 from dataclasses import dataclass
+from itertools import takewhile
 from pathlib import Path
 
 import msgspec
@@ -20,12 +21,14 @@ from etcray.member.recovery import founders_of
 from etcray.protocol.history_copies import copy_directories
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, MemberSpec, NodePin, derive_cluster_id
 from etcray.runtime import state_file
+from etcray.support.tick_clock import wall_ms
 from etcray_storage import recover
 from etcray_storage.backup.restoring import copy_history
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, OperatingError
 from etcray_storage.history.manifest import NAME, Manifest, read_checked, write_manifest
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.lineage import Lineage
 from etcray_storage.recover import Loss, Survivor
 from etcray_storage.types import ClusterId
 
@@ -92,7 +95,7 @@ class Recovery:
         """Make the chosen survivor the only member; the others' directories are set aside. The cluster as
         it is to be launched."""
         chosen = prospect.chosen
-        spec = self._in_new_epoch(chosen)
+        spec = self._in_new_epoch(prospect)
         state_file.save(self._directory, spec)
         founders = founders_of(self._spec)
         old = self._cluster_ids()[chosen.epoch]
@@ -118,7 +121,7 @@ class Recovery:
         if not (history / NAME).exists():
             return
         chosen = prospect.chosen
-        shared = chosen.committed_revision if prospect.loss.is_possible else chosen.revision
+        shared = _shared_revision(prospect)
         try:
             if msgspec.json.decode(read_checked(history / NAME), type=Manifest).cluster_id == new_id:
                 return  # an interrupted recovery got this far
@@ -171,8 +174,8 @@ class Recovery:
         best.rename(history)
         state_file.sync(self._directory)
 
-    def _in_new_epoch(self, chosen: Survivor) -> ClusterSpec:
-        old = self._spec
+    def _in_new_epoch(self, prospect: Prospect) -> ClusterSpec:
+        old, chosen = self._spec, prospect.chosen
         epoch = old.epoch + 1
         if old.epoch > chosen.epoch and [member.id for member in old.members] == [chosen.member_id]:
             return old  # Begun before, and not finished.
@@ -183,8 +186,11 @@ class Recovery:
             data_directory=str(chosen.path),
             pin=_pin_here(known.pin if known is not None else old.members[0].pin),
         )
+        survived, now = f"{self._cluster_ids()[chosen.epoch]:x}", wall_ms()
+        lineage = Lineage(survived, tuple(takewhile(lambda one: one.cluster_id != survived, old.ancestors)))
         return msgspec.structs.replace(
             old,
+            ancestors=lineage.restored(_shared_revision(prospect), now, now),
             cluster_id=derive_cluster_id(old.name, old.token, epoch),
             epoch=epoch,
             version=old.version + 1,
@@ -210,6 +216,12 @@ def _known_revisions(copy: Path, old_id: str, new_id: str) -> float:
         raise
     except (OperatingError, OSError, msgspec.MsgspecError):
         return -1
+
+
+def _shared_revision(prospect: Prospect) -> int:
+    """Up to here the survivor is sure to have what the other members had."""
+    chosen = prospect.chosen
+    return chosen.committed_revision if prospect.loss.is_possible else chosen.revision
 
 
 def _set_aside(directory: Path) -> Path:

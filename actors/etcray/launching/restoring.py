@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -32,7 +32,12 @@ from etcray.support.tick_clock import wall_ms
 from etcray_storage.backup import Point
 from etcray_storage.data_directory import DataDirectory
 from etcray_storage.errors import DataDirectoryError, ForeignFileError, StorageCorruptError, StorageFullError
+from etcray_storage.lineage import NO_TIME_MS, Ancestor, Lineage
 from etcray_storage.machine.members import ListedMember
+
+if TYPE_CHECKING:
+    from etcray_storage.backup.files import Found
+    from etcray_storage.backup.restoring import RestoredLeases
 
 TELL_SECONDS: Final = 5.0
 """Between two progress messages."""
@@ -132,8 +137,9 @@ def restore(
     directory: Path,
     tell: Callable[[str], None],
     options: RestoreOptions = _DEFAULTS,
-) -> None:
+) -> ClusterSpec:
     """Stage the first member's directory, and the history of a backup. Nothing counts before `move_in`.
+    Returns the spec with its ancestors.
 
     Raises OptionsError for a source that cannot be used, DataDirectoryError if there is no space or no such
     point in time."""
@@ -154,9 +160,9 @@ def restore(
         DataDirectory.open(work, new.cluster_id, first.id, new.name, first.name).close()
         (work / "tables").mkdir()
         if isinstance(source, BackupMoment):
-            notes = list(_fill_from_backup(source, new, work, options, tell_progress))
+            ancestors, notes = _fill_from_backup(source, new, work, options, tell_progress)
         else:
-            notes = list(_fill_from_snapshot(source, new, work, options, tell_progress))
+            ancestors, notes = _fill_from_snapshot(source, new, work, options, tell_progress)
     except ForeignFileError as error:
         raise OptionsError(f"cannot start from {file}: {error}") from error
     except OSError as error:
@@ -165,6 +171,7 @@ def restore(
         raise DataDirectoryError(f"{file} cannot be restored in {directory}: {error}") from error
     for note in notes:
         tell(note)
+    return msgspec.structs.replace(new, ancestors=ancestors)
 
 
 def _check_kind(path: Path, *, is_backup: bool) -> None:
@@ -179,28 +186,29 @@ def _check_kind(path: Path, *, is_backup: bool) -> None:
 
 def _fill_from_snapshot(
     file: str, new: ClusterSpec, member: Path, options: RestoreOptions, tell: Callable[[int], None]
-) -> Iterator[str]:
+) -> tuple[tuple[Ancestor, ...], list[str]]:
     from etcray_storage.bbolt import restore as storage  # imports DuckDB and Arrow
 
+    now = wall_ms()
     restored = storage.restore(
         to_read(file),
         member / "tables",
         _listed(new),
-        wall_ms(),
+        now,
         tell,
         bump_revision=options.bump_revision,
         accept_data_loss=options.accept_data_loss,
     )
-    yield from (f"warning: {file}: {warning}" for warning in restored.warnings)
-    yield f"restored revision {restored.revision:,}"
-    yield from _bump_note(restored.revision, options)
+    notes = [f"warning: {file}: {warning}" for warning in restored.warnings]
+    notes += [f"restored revision {restored.revision:,}", *_bump_note(restored.revision, options)]
     if restored.has_authentication:
-        yield "authentication is enabled, with the snapshot's users and roles; clients must log in again"
+        notes += ["authentication is enabled, with the snapshot's users and roles; clients must log in again"]
+    return Lineage().restored(restored.revision, -NO_TIME_MS, now), notes
 
 
 def _fill_from_backup(
     moment: BackupMoment, new: ClusterSpec, member: Path, options: RestoreOptions, tell: Callable[[int], None]
-) -> Iterator[str]:
+) -> tuple[tuple[Ancestor, ...], list[str]]:
     from etcray_storage.backup import files, restoring
 
     directory, bump, now = to_read(moment.directory), options.bump_revision, wall_ms()
@@ -210,6 +218,16 @@ def _fill_from_backup(
     if options.history:
         cluster_id = f"{new.cluster_id:x}"
         restoring.restore_history(directory, found, history, cluster_id, now, tell, bump_revision=bump)
+    ancestors = found.backup.lineage.restored(found.revision, found.time_ms, now)
+    return ancestors, list(_notes_of_backup(found, leases, new, options))
+
+
+def _notes_of_backup(
+    found: Found, leases: RestoredLeases, new: ClusterSpec, options: RestoreOptions
+) -> Iterator[str]:
+    from etcray_storage.backup import restoring
+
+    bump = options.bump_revision
     yield from (f"warning: {warning}" for warning in found.warnings)
     yield (
         f"restored revision {found.revision:,} as of {show_time(found.time_ms)}, from backup "

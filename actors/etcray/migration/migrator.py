@@ -288,8 +288,11 @@ class Migration:
         for revision, events in groupby(batch.events, lambda event: event.revision):
             if revision != self.revision + 1:
                 raise CopyNeededError(f"the source sent no events for revision {self.revision + 1}")
-            for changes in plan.transactions(self._changes(events), 0, 0):
-                self._writer.commit(changes)
+            transactions = list(plan.transactions(self._changes(events), 0, 0))
+            if len(transactions) == 1:
+                self._writer.commit(transactions[0])
+            else:  # with the marker, because the source never had the states in between
+                self._writer.commit_all(iter(transactions), lambda: None)
             self.revision = revision
         return True
 

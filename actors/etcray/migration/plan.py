@@ -8,8 +8,9 @@ from typing import Final, NamedTuple
 
 from etcray.client.results import KeyValue
 from etcray_storage.limits import KIB, REQUEST_BYTES_MAX
+from etcray_storage.lineage import IMPORT_MARKER
 
-MARKER: Final = b"\0etcray-migrate"
+MARKER: Final = IMPORT_MARKER
 """Exists at the target during a copy. Its value is the revision that wrote it."""
 
 TXN_CHANGES_MAX: Final = 64 * 64 - 1

@@ -17,6 +17,7 @@ import msgspec
 from etcray.protocol.erasing import StoredErasure
 from etcray.protocol.tuning import Tuning
 from etcray_storage.limits import CACHE_BYTES, REQUEST_BYTES_MAX
+from etcray_storage.lineage import Ancestor
 from etcray_storage.types import ClusterId, MemberId
 
 RAY_NAMESPACE: Final = "etcray"
@@ -372,6 +373,8 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     epoch: int = 0
     """Raised by `etcray recover`: the cluster id depends on it, so that members that were lost and
     come back are not heard by the cluster that went on without them."""
+    ancestors: tuple[Ancestor, ...] = ()
+    """The clusters from which this one was restored or recovered."""
     replace_after_seconds: float = 60.0
     """A member whose Ray node has been gone for so long is replaced on another; 0: never."""
     replicas: int = 0

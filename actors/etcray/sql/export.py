@@ -1,6 +1,7 @@
 """Brings an export directory up to date, through queries that run with the user's permissions.
 
-1. The files are compared with the history, so that no other cluster's revisions are appended to them.
+1. The directory's lineage, permissions and newest rows are compared with the history's, so that no other
+   cluster's revisions are appended to the files, and none of its erasures is applied to them.
 2. Values that were erased since the last export are removed from the files.
 3. The missing revisions are fetched. A revision is never split over two files.
 4. The database with the views is built anew.
@@ -13,18 +14,23 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
+import msgspec
 import pyarrow as pa
 from pyarrow import compute, parquet
 
-from etcray.errors import OptionsError
+from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.export_files import ExportDirectory, other_content
-from etcray_storage.history.rows import LOST_DELETION_SUB, Gap
+from etcray_storage.history.imports import Mark, imported
+from etcray_storage.history.rows import LOST_DELETION_SUB, Gap, merged
 from etcray_storage.limits import MIB
+from etcray_storage.lineage import IMPORT_MARKER, Lineage, UnknownTime
 from etcray_storage.query import exported
-from etcray_storage.query.schema import EXPORT_COLUMNS
+from etcray_storage.query.result_types import LINEAGE, PERMISSIONS
+from etcray_storage.query.schema import EXPORT_COLUMNS, LAST_TIME_MS
 
 ROWS_PER_FILE: Final = 500_000
 BYTES_PER_FILE: Final = 32 * MIB
@@ -41,6 +47,12 @@ _SIZES: Final = f"""SELECT mod_revision, sum(octet_length(key) + coalesce(octet_
     FROM history WHERE {_BETWEEN} GROUP BY mod_revision ORDER BY mod_revision"""
 _FINGERPRINT: Final = f"""SELECT count(*), sum(mod_revision), sum(epoch_ms(committed_at)),
     sum(octet_length(key)) FROM {{}} WHERE {_BETWEEN}"""
+_KEPT: Final = """SELECT key, mod_revision, committed_at FROM history WHERE mod_revision <= ? AND op = 'put'
+    ORDER BY mod_revision DESC LIMIT 100"""
+_IN_COMMON: Final = "SELECT key FROM rows SEMI JOIN kept USING (key, mod_revision, committed_at) LIMIT 1"
+_NEXT_TIME: Final = "SELECT epoch_ms(min(committed_at)) FROM history WHERE mod_revision > ?"
+_MARKS: Final = """SELECT create_revision, max(mod_revision) FROM rows WHERE key = ?
+    GROUP BY create_revision, CASE WHEN op = 'delete' THEN mod_revision END"""
 _NEWEST: Final = """SELECT $1::BIGINT AS id, key, max(mod_revision) AS mod_revision FROM history
     WHERE key >= $2 AND (key < $3 OR $3 = ''::BLOB) AND mod_revision <= $4 GROUP BY key"""
 _LOST: Final = f"""SELECT key, ''::BLOB AS value, $1::BIGINT AS mod_revision,
@@ -59,6 +71,13 @@ class Answer(Protocol):
     def arrow(self) -> pa.Table: ...
 
 
+class _Source(NamedTuple):
+    """What all answers of one directory have in common."""
+
+    lineage: Lineage
+    permissions: str
+
+
 Ask = Callable[[str, list[Any]], Answer]
 
 
@@ -67,9 +86,12 @@ class Export:
 
     def __init__(self, directory: ExportDirectory, ask: Ask, rows_per_file: int = ROWS_PER_FILE) -> None:
         self._directory = directory
-        self._ask = ask
+        self._query = ask
         self._rows_per_file = rows_per_file
-        answer = ask(_ROWS, [0, 0])
+        clock = ask("SELECT epoch_ms(now())", [])
+        self._source = _source_of(clock)
+        self._begun_ms: int = clock.arrow()[0][0].as_py()
+        answer = self._ask(_ROWS, [0, 0])
         self._now = answer.revision
         self._no_rows = answer.arrow()
         self.end = self._now
@@ -83,7 +105,7 @@ class Export:
             raise OptionsError(f"--to {last} is in the future: the store is at revision {self._now}")
         self.end = last or self._now
         gaps = self.gaps()
-        self._compare(gaps)
+        self._claim(gaps)
         self._erase(gaps)
         if first is None:
             yield from self._upgrade(gaps)
@@ -103,10 +125,20 @@ class Export:
         own = [gap for hole in holes if hole not in left_out for gap in within(gaps, *hole)]
         for file in chain:
             own += within(gaps, file.first, file.last) if file.gaps is None else file.gaps
+        if chain:  # an earlier etcray did not record imports as gaps
+            marks = exported.query([file.path for file in chain], _MARKS, [IMPORT_MARKER])
+            own += imported(map(Mark._make, _tuples(marks)))
         sides = {name: self._ask(f"FROM {name}", []).arrow() for name in exported.SIDE_TABLES}
         names = [file.path.name for file in chain]
         return exported.Contents(
-            self._directory.path, names, position, _merged(own), left_out, self._no_rows, sides
+            self._directory.path,
+            names,
+            position,
+            merged(own),
+            left_out,
+            self._no_rows,
+            sides,
+            self._unknown_times(position),
         )
 
     def _rows(self, sql: str, *parameters: Any) -> list[tuple[Any, ...]]:
@@ -116,18 +148,63 @@ class Export:
         """Whether an export of these revisions would add something."""
         return self._base_in(*hole, gaps) is not None or self._rows(_BOUNDARY, *hole, 1) != [(None,)]
 
-    def _compare(self, gaps: Sequence[Gap]) -> None:
-        """Over the newest run of revisions that both have whole."""
+    def _ask(self, sql: str, parameters: list[Any]) -> Answer:
+        answer = self._query(sql, parameters)
+        if _source_of(answer) != self._source:
+            raise CommandFailedError(
+                "the cluster or your permissions changed during the export: run it again"
+            )
+        return answer
+
+    def _unknown_times(self, position: int) -> list[UnknownTime]:
+        """The export is complete until the next change, or until this run began."""
+        ((next_ms,),) = self._rows(_NEXT_TIME, position) if position < self._now else [(None,)]
+        known_ms = self._begun_ms if next_ms is None else next_ms - 1
+        when = datetime.fromtimestamp(known_ms / 1000, UTC).isoformat(" ", "milliseconds")
+        reason = f"this export ends at {when}. Export again, or ask for 'infinity' to get its newest state"
+        return [*self._source.lineage.unknown_times(), UnknownTime(known_ms, LAST_TIME_MS, reason)]
+
+    # --- whose history it is ----------------------------------------------------------------------
+
+    def _claim(self, gaps: Sequence[Gap]) -> None:
+        """Refuses a directory of another history, and records this one before any of its rows is written."""
+        directory, (lineage, permissions) = self._directory, self._source
+        state = directory.state
+        if directory.files:
+            known = state.lineage if lineage.cluster_id else None  # an earlier etcray names no cluster
+            if why := self._why_foreign(known) or self._why_different(gaps, is_known=known is not None):
+                raise other_content(directory.path, f" ({why})")
+        if lineage.cluster_id and (state.lineage, state.permissions) != self._source:
+            state.lineage, state.permissions = lineage, permissions
+            directory.save_state()
+
+    def _why_foreign(self, known: Lineage | None) -> str:
+        if known is None:
+            return ""
+        shared = known.shared_with(self._source.lineage)
+        if not shared:
+            return f"it is of another cluster, {known.cluster_id}"
+        if shared < max(file.last for file in self._directory.files):
+            return f"it is from before a restore: its revisions after {shared} are not this cluster's"
+        is_same = self._directory.state.permissions == self._source.permissions
+        return "" if is_same else "it was made with other permissions"
+
+    def _why_different(self, gaps: Sequence[Gap], *, is_known: bool) -> str:
+        """Compares the newest run of revisions that both have whole. That also finds a data directory that
+        was replaced by an older copy, which keeps its cluster ID."""
         chain = self._directory.chain()
-        if not chain:
-            return
-        last = chain[-1].last
+        last, paths = chain[-1].last, [file.path for file in chain]
         unknown = [*gaps, *self._directory.holes(last), *(gap for file in chain for gap in file.gaps or ())]
         first = max([1, *(gap.last + 2 for gap in unknown if gap.first <= last)])
-        own = exported.query([file.path for file in chain], _FINGERPRINT.format("rows"), [first, last])
-        if last > self._now or _tuples(own) != self._rows(_FINGERPRINT.format("history"), first, last):
-            why = " (it is of another cluster, from before a restore, or was made with other permissions)"
-            raise other_content(self._directory.path, why)
+        own = _tuples(exported.query(paths, _FINGERPRINT.format("rows"), [first, last]))
+        if last > self._now or own != self._rows(_FINGERPRINT.format("history"), first, last):
+            return "it is of another cluster, from before a restore, or was made with other permissions"
+        if is_known or own[0][0]:
+            return ""
+        kept = self._ask(_KEPT, [last]).arrow()
+        if exported.query(paths, _IN_COMMON, (), kept=kept).num_rows:
+            return ""
+        return "it does not name its cluster, and has no change in common with this history"
 
     # --- new revisions ----------------------------------------------------------------------------
 
@@ -243,13 +320,10 @@ def within(gaps: Sequence[Gap], first: int, last: int) -> list[Gap]:
     ]
 
 
-def _merged(gaps: Sequence[Gap]) -> list[Gap]:
-    merged: list[Gap] = []
-    for gap in sorted(gaps):
-        if merged and gap.first == merged[-1].last + 1:
-            gap = Gap(merged.pop().first, gap.last)
-        merged.append(gap)
-    return merged
+def _source_of(answer: Answer) -> _Source:
+    metadata = answer.arrow().schema.metadata or {}
+    lineage = msgspec.json.decode(metadata.get(LINEAGE, b"{}"), type=Lineage)
+    return _Source(lineage, metadata.get(PERMISSIONS, b"").decode())
 
 
 def _tuples(table: pa.Table) -> list[tuple[Any, ...]]:

@@ -2,10 +2,10 @@
 
     history-000000000001-000000000420.parquet   the changes of these revisions; its metadata has their gaps
     _history.duckdb                             views and macros over those files; rebuilt by every export
-    _export.json                                the erasures that were applied, and the database's checksum
+    _export.json                                its lineage, the applied erasures, and the database's checksum
 
 Readers of Parquet datasets skip names that begin with an underscore or a dot. Every file is complete and on
-disk before it gets its name. Files with other names are never touched.
+disk before it gets its name. Files with other names are never touched. New files are for their owner only.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from pyarrow import parquet
 
 from etcray.errors import CommandFailedError
 from etcray_storage.history.rows import Gap
+from etcray_storage.lineage import Lineage
 from etcray_storage.query import exported
 from etcray_storage.syncing import sync_directory, sync_file
 
@@ -52,6 +53,10 @@ class State(msgspec.Struct):
     erasures: list[int] = []
     databases: list[str] = []
     """The SHA-256 of the database; while it is being replaced, also of the one before."""
+    lineage: Lineage | None = None
+    """Of the history that the files come from. None: an earlier etcray wrote them."""
+    permissions: str = ""
+    """As in the metadata of a result."""
 
 
 def other_content(path: Path, why: str = "") -> CommandFailedError:
@@ -126,12 +131,14 @@ class ExportDirectory:
         if set(before) - set(self.state.databases) or path.with_name(f"{DATABASE}.wal").exists():
             raise other_content(path, " (it has changes that etcray did not make)")
         exported.connect(contents, str(new)).close()
+        new.chmod(0o600)
         self.state.databases = [_checksum(new), *before]
         self.save_state()
         self._replace(path, new.rename)
 
     def _replace(self, path: Path, write: Callable[[Path], object]) -> None:
         new = self.path / TEMPORARY
+        new.touch(0o600)
         write(new)
         if path.exists():
             shutil.copymode(path, new)
@@ -144,7 +151,7 @@ class ExportDirectory:
 def opened(path: Path) -> Iterator[ExportDirectory]:
     """Created if need be, and locked. Raises CommandFailedError, also for the errors of its methods."""
     try:
-        path.mkdir(parents=True, exist_ok=True)
+        path.mkdir(0o700, parents=True, exist_ok=True)
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     except OSError as error:
         raise CommandFailedError(f"cannot create {path}: {error.strerror}") from error

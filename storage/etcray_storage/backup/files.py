@@ -19,6 +19,7 @@ from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import PARTS, Part, read_checked
 from etcray_storage.history.parts import why_damaged
 from etcray_storage.history.rows import Compaction, Gap
+from etcray_storage.lineage import Ancestor, Lineage
 
 FORMAT: Final = 2
 """Format 2 added erasures and `current_values`. A backup without erasures is still written as format 1."""
@@ -67,6 +68,11 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     erasures: tuple[Erasure, ...] = ()
     current_values: Part | None = None
     """The values of redacted keys at `revision`, read from the members. In `parts` they are NULL."""
+    ancestors: tuple[Ancestor, ...] = ()
+
+    @property
+    def lineage(self) -> Lineage:
+        return Lineage(self.cluster_id, self.ancestors)
 
     @property
     def files(self) -> tuple[Part, ...]:

@@ -97,6 +97,7 @@ def write_backup(
             users=users,
             erasures=snapshot.erasures,
             current_values=values,
+            ancestors=snapshot.lineage.ancestors,
         )
         write_checked(path_of(directory, number), backup)
         warnings = copier.warnings

@@ -23,7 +23,8 @@ New rows go to the tail. When it is large enough it becomes a part, atomically: 
 fsynced and renamed. 2. A new tail is created, holding the position. 3. The manifest is replaced. 4. The old
 tail is removed. Unlisted files are removed at the next start. `retention` replaces old parts with a base in
 the same way, and `pruning` does so on request; `base` restarts the store after a gap. Arrow writes all files,
-and `merge` reads several parts at once in bounded memory. `rows` has the columns.
+and `merge` reads several parts at once in bounded memory. `rows` has the columns. `imports` finds the
+revisions that a migration wrote, whose states its source never had.
 
 Between copies of the history, `copying` merges erasures and `receiving` moves parts; `removal` deletes one.
 Parts are not merged, so a query about one key reads each of them. A damaged part and all later ones are

@@ -22,7 +22,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from operator import methodcaller
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import pyarrow as pa
 import pyarrow.compute as compute
@@ -31,7 +31,6 @@ from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError
-from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import PARTS, Manifest, Part, publish
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.limits import HISTORY_ROW_GROUP_ROWS, MIB
@@ -179,7 +178,11 @@ def why_damaged(directory: Path, part: Part, thorough: bool) -> str:
     return ""
 
 
-def row_groups(path: Path, columns: list[str], within: Erasure | None = None) -> Iterator[pa.Table]:
+class KeyRange(Protocol):
+    def overlaps(self, start: bytes, end: bytes) -> bool: ...
+
+
+def row_groups(path: Path, columns: list[str], within: KeyRange | None = None) -> Iterator[pa.Table]:
     """Those that may have keys in the range of `within`, or all. Raises StorageCorruptError."""
     try:
         with parquet.ParquetFile(path, pre_buffer=False) as file:

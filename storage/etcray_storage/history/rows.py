@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 import pyarrow as pa
@@ -80,6 +81,17 @@ class Gap(NamedTuple):
 
     first: int
     last: int
+
+
+def merged(gaps: Iterable[Gap]) -> list[Gap]:
+    """In order, with those joined that overlap or touch."""
+    joined: list[Gap] = []
+    for gap in sorted(gaps):
+        if joined and gap.first <= joined[-1].last + 1:
+            joined[-1] = Gap(joined[-1].first, max(joined[-1].last, gap.last))
+        else:
+            joined.append(gap)
+    return joined
 
 
 class Requests(NamedTuple):

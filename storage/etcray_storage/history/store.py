@@ -23,6 +23,7 @@ from etcray_storage.errors import (
 )
 from etcray_storage.history.base import BaseBuilder
 from etcray_storage.history.erasures import Erasure, at_position, redacted
+from etcray_storage.history.imports import Mark, imported, marks_in_part
 from etcray_storage.history.manifest import FORMAT, NAME, PARTS, Manifest, Part, read_manifest, write_manifest
 from etcray_storage.history.merge import in_groups_by_key, newest_rows, side_by_side, without_deletions
 from etcray_storage.history.parts import remove_unlisted, why_damaged, write_part
@@ -30,6 +31,7 @@ from etcray_storage.history.retention import Retention, gaps_after_cut, parts_to
 from etcray_storage.history.rows import ROWS_SCHEMA, Compaction, Gap, HistoryBatch
 from etcray_storage.history.tail import Tail, above
 from etcray_storage.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
+from etcray_storage.lineage import Ancestor, Lineage
 from etcray_storage.syncing import sync_directory
 
 HISTORY_COMPACTIONS_MAX: Final = 10_000
@@ -61,7 +63,7 @@ class StoreStatus(msgspec.Struct, frozen=True):
 class Snapshot:
     """The history at one instant. Its part files stay until `release`, whatever retention does."""
 
-    def __init__(self, store: HistoryStore, manifest: Manifest, tail: Tail) -> None:
+    def __init__(self, store: HistoryStore, manifest: Manifest, tail: Tail, marks: list[Mark]) -> None:
         self._store: HistoryStore | None = store
         self.sealed: Final = manifest.parts
         self.names: Final = tuple(part.name for part in manifest.parts)
@@ -71,6 +73,8 @@ class Snapshot:
         """Two snapshots of one epoch differ only in rows at the end of the tail."""
         self.position: Final = tail.position
         self.gaps: Final = list(manifest.gaps)
+        self.imports: Final = imported([*marks, *tail.marks])
+        self.lineage: Final = Lineage(manifest.cluster_id, store.ancestors)
         self.forgets: Final = store.retention != Retention()
         self.compactions: Final = [*manifest.compactions, *tail.compactions]
         self.erasures: Final = manifest.erasures
@@ -94,11 +98,14 @@ class HistoryStore:
     def __init__(self, directory: Path, lock: int, manifest: Manifest, tail: Tail, damage: list[str]) -> None:
         self.directory: Final = directory
         self.retention = Retention()
+        self.ancestors: tuple[Ancestor, ...] = ()
+        """From the cluster's spec, which outlives the loss of this directory."""
         self.damage = damage
         """What was found broken and thrown away, in words. The rows are fetched again from the members."""
         self._lock_file = lock
         self._manifest = manifest
         self._tail = tail
+        self._marks = {part: marks_in_part(directory / PARTS / part.name, part) for part in manifest.parts}
         self._now_ms: Callable[[], int] = lambda: 0
         self.forgetting = threading.RLock()
         """Held by whoever drops parts. Taken before `changing`."""
@@ -285,8 +292,14 @@ class HistoryStore:
             return sorted(self._doomed)
 
     def _replace(self, manifest: Manifest, tail: Tail) -> None:
+        parts, known = self.directory / PARTS, self._marks
+        marks = {
+            one: known[one] if one in known else marks_in_part(parts / one.name, one)
+            for one in manifest.parts
+        }
         write_manifest(self.directory, manifest)
         with self._mutex:
+            self._marks = marks
             self._doomed |= {part.name for part in self._manifest.parts}
             self._doomed -= {part.name for part in manifest.parts}
             self._manifest, self._tail = manifest, tail
@@ -366,7 +379,8 @@ class HistoryStore:
     def snapshot(self) -> Snapshot:
         """All of it, now. Costs no disk access. Call its `release` when done."""
         with self._mutex:
-            snapshot = Snapshot(self, self._manifest, self._tail)
+            marks = [mark for of_part in self._marks.values() for mark in of_part]
+            snapshot = Snapshot(self, self._manifest, self._tail, marks)
             self._pins.update(snapshot.names)
             return snapshot
 

@@ -29,6 +29,7 @@ from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.history.imports import marks_in
 from etcray_storage.history.rows import ROWS_SCHEMA, Compaction
 from etcray_storage.syncing import sync_directory, sync_file
 
@@ -57,6 +58,7 @@ class Tail:
         self.rows: int = sum(table.num_rows for table in tables)
         self.bytes: int = sum(table.nbytes for table in tables)
         self.compactions = compactions
+        self.marks = [mark for table in tables for mark in marks_in(table)]
         with translated(f"open {path}"):
             self._file: BinaryIO = path.open("ab")
 
@@ -117,6 +119,7 @@ class Tail:
         self.compactions += compactions
         if rows.num_rows:
             self.tables.append(rows)
+            self.marks += marks_in(rows)
             self.rows += rows.num_rows
             self.bytes += rows.nbytes
 

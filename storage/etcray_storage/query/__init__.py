@@ -19,7 +19,8 @@ defence:
 of a PIVOT. For the PostgreSQL port, `postgres_dialect` translates to DuckDB's spellings, `postgres_catalog`
 defines pg_catalog, and `postgres_types` maps types. `json_paths` and `kubernetes_view` are parts of `schema`.
 `raft_log` defines the table function over the members' logs. `exported` defines the tables in a stock DuckDB,
-over an export.
+over an export. `references` finds the revisions that a statement asks for, and `completeness` warns if the
+history lacks some of them.
 
 This file imports nothing, because gateways use the lexer and the types without loading DuckDB or Arrow.
 """

@@ -24,6 +24,7 @@ from types import ModuleType, SimpleNamespace
 from typing import Any, Final
 
 import duckdb
+import msgspec
 import pyarrow as pa
 from pyarrow.dataset import Dataset
 
@@ -100,6 +101,12 @@ class Parser:
         except duckdb.Error as e:
             raise failed(e) from e
         return str(found[0][0])
+
+    def expression(self, node: dict[str, Any]) -> str:
+        """The text of an expression in a tree."""
+        tree = msgspec.json.decode(self.tree("SELECT 1"))
+        tree["statements"][0]["node"]["select_list"] = [{**node, "alias": ""}]
+        return self.text(msgspec.json.encode(tree).decode()).removeprefix("SELECT ")
 
     def close(self) -> None:
         self._connection.close()

@@ -12,6 +12,7 @@ import duckdb
 import pyarrow as pa
 
 from etcray_storage.history.rows import Gap
+from etcray_storage.lineage import UnknownTime
 from etcray_storage.query import schema
 from etcray_storage.query.sql_tokens import literal
 
@@ -50,6 +51,7 @@ class Contents(NamedTuple):
     no_rows: pa.Table
     """With the columns of `schema.EXPORT_COLUMNS`."""
     sides: Mapping[str, pa.Table]
+    unknown_times: Sequence[UnknownTime]
 
 
 def connect(contents: Contents, database: str = ":memory:", *, copies_rows: bool = False) -> Connection:
@@ -81,7 +83,14 @@ def _statements(contents: Contents, copies_rows: bool) -> Iterator[str]:
     yield f"CREATE {'TABLE' if copies_rows else 'VIEW'} store.exported AS {rows}"
     names_wanted = schema.NAMES - schema.ROOT_ONLY - set(SIDE_TABLES)
     gaps = sorted([*contents.gaps, *contents.left_out])
-    yield from schema.statements(names_wanted, (), contents.position, gaps, exported="store.exported")
+    yield from schema.statements(
+        names_wanted,
+        (),
+        contents.position,
+        gaps,
+        exported="store.exported",
+        unknown_times=contents.unknown_times,
+    )
     if contents.left_out:
         first, last = contents.left_out[0]
         refusal = literal(

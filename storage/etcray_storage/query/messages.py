@@ -16,13 +16,14 @@ from typing import Any, BinaryIO, Final
 import msgspec
 
 from etcray_storage.history.erasures import Erasure
-from etcray_storage.history.rows import Gap
+from etcray_storage.history.rows import Gap, merged
 from etcray_storage.limits import (
     HISTORY_QUERY_MILLISECONDS,
     HISTORY_RESULT_BYTES_MAX,
     HISTORY_RESULT_ROWS,
     MIB,
 )
+from etcray_storage.lineage import Lineage
 
 INVALID: Final = "invalid"
 REFUSED: Final = "refused"
@@ -112,6 +113,13 @@ class Run(msgspec.Struct, frozen=True):
     has_payloads: bool = False
     erasures: list[Erasure] = []
     """Those that the user may see, if the statement may name their table."""
+    imports: list[Gap] = []
+    lineage: Lineage = Lineage()
+
+    @property
+    def unknown(self) -> list[Gap]:
+        """The revisions whose states are not known: what users see as gaps."""
+        return merged([*self.gaps, *self.imports])
 
 
 FRAME_BYTES_MAX: Final = HISTORY_RESULT_BYTES_MAX + 16 * MIB

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+import msgspec
+
 from etcray_storage.limits import HISTORY_QUERY_SQL_BYTES_MAX
 from etcray_storage.query import postgres_catalog
 from etcray_storage.query.allow_list import Allowed, RefusedError, check
@@ -19,7 +21,8 @@ from etcray_storage.query.engine import (
 from etcray_storage.query.messages import Query
 from etcray_storage.query.pivots import PIVOT_VALUES_MAX, value_queries, with_enums
 from etcray_storage.query.postgres_dialect import to_duckdb
-from etcray_storage.query.schema import ROOT_ONLY
+from etcray_storage.query.references import Reference, references
+from etcray_storage.query.schema import OF_REVISIONS, ROOT_ONLY
 from etcray_storage.query.sql_tokens import PARAMETER, tokenize
 
 _ROWS_PER_BATCH: Final = 2_048
@@ -36,12 +39,14 @@ class Prepared(NamedTuple):
     """Trusted statements that define what else it needs."""
     enums: dict[str, str]
     """By name, the checked query for the values of each enum type that its PIVOTs need."""
+    references: list[Reference]
+    """To the tables of changes."""
 
     def make_enums(self, engine: QueryEngine, parameters: QueryParameters) -> QueryParameters:
         """Returns the parameters of the statement itself. Raises RefusedError, and what a query raises."""
         for name, sql in self.enums.items():
             values: dict[str, None] = {}
-            with engine.run(sql, _used(sql, parameters), _ROWS_PER_BATCH) as reader:
+            with engine.run(sql, used_parameters(sql, parameters), _ROWS_PER_BATCH) as reader:
                 for batch in reader:
                     values |= dict.fromkeys(batch.column(0).to_pylist())
                     if len(values) > PIVOT_VALUES_MAX:
@@ -50,7 +55,7 @@ class Prepared(NamedTuple):
                             "list the values with IN (...)"
                         )
             engine.create_enum(name, list(values))
-        return _used(self.sql, parameters) if self.enums else parameters
+        return used_parameters(self.sql, parameters) if self.enums else parameters
 
 
 def prepare(parser: Parser, query: Query) -> Prepared:
@@ -81,7 +86,12 @@ def prepare(parser: Parser, query: Query) -> Prepared:
     sees_all = query.readable is None
     tables = allowed.names.union(postgres_catalog.described_tables(allowed.names, sees_all=sees_all))
     definitions = postgres_catalog.definitions(allowed.names, query.postgres or {}, sees_all=sees_all)
-    return Prepared(prefix + rest, allowed, tables, definitions, enums)
+    found = (
+        references(msgspec.json.decode(tree), OF_REVISIONS, query.parameters)
+        if allowed.names & OF_REVISIONS
+        else []
+    )
+    return Prepared(prefix + rest, allowed, tables, definitions, enums, found)
 
 
 def _require_one(parser: Parser, sql: str) -> None:
@@ -95,7 +105,7 @@ def _require_one(parser: Parser, sql: str) -> None:
         raise RefusedError(f"send one statement at a time, not {count}")
 
 
-def _used(sql: str, parameters: QueryParameters) -> QueryParameters:
+def used_parameters(sql: str, parameters: QueryParameters) -> QueryParameters:
     """DuckDB refuses parameters that a statement does not use."""
     names = {token.text[1:].lower() for token in tokenize(sql) if token.kind == PARAMETER}
     given = parameters.items() if isinstance(parameters, Mapping) else enumerate(parameters, 1)

@@ -5,10 +5,13 @@ What can go wrong is an answer too. Only an error of the sandbox itself is an ex
 
 from __future__ import annotations
 
+import hashlib
 import io
 import re
 import time
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Iterator, Mapping, Sequence, Set
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -19,7 +22,9 @@ from pyarrow.dataset import Dataset
 from etcray_storage.history import erasures
 from etcray_storage.history.rows import Gap
 from etcray_storage.limits import MIB
-from etcray_storage.query.allow_list import Allowed, RefusedError
+from etcray_storage.lineage import NO_TIME_MS, UnknownTime
+from etcray_storage.query.allow_list import RefusedError
+from etcray_storage.query.completeness import Asked, warnings
 from etcray_storage.query.engine import (
     SCHEMA,
     Failure,
@@ -43,11 +48,21 @@ from etcray_storage.query.messages import (
     QueryAnswer,
     Run,
 )
-from etcray_storage.query.preparing import Prepared, prepare
+from etcray_storage.query.preparing import Prepared, prepare, used_parameters
 from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
 from etcray_storage.query.readable import readable_parts, readable_rows
-from etcray_storage.query.result_types import LOCAL_TIMES, REVISION, SQL_TYPE, TIME_ZONE, WARNING
+from etcray_storage.query.references import Node, Reference
+from etcray_storage.query.result_types import (
+    LINEAGE,
+    LOCAL_TIMES,
+    PERMISSIONS,
+    REVISION,
+    SQL_TYPE,
+    TIME_ZONE,
+    WARNING,
+)
 from etcray_storage.query.schema import (
+    LAST_TIME_MS,
     OF_MEMBERS,
     OF_TIMES,
     PYTHON_FUNCTIONS,
@@ -57,12 +72,15 @@ from etcray_storage.query.schema import (
     TABLES,
     GapTime,
     statements,
-    warning,
 )
 
 ROWS_PER_BATCH: Final = 8_192
 LOCAL_TIMES_MAX: Final = 16
 """So many times without a zone are explained."""
+TIME_BOUNDS_MAX: Final = 4
+"""So many bounds on each side of `committed_at` are evaluated, to decide on a warning."""
+CLOCK_SKEW_MS: Final = 5_000
+"""A time that is further ahead of this machine's clock is in the future."""
 
 _LOCAL_TIME: Final = re.compile(r"\s*\d+[-/]\d{1,2}[-/]\d{1,2}([ T]\d{1,2}:\d{1,2}(:\d{1,2}(\.\d+)?)?)?\s*")
 
@@ -112,7 +130,7 @@ class Sandbox:
             elif ranges and not run.has_logs:
                 code, message, wants_logs = UNAVAILABLE, "the log entries were not fetched", True
             elif allowed.lists_tables:
-                arrow, rows = _listing(_metadata(run, allowed, {}), sees_all=query.readable is None)
+                arrow, rows = _listing(_metadata(run, [], {}), sees_all=query.readable is None)
             else:
                 arrow, rows = self._execute(run, relations, prepared, begun)
         except RefusedError as e:
@@ -136,24 +154,50 @@ class Sandbox:
     def _execute(
         self, run: Run, relations: Mapping[str, pa.Table], prepared: Prepared, begun: float
     ) -> tuple[bytes, int]:
+        """SQL can raise an error but no warning. So a query that meets an unknown time is run again, without
+        that check and with the error's text as its warning."""
+        unknown_times = []
+        if prepared.tables & OF_TIMES:
+            soon = int(time.time() * 1000) + CLOCK_SKEW_MS
+            unknown_times = [
+                *run.lineage.unknown_times(),
+                UnknownTime(soon, LAST_TIME_MS, "it is in the future"),
+            ]
+        try:
+            return self._attempt(run, relations, prepared, begun, unknown_times, [])
+        except QueryFailedError as error:
+            if not (met := [span.text for span in unknown_times if span.text in str(error)]):
+                raise
+        return self._attempt(run, relations, prepared, begun, [], met)
+
+    def _attempt(
+        self,
+        run: Run,
+        relations: Mapping[str, pa.Table],
+        prepared: Prepared,
+        begun: float,
+        unknown_times: Sequence[UnknownTime],
+        notes: list[str],
+    ) -> tuple[bytes, int]:
         query, allowed = run.query, prepared.allowed
+        needs_times = any(one.has_times for one in prepared.references)
+        needs_times |= query.readable is not None and bool(prepared.tables & OF_TIMES)
+        gap_times = self._gap_times(run, relations) if needs_times else []
         more = [erasures.view(run.erasures)] if "erasures" in prepared.tables else []
         more += prepared.definitions
-        if query.readable is None:
-            files = run.request_files
-            made = statements(prepared.tables, run.parts, run.position, run.gaps, request_files=files)
-            if allowed.log_calls:
-                made.append(macro(run.has_payloads))
-                relations = {"log_rows": LOG_ROWS_SCHEMA.empty_table(), **relations}
-            engine = self._begin(run, relations, [*made, *more], [*run.parts, *files])
-        else:
-            gap_times = self._gap_times(run, relations) if prepared.tables & OF_TIMES else []
-            relations = self._readable(run, relations, prepared.tables)
-            made = statements(prepared.tables, (), run.position, run.gaps, gap_times)
-            engine = self._begin(run, relations, [*made, *more], ())
+        if allowed.log_calls:
+            more.append(macro(run.has_payloads))
+            relations = {"log_rows": LOG_ROWS_SCHEMA.empty_table(), **relations}
+        engine = self._with_tables(run, relations, prepared.tables, more, gap_times, unknown_times)
         reader = None
         try:
-            metadata = _metadata(run, allowed, _local_times(engine, allowed.texts, query.parameters))
+            asked = [self._asked(engine, run, one) for one in prepared.references]
+            notes = [*notes, *warnings(run, asked, gap_times)]
+            if "requests" in allowed.names and not run.keeps_requests:
+                notes.append(
+                    "requests are not kept: `etcray up --audit 1G` enables an audit log of that size"
+                )
+            metadata = _metadata(run, notes, _local_times(engine, allowed.texts, query.parameters))
             parameters = prepared.make_enums(engine, query.parameters)
             reader = engine.run(prepared.sql, parameters, 0 if query.only_columns else ROWS_PER_BATCH)
             return _collect(reader, query, metadata, begun + query.timeout_ms / 1000)
@@ -166,6 +210,40 @@ class Sandbox:
             if reader is not None:
                 reader.close()
             engine.close()
+
+    def _with_tables(
+        self,
+        run: Run,
+        relations: Mapping[str, pa.Table],
+        tables: Set[str],
+        more: Sequence[str] = (),
+        gap_times: Sequence[GapTime] = (),
+        unknown_times: Sequence[UnknownTime] = (),
+    ) -> QueryEngine:
+        """An instance with these tables as the user may see them, and `more` statements."""
+        define = partial(
+            statements, tables, position=run.position, gaps=run.unknown, unknown_times=unknown_times
+        )
+        if run.query.readable is None:
+            made = define(run.parts, request_files=run.request_files)
+            return self._begin(run, relations, [*made, *more], [*run.parts, *run.request_files])
+        readable = self._readable(run, relations, tables)
+        return self._begin(run, readable, [*define((), gap_times=gap_times), *more], ())
+
+    def _asked(self, engine: QueryEngine, run: Run, reference: Reference) -> Asked:
+        """A bound that cannot be evaluated is ignored."""
+        if not run.unknown and not run.lineage.ancestors:
+            return Asked(reference)
+
+        def evaluated(expressions: Sequence[Node]) -> Iterator[int]:
+            for expression in expressions[:TIME_BOUNDS_MAX]:
+                with suppress(QueryFailedError, pa.ArrowException, OSError):
+                    sql = f"SELECT epoch_ms(({self._parser.expression(expression)})::TIMESTAMPTZ)"
+                    found = engine.run(sql, used_parameters(sql, run.query.parameters), 1).read_all()
+                    yield from found[0].drop_null().to_pylist()
+
+        earliest = max(evaluated(reference.earliest), default=-NO_TIME_MS)
+        return Asked(reference, earliest, min(evaluated(reference.latest), default=NO_TIME_MS))
 
     def _begin(
         self,
@@ -210,9 +288,9 @@ class Sandbox:
 
     def _gap_times(self, run: Run, relations: Mapping[str, pa.Table]) -> list[GapTime]:
         """From all rows: when a revision was is nobody's secret, as its number is none."""
-        if not run.gaps:
+        if not run.unknown:
             return []
-        made = statements({"gaps"}, run.parts, run.position, run.gaps)
+        made = statements({"gaps"}, run.parts, run.position, run.unknown)
         found = self._ask(run, relations, made, run.parts, _GAP_TIMES).to_pylist()
         return [GapTime(Gap(row["first"], row["last"]), row["first_ms"], row["end_ms"]) for row in found]
 
@@ -262,10 +340,13 @@ def _local_times(engine: QueryEngine, texts: Set[str], parameters: QueryParamete
     return {text: moment for text in found if (moment := engine.moment(text)) is not None}
 
 
-def _metadata(run: Run, allowed: Allowed, local_times: dict[str, str]) -> dict[bytes, bytes]:
-    unexpected = [gap for gap in run.gaps if gap.first > 1 or not run.forgets]
+def _metadata(run: Run, notes: Sequence[str], local_times: dict[str, str]) -> dict[bytes, bytes]:
+    readable = run.query.readable
+    digest = "" if readable is None else hashlib.sha256(msgspec.msgpack.encode(sorted(readable))).hexdigest()
     return {
-        WARNING: warning(allowed.names, unexpected, run.keeps_requests).encode(),
+        WARNING: "; ".join(dict.fromkeys(notes)).encode(),
+        LINEAGE: msgspec.json.encode(run.lineage),
+        PERMISSIONS: digest.encode(),
         REVISION: str(run.position).encode(),
         TIME_ZONE: run.query.time_zone.encode(),
         LOCAL_TIMES: msgspec.json.encode(local_times),

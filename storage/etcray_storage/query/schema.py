@@ -29,14 +29,16 @@ from typing import Final, NamedTuple
 from etcray_storage.history.parts import COLUMNS, KEY_TEXT, quoted_list
 from etcray_storage.history.rows import HIDDEN, LOST_DELETION_SUB, ROWS_SCHEMA, Gap
 from etcray_storage.kubernetes import MAGIC, identity_json, object_json
+from etcray_storage.lineage import UnknownTime
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
 from etcray_storage.query import json_paths
 from etcray_storage.query.kubernetes_view import OBJECTS, kubernetes_history
+from etcray_storage.query.sql_tokens import literal
 
 RETENTION_MARK: Final = "etcray history: "
 
-GAPS_TOLD_MAX: Final = 5
-"""In a warning."""
+LAST_TIME_MS: Final = 253_370_764_800_000
+"""The year 9999. It and all later times, such as 'infinity', stand for the newest revision."""
 
 TABLES: Final = {
     "history": "every retained revision of every key",
@@ -148,13 +150,15 @@ def statements(
     gap_times: Sequence[GapTime] | None = None,
     request_files: Sequence[str] = (),
     exported: str = "",
+    unknown_times: Sequence[UnknownTime] = (),
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
     `store.request_rows`. Unknown names are ignored.
 
     `gap_times` is given for a user who may not read all rows: then `store.sealed` replaces the files.
-    `exported` is a FROM clause with `EXPORT_COLUMNS`: it replaces files and tail, and needs no Python."""
+    `exported` is a FROM clause with `EXPORT_COLUMNS`: it replaces files and tail, and needs no Python.
+    A state in one of the `unknown_times` raises an error with its text."""
     identity = "decoded" if exported else "identify_kubernetes(value)"
     made = {
         "history": f"CREATE VIEW history AS SELECT {_HISTORY_COLUMNS} FROM store.rows",
@@ -179,7 +183,7 @@ def statements(
         decoded = "decoded" if exported else "decode_kubernetes(value, main)"
         chosen.insert(0, _json_macro("value_json", "value, main, decoded", decoded))
     rows = _exported_rows(exported) if exported else _rows(parts) if gap_times is None else _READABLE_ROWS
-    return [rows, *_revisions(position, gaps, gap_times), *chosen]
+    return [rows, *_revisions(position, gaps, gap_times, unknown_times), *chosen]
 
 
 def _gaps(gaps: Sequence[Gap]) -> str:
@@ -199,17 +203,6 @@ def _requests(files: Sequence[str]) -> str:
         code NOT IN ('OK', 'CANCELED') AS is_refused FROM {source}"""
 
 
-def warning(names: Set[str], gaps: Sequence[Gap], has_requests: bool) -> str:
-    """The warning for a query that names these tables, if its result may be incomplete; else empty."""
-    if "requests" in names and not has_requests:
-        return "requests are not kept: `etcray up --audit 1G` enables an audit log of that size"
-    if not gaps or not names & OF_REVISIONS:
-        return ""
-    told = ", ".join(f"{gap.first} to {gap.last}" for gap in gaps[:GAPS_TOLD_MAX])
-    more = f" and {len(gaps) - GAPS_TOLD_MAX} more gaps" if len(gaps) > GAPS_TOLD_MAX else ""
-    return f"the history lacks revisions {told}{more}: see the table gaps"
-
-
 def _rows(parts: Sequence[str]) -> str:
     tail = f"SELECT {COLUMNS}, {KEY_TEXT}, {_NOT_DECODED} FROM store.tail"
     if not parts:
@@ -226,6 +219,7 @@ def _exported_rows(source: str) -> str:
         decoded::VARCHAR AS decoded FROM {source}"""
 
 
+_LAST_TIME: Final = f"make_timestamptz({LAST_TIME_MS * 1000})"
 _NOT_DECODED: Final = "NULL::VARCHAR AS decoded"
 _READABLE_COLUMNS: Final = ", ".join(
     f"NULL::INTEGER AS {name}" if name == HIDDEN else name for name in ROWS_SCHEMA.names
@@ -235,7 +229,12 @@ _READABLE_ROWS: Final = f"""CREATE VIEW store.rows AS
     UNION ALL SELECT {_READABLE_COLUMNS}, {KEY_TEXT}, {_NOT_DECODED} FROM store.tail"""
 
 
-def _revisions(position: int, gaps: Sequence[Gap], gap_times: Sequence[GapTime] | None) -> list[str]:
+def _revisions(
+    position: int,
+    gaps: Sequence[Gap],
+    gap_times: Sequence[GapTime] | None,
+    unknown_times: Sequence[UnknownTime],
+) -> list[str]:
     """Macros that return a revision whose state is known, or raise."""
     lost = "".join(f"WHEN r BETWEEN {gap.first} AND {gap.last} THEN error({_refusal(gap)})\n" for gap in gaps)
     if gap_times is None:
@@ -247,6 +246,10 @@ def _revisions(position: int, gaps: Sequence[Gap], gap_times: Sequence[GapTime] 
             f"WHEN ms >= {first} AND ms < {end} THEN error({_refusal(gap, str(gap.first))})\n"
             for gap, first, end in gap_times
         )
+    unknown = "".join(
+        f"WHEN ms > {span.after_ms} AND ms < {span.before_ms} THEN error({literal(span.text)})\n"
+        for span in unknown_times
+    )
     future = f"'{RETENTION_MARK}revision ' || r || ' is in the future: the newest is {position}'"
     below = f"'{RETENTION_MARK}there is no revision ' || r || ': the first one is 1'"
     return [
@@ -254,8 +257,8 @@ def _revisions(position: int, gaps: Sequence[Gap], gap_times: Sequence[GapTime] 
             WHEN r > {position} THEN error({future})
             WHEN r < 1 THEN error({below})
             {lost} ELSE r END""",
-        f"""CREATE MACRO store.known_time_revision(r, ms) AS CASE
-            {lost_times} WHEN true THEN r END""",
+        f"""CREATE MACRO store.known_time_revision(r, ms) AS CASE WHEN ms IS NULL THEN NULL
+            {lost_times} {unknown} ELSE r END""",
     ]
 
 
@@ -274,7 +277,7 @@ def _newest(at: str) -> str:
 
 
 def _revision_at(moment: str) -> str:
-    time_ms = f"epoch_ms(least({moment}, TIMESTAMPTZ '9999-01-01'))"
+    time_ms = f"epoch_ms(CASE WHEN {moment} IS NOT NULL THEN least({moment}, {_LAST_TIME}) END)"
     newest = f"(SELECT coalesce(max(main), 1) FROM store.rows WHERE time_ms <= {time_ms})"
     return f"store.known_time_revision({newest}, {time_ms})"
 

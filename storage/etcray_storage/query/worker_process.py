@@ -109,6 +109,7 @@ class WorkerProcess:
             snapshot.forgets, sides.requests.files, sides.requests.are_kept, sides.are_known,
             sides.logs is not None, sides.logs is not None and sides.logs.has_payloads,
             visible(snapshot.erasures, query.readable) if "erasures" in query.sql.lower() else [],
+            snapshot.imports, snapshot.lineage,
         )  # fmt: skip
         try:
             with self._write_lock:

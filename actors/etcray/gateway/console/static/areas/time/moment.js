@@ -40,8 +40,10 @@ export class Moment {
     this.#clock.addEventListener("blur", () => this.#tellTime(this.#told));
     this.#clock.addEventListener("change", async () => {
       if (this.#clock.value) {
-        const revision = await revisionAt(new Date(this.#clock.value), signal).catch((error) => tell(error.message, "bad"));
-        choose(Math.max(Number(revision ?? 0), Number(this.#slider.min)));
+        const revision = await revisionAt(new Date(this.#clock.value), signal).catch((error) => void tell(error.message, "bad"));
+        if (revision !== undefined) {
+          choose(Math.max(Number(revision ?? 0), Number(this.#slider.min)));
+        }
       }
     });
     this.element = element(

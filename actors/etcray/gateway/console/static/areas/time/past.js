@@ -53,8 +53,14 @@ export async function readExtent(signal) {
 
 /** The newest revision at a time, or null if there was none yet. @param {Date} when @param {AbortSignal} signal */
 export async function revisionAt(when, signal) {
-  const query = "SELECT max(mod_revision) FROM history WHERE committed_at <= ?::TIMESTAMPTZ";
-  const { rows } = await sql(query, [when.toISOString()], { signal });
+  // changes() refuses a time in a gap, and warns of another unknown one.
+  const query = `SELECT max(mod_revision), (SELECT count(*) FROM changes($1, $1))
+    FROM history WHERE committed_at <= $1::TIMESTAMPTZ`;
+  const { rows, warning } = await sql(query, [when.toISOString()], { signal });
+  const unknown = warning.match(/the state at the requested time[^;]*/);
+  if (unknown && when.getTime() <= Date.now()) {
+    throw new Error(unknown[0]);
+  }
   return /** @type {number | null} */ (rows[0][0]);
 }
 
@@ -145,9 +151,12 @@ export async function versionsOf(key, before, limit, signal) {
  * @returns {Promise<{ value: Base64 | null, revision: number } | null>}
  */
 export async function valueAt(key, revision, signal) {
-  const query = "SELECT op, value, mod_revision FROM history_of(?) WHERE mod_revision <= ? ORDER BY 3 DESC LIMIT 1";
-  const { rows } = await sql(query, [{ base64: key }, revision], { signal });
-  const [op, value, written] = rows[0] ?? ["delete"];
+  // A change in a gap may have been kept. Without one, kv_at() refuses a revision whose state is unknown.
+  const parameters = [{ base64: key }, revision];
+  const change = "SELECT op, value, mod_revision FROM history_of(?) WHERE mod_revision = ?";
+  const state = "SELECT 'put', value, mod_revision FROM kv_at($2) WHERE key = $1";
+  const row = (await sql(change, parameters, { signal })).rows[0] ?? (await sql(state, parameters, { signal })).rows[0];
+  const [op, value, written] = row ?? ["delete"];
   return op === "delete" ? null : { value, revision: written };
 }
 

@@ -1,0 +1,80 @@
+# etcray: pure
+"""Whose revisions a history has. Clients and the cluster's spec use this too, so it needs no Arrow.
+
+A revision number means something only within one cluster ID. A restore or a recovery makes a new ID, whose
+revisions are those of its *ancestor* up to some revision, and its own after that. Whoever keeps a position
+(an export, a change feed) keeps the ID with it, and compares it with the lineage in each result.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+import msgspec
+
+ANCESTORS_MAX: Final = 64
+"""Older ones are forgotten, and then count as unrelated."""
+
+ALL_REVISIONS: Final = 2**63 - 1
+NO_TIME_MS: Final = 1 << 62
+"""Later than any time; negated, earlier than any."""
+
+IMPORT_MARKER: Final = b"\0etcray-migrate"
+"""This key exists while `etcray migrate` copies. The source never had the states in which it exists."""
+
+
+class Ancestor(msgspec.Struct, frozen=True):
+    """A cluster from which this one was restored, directly or not."""
+
+    cluster_id: str
+    """Empty for a snapshot file, which does not name its cluster."""
+    revision: int
+    """The last one that both have."""
+    known_ms: int
+    """What the ancestor held between this time and the next is unknown."""
+    restored_ms: int
+
+
+class UnknownTime(NamedTuple):
+    """The state after `after_ms` and before `before_ms` is unknown."""
+
+    after_ms: int
+    before_ms: int
+    reason: str
+
+    @property
+    def text(self) -> str:
+        return f"the state at the requested time is not known: {self.reason}"
+
+
+class Lineage(msgspec.Struct, frozen=True):
+    """A cluster ID in hexadecimal, and its ancestors, oldest first."""
+
+    cluster_id: str = ""
+    ancestors: tuple[Ancestor, ...] = ()
+
+    def shared_with(self, other: Lineage) -> int:
+        """The revision up to which both have the same changes; 0 if they are unrelated."""
+        own, others = self._revisions(), other._revisions()
+        return max((min(own[one], others[one]) for one in own if one and one in others), default=0)
+
+    def restored(self, revision: int, known_ms: int, restored_ms: int) -> tuple[Ancestor, ...]:
+        """The ancestors of a cluster that continues this one from a revision."""
+        cut = (msgspec.structs.replace(one, revision=min(one.revision, revision)) for one in self.ancestors)
+        return (*cut, Ancestor(self.cluster_id, revision, known_ms, restored_ms))[-ANCESTORS_MAX:]
+
+    def unknown_times(self) -> list[UnknownTime]:
+        return [
+            UnknownTime(one.known_ms, one.restored_ms, _reason(one))
+            for one in self.ancestors
+            if one.known_ms + 1 < one.restored_ms
+        ]
+
+    def _revisions(self) -> dict[str, int]:
+        return {**{one.cluster_id: one.revision for one in self.ancestors}, self.cluster_id: ALL_REVISIONS}
+
+
+def _reason(ancestor: Ancestor) -> str:
+    if ancestor.cluster_id:
+        return f"the cluster was later restored to revision {ancestor.revision}, without what followed it"
+    return f"revisions up to {ancestor.revision} come from a snapshot, and have the time of its restore"

@@ -1,0 +1,125 @@
+"""Whose history it is, and which of its revisions and times are known."""
+
+from __future__ import annotations
+
+import random
+from datetime import UTC, datetime
+
+import pytest
+
+from etcray.client import HistoryChangedError
+from etcray.client.changes import ChangeCursor
+from etcray_storage.history.retention import Retention
+from etcray_storage.lineage import ALL_REVISIONS, IMPORT_MARKER, NO_TIME_MS, Lineage
+from tests.history.model import Model, ask, open_store, pairs_of, rows_of
+from tests.history.test_changes import drain
+from tests.history.test_store import warning_of
+
+
+def descendant(parent, name, revision):
+    return Lineage(name, parent.restored(revision, 0, 0))
+
+
+def test_relatives_share_the_revisions_before_they_parted():
+    first = Lineage("a")
+    child, sibling = descendant(first, "b", 50), descendant(first, "c", 70)
+    grandchild = descendant(child, "d", 20)
+    assert [first.shared_with(one) for one in (first, child, grandchild)] == [ALL_REVISIONS, 50, 20]
+    assert child.shared_with(sibling) == sibling.shared_with(child) == 50
+    assert descendant(Lineage(), "e", 9).shared_with(descendant(Lineage(), "f", 9)) == 0
+
+
+def test_an_open_feed_goes_on_after_a_restore_unless_it_returned_an_undone_change(tmp_path):
+    model, store = Model(), open_store(tmp_path)
+    for key in (b"/a", b"/b", b"/b", b"/b"):
+        model.change({key: b""})
+    store.append(model.batch(1, 5))
+    quiet, busy = ChangeCursor(b"/a", 0, "cafe"), ChangeCursor(b"/b", 0, "cafe")
+    assert [len(list(drain(store, cursor))) for cursor in (quiet, busy)] == [1, 3]
+    store.close()
+    restored = descendant(Lineage("cafe"), "beef", 3)
+    assert (quiet.move_to(restored), quiet.revision, quiet.move_to(restored)) == (False, 3, True)
+    for cursor, lineage, shared in ((busy, restored, 3), (quiet, Lineage("other"), 0)):
+        with pytest.raises(HistoryChangedError) as changed:
+            cursor.move_to(lineage)
+        assert changed.value.shared_revision == shared
+
+
+def test_an_import_is_a_gap_in_the_tail_in_parts_and_after_retention_cuts_it(tmp_path):
+    model, store = Model(), open_store(tmp_path)
+    model.change({b"before": b""})
+    for number in range(3, 9):
+        model.change({IMPORT_MARKER: b"%d" % number if number < 8 else None, b"copied%d" % number: b""})
+    for through, gap in ((4, (3, 4)), (6, (3, 6)), (8, (3, 7))):
+        store.append(model.batch(store.position, through))
+        assert rows_of(ask(store, "FROM gaps")) == [gap]
+        store.seal()
+    store.close()
+    store = open_store(tmp_path, Retention(revisions=3))
+    assert [ask(store, f"FROM kv_at({at})").error_code for at in (2, 3, 7, 8)] == [
+        "",
+        "retention",
+        "retention",
+        "",
+    ]
+    store.forget()
+    assert rows_of(ask(store, "FROM gaps")) == [(1, 7)]
+    assert "lacks revisions 3 to 7" in warning_of(ask(store, "FROM history"))
+    assert pairs_of(store, "kv_at(8)") == model.pairs(8)
+    store.close()
+
+
+@pytest.fixture(scope="module")
+def with_gap(tmp_path_factory):
+    """Revision N is at N seconds, and 21 to 39 are a gap."""
+    model, store = Model(), open_store(tmp_path_factory.mktemp("gap"))
+    for number in range(2, 61):
+        model.change({b"%d" % (number % 5): b""}, pause_ms=1_000)
+    store.append(model.batch(1, 20))
+    base = store.begin_base(40)
+    base.add(model.compacted(40))
+    base.finish()
+    store.append(model.batch(40, 60))
+    yield store
+    store.close()
+
+
+@pytest.mark.parametrize(
+    ("sql", "warns"),
+    [
+        ("FROM history WHERE mod_revision > 40", False),
+        ("FROM history WHERE mod_revision >= 40", True),
+        ("FROM history_of('1') h WHERE 21 > h.mod_revision AND op = 'put'", False),
+        ("FROM history_with_previous WHERE mod_revision BETWEEN 5 AND 21", True),
+        ("FROM history WHERE mod_revision > 40 OR op = 'put'", True),
+        ("FROM history WHERE mod_revision > 40 AND key IN (SELECT key FROM history)", True),
+        ("FROM kv WHERE EXISTS (FROM history WHERE kv.mod_revision > 40)", True),
+        ("FROM history WHERE committed_at > now() - INTERVAL 1 DAY", False),
+        ("FROM history WHERE committed_at BETWEEN '1970-01-01 00:00:02' AND '1970-01-01 00:00:19'", False),
+        ("FROM history WHERE committed_at BETWEEN '1970-01-01 00:00:25' AND '1970-01-01 00:00:26'", True),
+        ("FROM kv_as_of(now())", False),
+        ("FROM kv_as_of('infinity')", False),
+        ("FROM changes(now(), now() + INTERVAL 1 HOUR)", True),
+    ],
+)
+def test_a_query_warns_only_if_it_may_reach_what_is_unknown(with_gap, sql, warns):
+    assert bool(warning_of(ask(with_gap, sql))) == warns
+
+
+def test_a_query_about_what_retention_dropped_warns(tmp_path):
+    model, store = Model(), open_store(tmp_path, Retention(revisions=1))
+    for _ in range(2):
+        model.grow(random.Random(1), 10)
+        store.append(model.batch(store.position, model.revision))
+        store.seal()
+    store.forget()
+    assert "lacks revisions 1 to 10" in warning_of(ask(store, "FROM history WHERE mod_revision = ?", 5))
+    store.close()
+
+
+def test_a_time_before_the_restore_of_a_snapshot_warns(with_gap, monkeypatch):
+    monkeypatch.setattr(with_gap, "ancestors", Lineage().restored(2, -NO_TIME_MS, 2_000))
+    before, after = (datetime.fromtimestamp(second, UTC).isoformat() for second in (1, 2))
+    for sql in ("FROM kv_as_of(?)", "FROM history WHERE committed_at = ?"):
+        assert "come from a snapshot" in warning_of(ask(with_gap, sql, before))
+        assert warning_of(ask(with_gap, sql, after)) == ""
