@@ -17,7 +17,6 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import suppress
 from typing import Final
 
 import pyarrow as pa
@@ -41,6 +40,9 @@ from etcray_storage.mvcc.schema import REVISIONS_ARROW
 from etcray_storage.types import NOBODY, MemberId
 
 CALL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 2.0
+CALL_TIMEOUT_SECONDS_MAX: Final = 300.0
+"""A revision travels whole, and one that deletes gigabytes of keys takes long. So the timeout doubles while
+calls time out at a member that answers small ones."""
 TELL_SECONDS: Final = 2.0
 """The interval at which members consider rewriting their tables."""
 FORGET_SECONDS: Final = 10.0
@@ -85,6 +87,7 @@ class Following:
         self._is_damaged = False
         """A part could not be read: the follower has the store look for damage."""
         self._storage_failures = 0
+        self._call_seconds = CALL_TIMEOUT_SECONDS
         self._clearings: list[tuple[Future[None], Callable[[], None]]] = []
         """Requests to drop everything, which only the follower may do. One for each caller that waits."""
         self._threads = [
@@ -166,12 +169,19 @@ class Following:
 
     def tell_position(self, skipped: MemberId = NOBODY) -> None:
         """Tell the members which rows they need not keep for the history any more."""
-        with self._moved:
-            tidings = encode(self._follower.tidings())
         for member in self._links.members:
             if member != skipped:
-                with suppress(MemberUnreachableError):
-                    self._links.call(member, Kind.HISTORY_ROWS, tidings, CALL_TIMEOUT_SECONDS)
+                self._tell_member(member)
+
+    def _tell_member(self, member: MemberId) -> bool:
+        """False if it does not answer."""
+        with self._moved:
+            position = encode(self._follower.tidings())
+        try:
+            self._links.call(member, Kind.HISTORY_ROWS, position, CALL_TIMEOUT_SECONDS)
+        except MemberUnreachableError:
+            return False
+        return True
 
     def suspect_damage(self) -> None:
         """A query could not read a part. What is damaged is dropped, and fetched from the members again."""
@@ -295,14 +305,17 @@ class Following:
             self._pause(WATCH_POLL_SECONDS, "no member is known yet")
             return
         try:
-            data = self._links.call(member, Kind.HISTORY_ROWS, encode(request), CALL_TIMEOUT_SECONDS)
+            data = self._links.call(member, Kind.HISTORY_ROWS, encode(request), self._call_seconds)
         except MemberUnreachableError as error:
+            if time.monotonic() - started >= 0.9 * self._call_seconds and self._tell_member(member):
+                self._call_seconds = min(2 * self._call_seconds, CALL_TIMEOUT_SECONDS_MAX)
             self._failed(member, NOBODY, f"member {member:x} does not answer: {error}")
             return
         reply = decode_history_rows_reply(data)
         if reply.outcome is not Outcome.ANSWERED:
             self._failed(member, reply.leader, f"member {member:x} cannot serve: {reply.outcome.name}")
             return
+        self._call_seconds = CALL_TIMEOUT_SECONDS
         self._take(member, reply)
         self.problem = ""
         with self._moved:
@@ -376,6 +389,8 @@ class Following:
 
 
 def _table(rows: bytes) -> pa.Table:
-    if not rows:
-        return REVISIONS_ARROW.empty_table()
-    return pa.Table.from_batches([pa.ipc.read_record_batch(rows, REVISIONS_ARROW)])
+    """There are several record batches if one cannot hold a revision."""
+    messages = pa.ipc.MessageReader.open_stream(rows)
+    return pa.Table.from_batches(
+        [pa.ipc.read_record_batch(one, REVISIONS_ARROW) for one in messages], REVISIONS_ARROW
+    )

@@ -33,8 +33,8 @@ from etcray_storage.engine import translated
 from etcray_storage.history.manifest import PARTS, Manifest, Part
 from etcray_storage.history.merge import (
     KEYS_SCHEMA,
+    in_groups_by_key,
     newest_rows,
-    sorted_by_key,
     without_deletions,
     write_keys,
 )
@@ -104,7 +104,7 @@ class BaseBuilder:
         first = new["main"][0].as_py()
         full = self._rows >= HISTORY_TAIL_ROWS_MAX or self._bytes >= HISTORY_TAIL_BYTES_MAX
         if full and first > self._through:  # parts do not overlap, so a revision is in one of them
-            self._write([sorted_by_key(self._staged)])
+            self._write(in_groups_by_key(self._staged))
         self._staged.append(new)
         self._rows += new.num_rows
         self._bytes += new.nbytes
@@ -116,7 +116,7 @@ class BaseBuilder:
         self._keys.append(pa.table(columns, schema=KEYS_SCHEMA))
         self._keys_bytes += keys.nbytes
         if self._keys_bytes >= HISTORY_TAIL_BYTES_MAX:
-            self._write_keys([sorted_by_key(self._keys)])
+            self._write_keys(in_groups_by_key(self._keys))
             self._keys, self._keys_bytes = [], 0
 
     def _write_keys(self, tables: Iterable[pa.Table]) -> Path:
@@ -132,7 +132,9 @@ class BaseBuilder:
             own = store.write_tail()
             before = (*store.manifest.parts, *(() if own is None else (own,)))
             self._unnamed += before[len(store.manifest.parts) :]
-            rows = sorted_by_key([ROWS_SCHEMA.empty_table(), *self._staged])
+            rows = pa.concat_tables(
+                [ROWS_SCHEMA.empty_table(), *in_groups_by_key([ROWS_SCHEMA.empty_table(), *self._staged])]
+            )
             self._through = self._compact_revision
             self._write(_interleaved(rows, self._lost(before)))
             gap = Gap(self._position + 1 if before else 1, self._compact_revision - 1)
@@ -162,7 +164,7 @@ class BaseBuilder:
     def _lost(self, before: Iterable[Part]) -> Iterator[pa.Table]:
         """Deletions of the keys that are there at the end of these parts and not in the base, in order."""
         if self._keys:
-            self._write_keys([sorted_by_key(self._keys)])
+            self._write_keys(in_groups_by_key(self._keys))
         files = [*(self._store.directory / PARTS / part.name for part in before), *self._key_files]
         while len(files) > HISTORY_MERGE_PARTS:
             some, files = files[:HISTORY_MERGE_PARTS], files[HISTORY_MERGE_PARTS:]
@@ -187,6 +189,6 @@ def _interleaved(rows: pa.Table, others: Iterable[pa.Table]) -> Iterator[pa.Tabl
     """Rows in order, and others in order that have no key in common with them, as one sequence in order."""
     for other in others:
         count = bisect_left(rows["key"], other["key"][-1].as_py(), key=methodcaller("as_py"))
-        yield sorted_by_key([rows.slice(0, count), other])
+        yield from in_groups_by_key([rows.slice(0, count), other])
         rows = rows.slice(count)
-    yield rows
+    yield from (pa.Table.from_batches([batch]) for batch in rows.to_batches())

@@ -8,7 +8,7 @@ is its own choice.
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from operator import methodcaller
@@ -31,6 +31,10 @@ HISTORY_PIECE_BYTES: Final = 1 * MIB
 KEYS_SCHEMA: Final = pa.schema([ROWS_SCHEMA.field(name) for name in ("key", "main", "tombstone")])
 """What has to be known of a key to say whether it was there."""
 
+NARROW_BYTES_MAX: Final = 1024 * MIB
+"""Larger tables are sorted with 64-bit offsets: an array of Arrow's plain binary type ends at 2 GiB."""
+
+_WIDE: Final = {pa.binary(): pa.large_binary(), pa.string(): pa.large_string()}
 _BUFFER_BYTES: Final = 256 * KIB
 
 
@@ -119,7 +123,7 @@ def _rows_in_a_piece(metadata: parquet.FileMetaData, schema: pa.Schema) -> int:
 
 
 def sorted_by_key(tables: Iterable[pa.Table]) -> pa.Table:
-    """All rows, in the order that a part has."""
+    """All rows, in the order that a part has. For tables that may be huge, see `in_groups_by_key`."""
     rows = pa.concat_tables(tables).combine_chunks()
     return rows.take(compute.sort_indices(rows, [("key", "ascending"), ("main", "ascending")]))
 
@@ -127,10 +131,33 @@ def sorted_by_key(tables: Iterable[pa.Table]) -> pa.Table:
 def in_groups_by_key(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
     """The same of rows that come in the order of their revisions, a row group at a time: so they are not in
     memory once more."""
-    rows = pa.concat_tables(tables).combine_chunks()
+    rows = pa.concat_tables(tables)
+    schema = rows.schema
+    if rows.nbytes > NARROW_BYTES_MAX:
+        rows = rows.cast(pa.schema([(one.name, _WIDE.get(one.type, one.type)) for one in schema]))
+    rows = rows.combine_chunks()
     order = compute.sort_indices(rows["key"])  # which is stable
-    for start in range(0, len(order), HISTORY_ROW_GROUP_ROWS):
-        yield rows.take(order.slice(start, HISTORY_ROW_GROUP_ROWS))
+    for start, count in spans(row_sizes(rows).take(order), HISTORY_ROW_GROUP_ROWS, HISTORY_PIECE_BYTES * 4):
+        yield rows.take(order.slice(start, count)).cast(schema)
+
+
+def row_sizes(rows: pa.Table | pa.RecordBatch) -> pa.Array | pa.ChunkedArray:
+    """Bytes of key and value. An erased value is null."""
+    keys = compute.binary_length(rows["key"]).cast(pa.int64())
+    if "value" not in rows.schema.names:
+        return keys
+    return compute.add(keys, compute.binary_length(rows["value"]).fill_null(0))
+
+
+def spans(sizes: pa.Array | pa.ChunkedArray, rows_max: int, bytes_max: int) -> Iterator[tuple[int, int]]:
+    """Start and length of consecutive groups of rows. A row that is larger has one for itself."""
+    ends = compute.cumulative_sum(sizes)
+    start, before = 0, 0
+    while start < len(ends):
+        end = bisect_right(ends, before + bytes_max, lo=start, key=methodcaller("as_py"))
+        end = max(start + 1, min(end, start + rows_max))
+        yield start, end - start
+        start, before = end, ends[end - 1].as_py()
 
 
 def newest_of_each(rows: pa.Table) -> pa.Table:

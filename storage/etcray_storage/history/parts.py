@@ -18,9 +18,7 @@ from __future__ import annotations
 
 import os
 import re
-from bisect import bisect_right
 from collections.abc import Iterable, Iterator
-from operator import methodcaller
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -32,6 +30,7 @@ from zlib_ng import zlib_ng as zlib
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.history.manifest import PARTS, Manifest, Part, publish
+from etcray_storage.history.merge import row_sizes, spans
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.limits import HISTORY_ROW_GROUP_ROWS, MIB
 from etcray_storage.syncing import sync_directory, sync_file
@@ -112,14 +111,8 @@ def _groups_of(tables: list[pa.Table]) -> Iterator[pa.RecordBatch]:
     if not sum(table.num_rows for table in tables):
         return
     (rows,) = pa.concat_tables(tables).combine_chunks().to_batches()
-    sizes = compute.binary_length(rows["value"]).fill_null(0)  # an erased value is null
-    ends = compute.cumulative_sum(compute.cast(sizes, pa.int64()))
-    start, before = 0, 0
-    while start < len(rows):
-        end = bisect_right(ends, before + HISTORY_ROW_GROUP_BYTES, lo=start, key=methodcaller("as_py"))
-        end = max(start + 1, min(end, start + HISTORY_ROW_GROUP_ROWS))
-        yield rows.slice(start, end - start)
-        start, before = end, ends[end - 1].as_py()
+    for start, count in spans(row_sizes(rows), HISTORY_ROW_GROUP_ROWS, HISTORY_ROW_GROUP_BYTES):
+        yield rows.slice(start, count)
 
 
 def _writer(path: Path) -> parquet.ParquetWriter:

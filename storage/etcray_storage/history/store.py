@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+import pyarrow as pa
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import (
@@ -215,11 +216,29 @@ class HistoryStore:
         if through == position and not compactions:
             return 0
         rows = redacted(rows, self._manifest.erasures)
+        if rows.nbytes > HISTORY_TAIL_BYTES_MAX:
+            self._append_as_part(rows, through, compactions)
+            return int(rows.num_rows)
         with self._mutex:
             self._tail.append(rows, through, compactions)
         if compactions or position < max(known, default=0):
             self._tail.sync()  # the members may have dropped some of these rows
         return int(rows.num_rows)
+
+    def _append_as_part(self, rows: pa.Table, through: int, compactions: Sequence[Compaction]) -> None:
+        """One revision may delete all keys. The tail is held in memory by every query worker, so it must not
+        get that large."""
+        self.seal()
+        manifest, first = self._manifest, self._manifest.sealed_through + 1
+        name = f"{manifest.sequence:08}-{first}-{through}.parquet"
+        part = write_part(in_groups_by_key([rows]), self.directory, name, first, through)
+        assert part is not None, "a large batch without rows"
+        noted = (*manifest.compactions, *self._tail.compactions, *compactions)
+        try:
+            self.commit((*manifest.parts, part), manifest.gaps, through, compactions=noted)
+        except StorageFullError:
+            (self.directory / PARTS / name).unlink()
+            raise
 
     def seal(self) -> None:
         """Turn the tail into a part, and begin a new tail."""

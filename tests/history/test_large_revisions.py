@@ -1,0 +1,93 @@
+"""Whatever the store accepts reaches the history: the largest keys, and a revision that deletes all."""
+
+from __future__ import annotations
+
+import random
+import time
+
+import pyarrow as pa
+import pytest
+from pyarrow import parquet
+
+from etcray.history import following
+from etcray.launching.restoring import BackupMoment, RestoreOptions
+from etcray.transport.link import MemberUnreachableError
+from etcray_storage.history import merge, parts
+from etcray_storage.history.retention import Retention
+from etcray_storage.history.rows import ROWS_SCHEMA, HistoryBatch
+from etcray_storage.limits import MIB
+from tests.backup.test_backups import back_up
+from tests.backup.test_restoring import restore
+from tests.history import local_history
+from tests.history.model import ask, open_store, rows_of
+from tests.member.local_cluster import LocalCluster
+
+pytestmark = pytest.mark.slow
+
+
+def rows(keys, mains, *, is_deleted):
+    count = len(keys)
+    same = {"value": b"", "version": int(not is_deleted), "lease": 0, "tombstone": is_deleted, "time_ms": 1}
+    columns = {name: pa.repeat(value, count) for name, value in {**same, "author": ""}.items()}
+    columns |= {"key": keys, "main": mains, "create_revision": mains, "sub": pa.array(range(count))}
+    return pa.table(columns).select(ROWS_SCHEMA.names).cast(ROWS_SCHEMA)
+
+
+@pytest.mark.parametrize(
+    ("count", "key_bytes"),
+    [
+        (160, MIB),
+        pytest.param(1_000_000, 80, marks=pytest.mark.long("a million keys")),
+        pytest.param(2_200, MIB, marks=pytest.mark.long("more than an Arrow array holds; needs 6 GB")),
+    ],
+)
+def test_one_revision_deletes_all_keys(tmp_path, monkeypatch, count, key_bytes):
+    monkeypatch.setattr(merge, "NARROW_BYTES_MAX", 100 * MIB)
+    store, step = open_store(tmp_path / "history"), 4 * MIB // key_bytes
+    numbers = random.Random(1).sample(range(count), count)
+    deleted, last = [], count // step + (count % step > 0) + 2
+    for start in range(0, count, step):
+        keys = pa.array([(b"%07d" % one).ljust(key_bytes, b"k") for one in numbers[start : start + step]])
+        main = store.position + 1
+        store.append(
+            HistoryBatch(main - 1, main, rows(keys, pa.repeat(main, len(keys)), is_deleted=False), [])
+        )
+        deleted.append(rows(keys, pa.repeat(last, len(keys)), is_deleted=True))
+    store.append(HistoryBatch(last - 1, last, pa.concat_tables(deleted), []))
+    del deleted
+    assert store.status().tail_rows == 0, "every query worker would hold it"
+    back_up(store, tmp_path / "backups", 2)
+    store.close()
+
+    store = open_store(tmp_path / "history")
+    for path in (tmp_path / "history" / "parts").iterdir():
+        groups = parquet.read_metadata(path).to_dict()["row_groups"]
+        assert max(group["num_rows"] for group in groups) * key_bytes <= parts.HISTORY_ROW_GROUP_BYTES
+    sql = "SELECT count(*), min(octet_length(key)) FROM history GROUP BY op"
+    assert rows_of(ask(store, sql, timeout_ms=600_000)) == [(count, key_bytes)] * 2
+    store.append(
+        HistoryBatch(last, last + 1, rows(pa.array([b"a"]), pa.array([last + 1]), is_deleted=False), [])
+    )
+    while store.forget(retention=Retention(revisions=1)):
+        pass
+    assert rows_of(ask(store, "SELECT key FROM history")) == [(b"a",)]
+    store.close()
+    _, told = restore(BackupMoment(str(tmp_path / "backups")), tmp_path / "restored", RestoreOptions())
+    assert f"restored revision {last:,}" in told
+
+
+def test_rows_that_take_longer_than_the_timeout_arrive_all_the_same(tmp_path, monkeypatch):
+    call = local_history.LocalLink.call
+
+    def slow_call(link, kind, request, seconds):
+        if local_history.api.decode_history_rows_request(request).bytes_max and seconds < 0.15:
+            time.sleep(seconds)
+            raise MemberUnreachableError("timed out")
+        return call(link, kind, request, seconds)
+
+    monkeypatch.setattr(following, "CALL_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(local_history.LocalLink, "call", slow_call)
+    with LocalCluster(tmp_path / "members", nodes=1) as cluster:
+        local_history.Workload(cluster, 1).run(5)
+        with local_history.following(cluster, tmp_path / "history") as (store, thread):
+            assert local_history.catch_up(cluster, thread) == store.position > 1
