@@ -17,7 +17,7 @@ from etcray.launching import restoring
 from etcray.launching.launch import launch
 from etcray.launching.options import LaunchOptions, check_options
 from etcray.launching.restoring import BackupMoment, RestoreOptions
-from etcray.protocol.spec import ClusterSpec, Timing, derive_cluster_id
+from etcray.protocol.spec import ClusterSpec, Timing
 from etcray.runtime import state_file
 from etcray_storage.backup import Point
 from etcray_storage.backup.files import Users, find
@@ -39,21 +39,23 @@ BUMP = RestoreOptions(bump_revision=10**12, mark_compacted=True)
 PLAIN = RestoreOptions()
 
 
-def stage(source: str | BackupMoment, directory: Path, options: RestoreOptions) -> tuple[ClusterSpec, str]:
+def stage(
+    source: str | BackupMoment, directory: Path, options: RestoreOptions, **fields
+) -> tuple[ClusterSpec, str]:
     """The new cluster, and what the user is told."""
     directory.mkdir()
     new = restoring.founded_by_first(make_spec(directory))
     timing = Timing(heartbeat_ms=30, election_ms=200)
-    new = msgspec.structs.replace(
-        new, members=new.members[:1], timing=timing, cluster_id=derive_cluster_id(new.name, str(directory))
-    )
+    new = msgspec.structs.replace(new, members=new.members[:1], timing=timing, **fields)
     told: list[str] = []
     new = restoring.restore(source, new, directory, told.append, options)
     return new, "\n".join(told)
 
 
-def restore(source: str | BackupMoment, directory: Path, options: RestoreOptions) -> tuple[ClusterSpec, str]:
-    new, told = stage(source, directory, options)
+def restore(
+    source: str | BackupMoment, directory: Path, options: RestoreOptions, **fields
+) -> tuple[ClusterSpec, str]:
+    new, told = stage(source, directory, options, **fields)
     restoring.move_in(new, directory)
     return new, told
 

@@ -120,7 +120,7 @@ class World:
         self.stack.close()
         self.restores += 1
         target = self.directory / f"restored{self.restores}"
-        spec, _ = restore(BackupMoment(str(self.backups)), target, RestoreOptions())
+        spec, _ = restore(BackupMoment(str(self.backups)), target, RestoreOptions(), cluster_id=self.restores)
         self.served = self.stack.enter_context(serving(target, spec=spec))
         self.changes = [change for change in self.changes if change[0] <= self.backed_up]
         self.complete_after, self.known_from = self.complete_in_backup, len(self.moments)
