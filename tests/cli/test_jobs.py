@@ -21,6 +21,7 @@ from etcray.launching.option_table import LaunchOptions
 from etcray.launching.options import in_force
 from etcray.protocol.spec import NodePin, Placement
 from etcray.runtime import ray_runtime, run_file
+from etcray.support import release
 from etcray.support.job_paths import lasting, to_read
 from etcray.support.processes import process_started
 from tests.cli.test_configuration import options
@@ -211,3 +212,10 @@ def test_members_outside_ray_are_recognised_by_their_ids(tmp_path, monkeypatch):
         assert (
             survivors.find(pinned(checked(LaunchOptions(), tmp_path / "other")[1]), [served.address]) is None
         )
+
+
+def test_a_shipped_copy_knows_the_version_of_its_launcher(tmp_path, monkeypatch):
+    monkeypatch.setattr(environments, "VERSION", "9.8.7")
+    zipfile.ZipFile(io.BytesIO(environments._zipped({}))).extractall(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    assert release._installed() == "9.8.7"

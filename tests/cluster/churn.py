@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from etcray import Client, Cluster
+from etcray.support.clean_output import ray_messages_on_stderr
 from tests.cluster.host_programs import NAME, Observer
 from tests.cluster.hosts import Hosts
 
@@ -206,4 +207,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with ray_messages_on_stderr():
+        main()

@@ -12,7 +12,7 @@ from unittest import mock
 from ray._private import parameter, services
 from ray.autoscaler._private.fake_multi_node.node_provider import FakeMultiNodeProvider
 
-from etcray.launching.ray_settings import _without_helpers
+from etcray.launching.ray_settings import without_helpers
 
 
 class Provider(FakeMultiNodeProvider):
@@ -34,6 +34,6 @@ class Provider(FakeMultiNodeProvider):
             with (
                 mock.patch.object(parameter, "RayParams", with_address),
                 mock.patch.object(services, "start_ray_process", start),
-                _without_helpers(True),
+                without_helpers(),
             ):
                 super()._create_node_with_resources_and_labels(*arguments)

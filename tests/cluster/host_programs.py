@@ -14,6 +14,7 @@ from etcray import Client, Cluster
 from etcray.client.errors import NotAnsweredError, UnavailableError
 from etcray.protocol.status import as_json
 from etcray.runtime import ray_runtime
+from etcray.support.clean_output import ray_messages_on_stderr
 
 NAME = "jobs"
 
@@ -114,4 +115,5 @@ def _has_line() -> bool:
 
 if __name__ == "__main__":
     programs = {program.__name__: program for program in (everywhere, tell, read_on, write_on)}
-    programs[sys.argv[1]](*sys.argv[2:])
+    with ray_messages_on_stderr():
+        programs[sys.argv[1]](*sys.argv[2:])

@@ -14,6 +14,7 @@ from pathlib import Path
 from etcray import Client
 from etcray.client.errors import EtcrayError
 from etcray.errors import ClusterError
+from etcray.support.clean_output import ray_messages_on_stderr
 
 WAIT_SECONDS = 180.0
 
@@ -80,4 +81,5 @@ def check(address: str, count: str) -> None:
 
 
 if __name__ == "__main__":
-    {"tell": tell, "probe": probe, "write": write, "check": check}[sys.argv[1]](*sys.argv[2:])
+    with ray_messages_on_stderr():
+        {"tell": tell, "probe": probe, "write": write, "check": check}[sys.argv[1]](*sys.argv[2:])

@@ -6,11 +6,12 @@ option of `ray start` changes that, not even fixed ports."""
 from __future__ import annotations
 
 import sys
+from contextlib import nullcontext
 
 from ray.scripts.scripts import main
 
-from etcray.launching.ray_settings import _with_idle_agents
+from etcray.launching.ray_settings import with_idle_agents
 
 if __name__ == "__main__":
-    with _with_idle_agents("--include-dashboard=true" not in sys.argv):
+    with nullcontext() if "--include-dashboard=true" in sys.argv else with_idle_agents():
         sys.exit(main())

@@ -12,7 +12,7 @@ import subprocess
 import sys
 from typing import Any
 
-from etcray.launching.ray_settings import _without_helpers
+from etcray.launching.ray_settings import without_helpers
 from etcray.support.processes import descendants, wait_until_gone
 
 FAST_HEALTH_CHECKS = {
@@ -76,7 +76,7 @@ def main() -> None:
     options: dict[str, Any] = {"enable_token_auth": False} if asks_for_tokens else {}
     nodes = Cluster(**options)
     raylets: list[int] = []
-    with _without_helpers(True):
+    with without_helpers():
         for name in sys.argv[1:]:
             node = nodes.add_node(
                 num_cpus=1, include_dashboard=False, node_ip_address="127.0.0.1", node_name=name

@@ -44,7 +44,7 @@ def refuse(system_call: int) -> None:
 
 
 def use_ray() -> None:
-    with ray_settings._without_helpers(True):  # only to save time
+    with ray_settings.without_helpers():  # only to save time
         ray.init(
             address="local",
             num_cpus=1,
@@ -123,7 +123,7 @@ def launch(directory: str) -> None:
 
     clusters["right"].client().put("key", "value")
     (member,) = clusters["right"].status().members
-    os.kill(member.process_id, signal.SIGKILL)  # which is nothing that this program prints
+    os.kill(member.process_id, signal.SIGKILL)
     while clusters["right"].status().members[0].process_id in (0, member.process_id):
         time.sleep(0.1)
     task: Any = ray.remote(read)

@@ -19,7 +19,7 @@ from etcray import Cluster
 from etcray.errors import RayError
 from etcray.launching import idle_agent, ray_connection
 from etcray.launching.ray_connection import RaySession
-from etcray.runtime import ray_runtime
+from etcray.runtime import actor_settings, ray_runtime
 from etcray.support.processes import descendants
 
 
@@ -66,7 +66,8 @@ def test_what_was_too_slow_is_ended_and_started_once_more(
 def test_a_dashboard_without_its_packages_says_what_to_install(
     temporary: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(sys.modules, "ray.dashboard.optional_deps", None)
+    monkeypatch.delitem(sys.modules, "ray.dashboard.optional_deps", raising=False)
+    monkeypatch.setitem(sys.modules, "aiohttp", None)
     with pytest.raises(RayError, match=re.escape("pip install 'etcray[dashboard]'")):
         ray_connection.start_own(dashboard=True)
     assert list(temporary.iterdir()) == []
@@ -117,7 +118,7 @@ def test_members_and_gateways_run_with_the_settings_of_our_own_ray(cluster: Clus
     for actor in actors:
         process = Path(f"/proc/{actor.process_id}")
         assert "libjemalloc" in (process / "maps").read_text()
-        inline = f"RAY_max_direct_call_object_size={ray_connection.INLINE_BYTES}"
+        inline = f"RAY_max_direct_call_object_size={actor_settings.INLINE_BYTES}"
         assert inline.encode() in (process / "environ").read_bytes().split(b"\0")
 
 

@@ -18,7 +18,6 @@ def run(*arguments: str) -> None:
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr[-3000:]
     assert done.stdout.splitlines()[-1] == "done"
-    assert "worker died" not in done.stdout
 
 
 def test_a_program_that_launches_clusters_uses_ray_before_and_after(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from etcray.launching.options import LaunchOptions
 from etcray.launching.ray_connection import RayDiedError
 from etcray.launching.readiness import describe_missing
 from etcray.launching.systemd import Notifier
-from etcray.runtime import run_file
+from etcray.runtime import ray_private, run_file
 from tests.cli.test_running_clusters import STATUS
 from tests.examples.blocks import example
 
@@ -174,7 +174,7 @@ def test_under_uv_run_the_working_directory_is_uploaded_only_on_request(monkeypa
 
     monkeypatch.setattr(uv_runtime_env_hook, "_get_uv_run_cmdline", lambda: ["uv", "run", "etcray", "up"])
     monkeypatch.setattr(uv_runtime_env_hook, "hook", lambda _: "uploaded")
-    monkeypatch.setattr(ray_settings, "read_again", lambda: None)  # this process may be connected
+    monkeypatch.setattr(ray_private, "reload_settings", lambda *_: None)  # this process may be connected
     if is_wanted:
         monkeypatch.setenv("RAY_ENABLE_UV_RUN_RUNTIME_ENV", "1")
     handler = signal.getsignal(signal.SIGTERM)

@@ -9,7 +9,7 @@ import pytest
 
 from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.spec import ClientApi, ClusterSpec, GatewayPlan, Placement, compose_members
-from etcray.runtime import autoscaler
+from etcray.runtime import autoscaler, ray_private
 from etcray.runtime.autoscaler import NodeUsage
 from etcray.supervisor import autoscaling
 from etcray.supervisor.autoscaling import GATEWAY_IDLE_SECONDS, Autoscaling
@@ -161,3 +161,11 @@ def test_only_what_an_autoscaler_can_bring_is_requested(monkeypatch, scales, mem
     world = World(monkeypatch, ["head"] * 3, scales=scales, members_on=members_on)
     world.run(1)
     assert world.requests == wanted
+
+
+def test_nodes_are_requested_although_their_usage_cannot_be_read(monkeypatch):
+    world = World(monkeypatch, ["head"] * 3, timeout=60)
+    monkeypatch.setattr(autoscaler, "node_usage", lambda: ray_private._need("ray:absent", "read it"))
+    with pytest.raises(ray_private.MissingNameError):
+        world.run(1)
+    assert world.requests == [(3, "")]

@@ -212,7 +212,7 @@ def test_the_keeper_passes_over_a_refused_clone_and_stores_where_the_original_op
 
     def create(*_: Any, node: str, **__: Any) -> SlowActor:
         actor = SlowActor(encode(closed))
-        actor.__dict__["__ray_call__"]._answer = lambda *_: done((7, node))
+        actor.__dict__["__ray_call__"]._answer = lambda *_: done((7, node, "1.0"))
         actor.status._answer = lambda *_: Future()
         created.append((node, actor))
         return actor

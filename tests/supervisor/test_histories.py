@@ -246,7 +246,7 @@ def test_a_query_to_a_lost_machine_is_repeated_at_the_next_active_copy(monkeypat
 
         def channel_to(call):
             method = SimpleNamespace(remote=call)
-            return RayHistoryChannel(SimpleNamespace(query=method, status=method), ConnectionError)
+            return RayHistoryChannel(SimpleNamespace(__ray_call__=method, status=method), ConnectionError)
 
         api, lost = SqlApi(None), channel_to(hang)
         asking = asyncio.create_task(api._ask(lost, QueryRequest(query_id="q", sql="")))

@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable
 from concurrent.futures import Future
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -14,12 +15,12 @@ from ray.exceptions import ActorDiedError, ActorUnavailableError
 
 from etcray.member.member import Member
 from etcray.protocol.member import encode
-from etcray.protocol.spec import HistorySpec, Timing
+from etcray.protocol.spec import GatewaySpec, HistorySpec, Timing
 from etcray.supervisor import keeper as keeping
 from etcray.supervisor.keeper import Keeper
 from etcray.supervisor.report import make_report
 from etcray.supervisor.supervision import Phase
-from etcray.supervisor.watched import WatchedHistory, WatchedMember
+from etcray.supervisor.watched import WatchedGateway, WatchedHistory, WatchedMember
 from etcray_storage.errors import (
     DataDirectoryError,
     OperatingError,
@@ -27,6 +28,7 @@ from etcray_storage.errors import (
     StorageBusyError,
 )
 from etcray_storage.progress import Progress
+from etcray_storage.types import Membership
 from tests.member.local_cluster import make_spec, wait_for
 
 
@@ -53,7 +55,7 @@ class SlowActor:
         self.open = Method(self._open)
         self.status = Method(lambda: done(self.status_bytes))
         self.set_streams = Method(lambda addresses: done(None))
-        self.__dict__["__ray_call__"] = Method(lambda *_: done((os.getpid(), "here")))
+        self.__dict__["__ray_call__"] = Method(lambda *_: done((os.getpid(), "here", "1.0")))
 
     def _open(self) -> Future[bytes]:
         self.opens.append(Future())
@@ -207,3 +209,41 @@ def test_the_history_comes_up_behind_the_members_but_does_not_need_them(
     else:
         played.keeper._history_at = 0.0
     played.until(lambda: len(played.created) == 2, "the history")
+
+
+def test_an_unanswered_status_call_is_repeated_a_few_times(played: Played, monkeypatch) -> None:
+    """Only sending reveals a dropped connection."""
+    monkeypatch.setattr(keeping, "STATUS_REPEAT_SECONDS", 0.0)
+    played.until(lambda: played.created, "an actor")
+    calls: list[Future[bytes]] = []
+    played.created[0].status = Method(lambda: calls.append(Future()) or calls[-1])
+    played.until(lambda: len(calls) == keeping.STATUS_CALLS_MAX, "further calls")
+    played.keeper.turn()
+    assert len(calls) == keeping.STATUS_CALLS_MAX
+    calls[0].set_exception(ActorUnavailableError("the connection is lost", None))
+    played.until(lambda: len(calls) > keeping.STATUS_CALLS_MAX, "a call on a new connection")
+
+
+@pytest.mark.parametrize(
+    ("leads_for", "silence", "is_cut_off"), [(60, 7, True), (60, 3, False), (1, 60, False)]
+)
+def test_a_gateway_is_cut_off_when_a_leader_that_exists_does_not_answer_it(
+    played: Played, leads_for: float, silence: float, is_cut_off: bool
+) -> None:
+    member, keeper = played.watched, played.keeper
+    itself = member.spec.id
+    listed = SimpleNamespace(
+        id=itself, name="m1", is_learner=False, is_replica=False, peer_urls=(), client_urls=()
+    )
+    leading = {"role": "leader", "leader": itself, "term": 2, "membership": Membership(frozenset([itself]))}
+    member.status = msgspec.structs.replace(played.closed, members=(listed,), **leading)
+    member.note_leadership(keeper.clock() - leads_for)
+    member.note_leadership(keeper.clock())
+    gateway = WatchedGateway("c", GatewaySpec(index=1, host="127.0.0.1", port=1), has_history=False)
+    gateway.leader_silence_seconds = silence
+    keeper.watched[gateway.name] = gateway
+    keeper.supervision.adopt(gateway.name, 0.0)
+    keeper.supervision.created(gateway.name, 0.0)
+    keeper.supervision.opened(gateway.name, 0.0)
+    report = make_report(keeper, played.spec, "", "")
+    assert (report.serving, report.ready, report.gateways[0].is_cut_off) == (True, not is_cut_off, is_cut_off)

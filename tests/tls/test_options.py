@@ -13,7 +13,7 @@ from etcray.cli.client_options import At
 from etcray.cli.main import app
 from etcray.cli.up_options import launch_options
 from etcray.errors import OptionsError
-from etcray.launching import ray_protection, ray_settings
+from etcray.launching import ray_protection
 from etcray.launching.client_tls import (
     ClientTlsOptions,
     authority_for,
@@ -26,6 +26,7 @@ from etcray.launching.client_tls import (
 from etcray.launching.gateways import compose_gateways
 from etcray.launching.ray_connection import RaySession
 from etcray.protocol.spec import ClientTls, ClusterSpec, MemberSpec, NodePin, client_urls
+from etcray.runtime import ray_private
 from etcray_storage.types import ClusterId, MemberId
 from tests.gateway.serving import ServingGateway
 from tests.tls.authority import Identity
@@ -134,7 +135,7 @@ def test_a_person_hears_what_stays_open(server: Identity) -> None:
 
 
 def test_a_person_hears_what_a_joined_ray_leaves_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ray_settings, "ask_for_token", lambda: True)
+    monkeypatch.setattr(ray_private, "has_token_authentication", lambda: True)
     monkeypatch.setenv("RAY_USE_TLS", "0")
     elsewhere = RaySession(address="10.0.0.1:6379", worker="")
     assert ["does not use TLS" in line for line in ray_protection.notes(elsewhere)] == [True]

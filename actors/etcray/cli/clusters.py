@@ -47,7 +47,7 @@ def list_clusters(address: str | None, at: Answering) -> None:
 
 
 def status(at: Running) -> None:
-    """Exits with `EXIT_NOT_SERVING` if the cluster has no leader or lacks its gateways. Raises
+    """Exits with `EXIT_NOT_SERVING` if the cluster has no leader, or no gateway that reaches it. Raises
     ClusterNotFoundError if none of that name runs, within Ray or outside it."""
     record = run_file.read(at.name)
     try:
@@ -64,7 +64,8 @@ def status(at: Running) -> None:
         raise typer.Exit(0 if left.has_quorum else EXIT_NOT_SERVING) from None
     directory = record.data_directory if record is not None else ""
     at.answer({"data_directory": directory, **as_json(report)}, describe(report, directory))
-    if not report.serving:
+    cut_off = [gateway.is_cut_off for gateway in report.gateways if gateway.phase == "serving"]
+    if not report.serving or (cut_off and all(cut_off)):
         raise typer.Exit(EXIT_NOT_SERVING)
 
 

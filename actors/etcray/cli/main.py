@@ -29,6 +29,7 @@ from etcray.cli.option_classes import Commands
 from etcray.cli.options import Address, Answering, ConfigFile, Json, Running
 from etcray.cli.up_options import UpFlags, launch_options
 from etcray.errors import ClusterError, OptionsError
+from etcray.support.clean_output import ray_messages_on_stderr
 from etcray.support.terminal import say
 
 EXIT_FAILED: Final = 1
@@ -166,7 +167,8 @@ def main() -> NoReturn:
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8")  # whatever the locale says: as the bytes of keys
     try:
-        app()
+        with ray_messages_on_stderr():
+            app()
     except UnicodeEncodeError as error:
         # Words of the command line and standard input come with bytes that are no text as surrogates.
         if error.reason != "surrogates not allowed":

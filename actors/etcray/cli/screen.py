@@ -153,6 +153,7 @@ class LiveScreen:
             None, (status.quorum_warning, status.history_warning) if status.serving else ()
         ):
             parts.append(Text(f"warning: {warning}", style="yellow"))
+        parts += [Text(line, style="yellow") for line in version_lines(status)]
         parts += [Text(line, style="bold red") for line in deviations(status.tuning)]
         if status.serving:
             parts += [Text(line) for line in how_to_connect(status)]
@@ -174,9 +175,20 @@ def headline(status: ClusterStatus) -> str:
         state = f"refuses {refused[-1]}" if refused else "is ready"
         if status.is_history_down and not refused:
             state = "serves keys, but SQL and backups are down"
+        if cut_off := [gateway.name for gateway in status.gateways if gateway.is_cut_off]:
+            state = f"{state}, except" if status.ready else "does not serve"
+            state += f" at {', '.join(cut_off)}, which cannot reach the leader"
     changing = f"; {status.membership}" if status.membership else ""
     leading = f"{leader} leads" if leader else "no leader"
     return f"cluster {status.name} ({status.cluster_id:x}) {state}; {leading}{changing}"
+
+
+def version_lines(status: ClusterStatus) -> list[str]:
+    """Which actor runs which version of etcray; nothing if all run the same."""
+    if len(status.versions) < 2:
+        return []
+    listed = "; ".join(f"{version} on {', '.join(names)}" for version, names in status.versions.items())
+    return [f"etcray versions differ: {listed}. `etcray restart` starts the installed version"]
 
 
 def alarm_line(alarm: AlarmReport) -> str:
@@ -355,7 +367,7 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
     lines.append(f"transport {status.transport}, cluster version {status.cluster_version}")
     if (newest := status.supported_version) > max(status.cluster_version, status.configured_version):
         lines[-1] += f"; to finish the upgrade: etcray config set cluster-version={newest}"
-    lines += deviations(status.tuning)
+    lines += version_lines(status) + deviations(status.tuning)
     return lines + how_to_connect(status)
 
 

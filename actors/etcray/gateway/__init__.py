@@ -24,7 +24,7 @@ The path of a request
 the Ray shell. `metrics` has the Prometheus metrics, `refusals` logs
 rejected clients, `audit` records requests, and `request_notes` sends those records to the history.
 `member_ports` opens the per-member ports, and `own_certificate` generates the certificate for `--auto-tls`.
-`request_limits` holds the configured limits on requests.
+`request_limits` holds the configured limits on requests. `leader_contact` checks that the leader answers.
 
 Puts, ranges, transactions, watches and keep-alives have no asyncio task: each is one object that is answered
 from callbacks. Their path is compiled, and compiled code is fast only if it allocates little and calls only

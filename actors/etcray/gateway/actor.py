@@ -20,6 +20,7 @@ from ray.exceptions import RayError
 
 from etcray.errors import OptionsError
 from etcray.gateway.history_channel import RayHistoryChannel
+from etcray.gateway.leader_contact import keep_contact
 from etcray.gateway.operations.feed import SupervisorUnreachableError
 from etcray.gateway.own_certificate import ensure, hosts_of
 from etcray.gateway.request_limits import LIMITS
@@ -36,6 +37,7 @@ from etcray.protocol.spec import (
 from etcray.runtime import ray_runtime
 from etcray.runtime.log_places import Everywhere
 from etcray.support.event_log import EventLog, beside, own_output
+from etcray.support.release import VERSION
 from etcray.support.tls_files import TlsFileError
 from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Address, Links
@@ -83,6 +85,8 @@ class RaySupervisorChannel:
 class GatewayActor:
     """One gateway's process. Created by the supervisor, which alone decides where and when."""
 
+    version: Final = VERSION
+
     def __init__(self, spec: bytes, index: int) -> None:
         os.umask(0o077)  # what this process writes is for its owner
         self._cluster: ClusterSpec = decode_spec(spec)
@@ -93,6 +97,7 @@ class GatewayActor:
         self._history: RayHistoryChannel | None = None
         self._log = EventLog(beside(cluster_directory(self._cluster), self._spec.name), self._spec.name)
         self._endpoint = ""
+        self._opened_at = 0.0
         self._watch: asyncio.Task[None] | None = None
         has_audit = self._cluster.history is not None and self._cluster.history.audit_bytes is not None
         self._requests = RequestNotes(self._spec.name, self._log.note) if has_audit else None
@@ -148,6 +153,8 @@ class GatewayActor:
         if self._cluster.history is not None:
             server.sql.is_kept, server.sql.channel = True, self._history
         self._watch = asyncio.get_running_loop().create_task(self._end_with(server))
+        self._opened_at = server.dispatcher.clock()
+        server.dispatcher.start(keep_contact(server.dispatcher))
         self._endpoint = own.endpoint
         # Where a person chose what clients are told, it is not for us to tell them of other ports.
         server.member_ports.host = "" if own.advertised else own.reached or own.host
@@ -205,8 +212,14 @@ class GatewayActor:
                 process_id=os.getpid(),
                 counters=self._server.counters() if self._server is not None else None,
                 unreachable={int(member): problem for member, problem in self._links.problems().items()},
+                leader_silence_seconds=self._leader_silence(),
             )
         )
+
+    def _leader_silence(self) -> float:
+        if self._server is None:
+            return 0.0
+        return min(self._server.dispatcher.leader_silence, self._server.dispatcher.clock() - self._opened_at)
 
     async def stop(self) -> None:
         """Say goodbye to clients and close. The process is of no use afterwards. Idempotent."""

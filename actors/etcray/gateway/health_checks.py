@@ -12,6 +12,7 @@ from urllib.parse import parse_qs, urlsplit
 
 from etcray.gateway.dispatch.dispatcher import OWN_PARTS
 from etcray.gateway.http.messages import HttpRequest, HttpResponse, json_response, text_response
+from etcray.gateway.leader_contact import describe_lost_contact
 from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.services.context import CLUSTER_VERSION, SERVER_VERSION, STORAGE_VERSION, ServiceContext
 from etcray.protocol.alarm_reports import report_alarms
@@ -57,11 +58,11 @@ class HealthChecks:
                 reason = f"ALARM {name if name in _ALARM_NAMES else 'UNKNOWN'}"
                 raise IllError(reason, await self._advice(excluded))
         if not serializable and not await self._dispatcher.has_leader():
-            raise IllError("RAFT NO LEADER")
+            raise IllError("RAFT NO LEADER", await describe_lost_contact(self._dispatcher))
         try:
             await self._read(serializable=serializable)
         except EtcdError as error:
-            raise IllError(f"RANGE ERROR:{error.message}") from error
+            raise await self._read_error(error) from error
 
     async def serializable_read(self) -> None:
         await self._checked_read(serializable=True)
@@ -89,6 +90,9 @@ class HealthChecks:
         encoded = request.SerializeToString()
         await self._dispatcher.read(ReadKind.RANGE, encoded, OWN_PARTS, serializable=serializable)
 
+    async def _read_error(self, error: EtcdError) -> IllError:
+        return IllError(f"RANGE ERROR:{error.message}", await describe_lost_contact(self._dispatcher))
+
     async def _advice(self, excluded: Collection[str]) -> str:
         alarms = report_alarms(await self._dispatcher.statuses())
         return "; ".join(alarm.advice for alarm in alarms if alarm.kind not in excluded)
@@ -98,7 +102,7 @@ class HealthChecks:
         try:
             reply = await self._dispatcher.read(ReadKind.ALARMS, request, OWN_PARTS, serializable=True)
         except EtcdError as error:
-            raise IllError(f"RANGE ERROR:{error.message}") from error
+            raise await self._read_error(error) from error
         return [rpc.AlarmType.Name(alarm.alarm) for alarm in rpc.AlarmResponse.FromString(reply.body).alarms]
 
 

@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any, Final
 
 from etcray.gateway.sql import HistoryUnreachableError
+from etcray.transport.large_replies import Assembly, call_in_pieces
 
 PROBE_SECONDS: Final = 2.0
-"""A copy that is no longer active has to answer within this time, or its running calls are given up."""
+"""A copy that is no longer active has to answer within this time, or its running calls are given up. The
+active one is called this often while a call runs: only sending reveals a connection that was dropped."""
+PROBES_MAX: Final = 256
+"""Unanswered calls of the second kind."""
+
+_Method = Callable[..., Awaitable[Any]]
 
 
 class RayHistoryChannel:
@@ -21,19 +29,21 @@ class RayHistoryChannel:
         self._calls: set[asyncio.Future[Any]] = set()
         self._is_dead = False
         self._probing: asyncio.Task[None] | None = None
+        self._probes: set[asyncio.Future[Any]] = set()
+        self._probe_timer: asyncio.TimerHandle | None = None
 
     async def query(self, request: bytes) -> bytes:
-        reply: bytes = await self._call(self.handle.query, request)
+        reply: bytes = await self._call(self._in_pieces, "query", request)
         return reply
 
     async def cancel(self, query_id: str) -> None:
-        await self._call(self.handle.cancel, query_id)
+        await self._call(self.handle.cancel.remote, query_id)
 
     async def note_requests(self, note: bytes) -> None:
-        await self._call(self.handle.note_requests, note)
+        await self._call(self._in_pieces, "note_requests", note)
 
     async def status(self) -> bytes:
-        reply: bytes = await self._call(self.handle.status)
+        reply: bytes = await self._call(self.handle.status.remote)
         return reply
 
     def retire(self) -> None:
@@ -51,11 +61,29 @@ class RayHistoryChannel:
             for call in self._calls:
                 call.cancel()
 
-    async def _call(self, method: Any, *arguments: bytes | str) -> Any:
+    def _probe_later(self) -> None:
+        if self._probe_timer is None:
+            self._probe_timer = asyncio.get_running_loop().call_later(PROBE_SECONDS, self._send_probe)
+
+    def _send_probe(self) -> None:
+        async def send() -> None:
+            with suppress(self._ray_error):
+                await self.handle.status.remote()
+
+        self._probe_timer = None
+        if self._calls:
+            self._probe_later()
+            if len(self._probes) < PROBES_MAX:
+                probe = asyncio.ensure_future(send())
+                self._probes.add(probe)
+                probe.add_done_callback(self._probes.discard)
+
+    async def _call(self, method: _Method, *arguments: bytes | str) -> Any:
         if self._is_dead:
             raise HistoryUnreachableError("it does not answer")
         call = asyncio.ensure_future(self._ask(method, arguments))
         self._calls.add(call)
+        self._probe_later()
         try:
             await asyncio.wait([call])
         finally:
@@ -65,8 +93,14 @@ class RayHistoryChannel:
             raise HistoryUnreachableError("it does not answer")
         return call.result()
 
-    async def _ask(self, method: Any, arguments: tuple[bytes | str, ...]) -> Any:
+    async def _ask(self, method: _Method, arguments: tuple[bytes | str, ...]) -> Any:
         try:
-            return await method.remote(*arguments)
+            return await method(*arguments)
         except self._ray_error as error:
             raise HistoryUnreachableError(str(error)) from error
+
+    async def _in_pieces(self, method: str, request: bytes) -> bytes:
+        assembly, call = Assembly(), call_in_pieces(self.handle, method, request)
+        while (whole := assembly.add(await call)) is None:
+            call = assembly.fetch(self.handle)
+        return whole

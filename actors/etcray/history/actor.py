@@ -6,20 +6,25 @@ It is threaded, and each query holds a thread. The service is imported only in t
 from __future__ import annotations
 
 import os
+import time
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from etcray.protocol import history as api
 from etcray.protocol.erasing import decode_erase_request
 from etcray.protocol.spec import decode_spec
 from etcray.runtime.ray_runtime import problem_of
+from etcray.support.release import VERSION
 from etcray.transport.carriers import carrier_of
+from etcray.transport.large_replies import Assembly, LargeReplies, call_in_pieces
 from etcray.transport.link import Address, Links
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
     from etcray.history.service import HistoryService
+
+UNANSWERED_CALLS_MAX: Final = 4
 
 
 @dataclass
@@ -27,27 +32,34 @@ class _RayPeer:
     """A `peer_link.Exchange` with another history actor."""
 
     handle: Any
-    unanswered: Any = field(default=None, compare=False)
-    """No other call is made before this one ends: Ray would queue them without bound."""
+    unanswered: list[Any] = field(default_factory=list, compare=False)
+    """Calls that timed out. Ray would queue them without bound; but only a further call reveals a connection
+    that was dropped silently."""
 
     def __call__(self, data: bytes, seconds: float) -> bytes:
         import ray
 
         from etcray.history.peer_link import PeerUnreachableError
 
+        deadline, assembly = time.monotonic() + seconds, Assembly()
+        self.unanswered = [call for call in self.unanswered if not ray.wait([call], timeout=0)[0]]
+        if len(self.unanswered) >= UNANSWERED_CALLS_MAX:
+            raise PeerUnreachableError("it has not answered its last calls")
         try:
-            if self.unanswered is not None and not ray.wait([self.unanswered], timeout=0)[0]:
-                raise PeerUnreachableError("it has not answered an earlier call")
-            self.unanswered = self.handle.exchange.remote(data)
-            answer: bytes = ray.get(self.unanswered, timeout=seconds)
+            call = call_in_pieces(self.handle, "exchange", data)
+            while (whole := assembly.add(ray.get(call, timeout=max(0, deadline - time.monotonic())))) is None:
+                call = assembly.fetch(self.handle)
         except ray.exceptions.RayError as error:
+            if isinstance(error, ray.exceptions.GetTimeoutError):
+                self.unanswered.append(call)
             raise PeerUnreachableError(problem_of(error)) from error
-        self.unanswered = None
-        return answer
+        return whole
 
 
 class HistoryActor:
     """The history's process. Created by the supervisor, which alone decides where and when."""
+
+    version: Final = VERSION
 
     def __init__(self, spec: bytes) -> None:
         from etcray_storage.engine import configure_arrow
@@ -60,6 +72,8 @@ class HistoryActor:
         self._service: HistoryService = HistoryService(cluster)
         self._links = Links(carrier_of(cluster).link)
         """To the members."""
+        self.large_replies = LargeReplies()
+        """For `call_in_pieces`."""
         assert cluster.history is not None, f"cluster {cluster.name} has no history"
         self._description = f"etcray {cluster.name}: {Path(cluster.history.directory).name}"
 
@@ -89,6 +103,10 @@ class HistoryActor:
     def exchange(self, data: bytes) -> bytes:
         """A call of another copy."""
         return self._service.exchange(data)
+
+    def rest(self, number: int, offset: int) -> bytes:
+        """A further piece of a large reply."""
+        return self.large_replies.rest(number, offset)
 
     def sync(self) -> bytes:
         """Repeat the erasures and prunings of the other copies. An encoded `api.SyncReply`."""
@@ -128,6 +146,7 @@ class HistoryActor:
 
     def status(self) -> bytes:
         """An encoded `api.HistoryStatus`."""
+        self.large_replies.expire()
         return api.encode(self._service.status())
 
     def stop(self) -> None:

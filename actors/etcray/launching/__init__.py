@@ -16,8 +16,8 @@
   `restoring` creates a cluster from a snapshot or a backup, `backing_up` asks the history for a backup, and
   `recovery` continues from one member after the loss of a majority.
 - Ray: `ray_connection` joins a Ray or starts one, with `ray_settings` that are restored afterwards, its files
-  in `ray_directory`, and an `idle_agent` in place of Ray's unused agents. `ray_protection` warns about an
-  unsecured joined Ray.
+  in `ray_directory`, and an `idle_agent` in place of Ray's unused agents. `ray_logs` bounds its logs.
+  `ray_protection` warns about an unsecured joined Ray.
 - `gateways` decides where gateways listen and what they advertise. `periodic` runs the repairs that keep run
   records and the files of Ray in place.
 """

@@ -14,6 +14,7 @@ from typing import Final
 
 from etcray.errors import NotReadyError
 from etcray.runtime import autoscaler, ray_runtime
+from etcray.runtime.ray_private import MissingNameError
 from etcray.supervisor.placement import suited
 
 WAIT_SECONDS: Final = 600.0
@@ -41,7 +42,10 @@ def wait_for_nodes(
             others = present - len(suited(suited(nodes, words), [selector] if selector else []))
             count = max(least, members) - others
             tell(f"requesting nodes for members from Ray's autoscaler: {count} {_matching(words)}".rstrip())
-            undo.callback(autoscaler.NodeRequest(cluster, count, selector).cancel)
+            try:
+                undo.callback(autoscaler.NodeRequest(cluster, count, selector).cancel)
+            except MissingNameError as error:
+                tell(f"warning: {error}")
         if least is not None:
             _wait(least, members, words, tell)
 

@@ -28,6 +28,7 @@ from etcray.launching.placement_options import chosen
 from etcray.protocol.spec import Placement
 from etcray.runtime import ray_runtime
 from etcray.supervisor.placement import pin_of, suited
+from etcray.support.release import VERSION
 
 Environment = dict[str, Any]
 Node = dict[str, Any]
@@ -197,6 +198,9 @@ def _zipped(files: Mapping[str, Path]) -> bytes:
     with zipfile.ZipFile(buffer, "w") as archive:
         for name, path in sorted(files.items()):
             archive.writestr(zipfile.ZipInfo(name), path.read_bytes(), zipfile.ZIP_DEFLATED, 1)
+        # For `support.release`: a node has no distribution of etcray, or one of another version.
+        described = f"Metadata-Version: 2.1\nName: etcray\nVersion: {VERSION}\n"
+        archive.writestr(zipfile.ZipInfo(f"etcray-{VERSION}.dist-info/METADATA"), described)
     return buffer.getvalue()
 
 

@@ -29,7 +29,7 @@ from weakref import WeakSet
 from etcray.errors import ClusterNotFoundError, RayError
 from etcray.launching import ray_directory, ray_settings
 from etcray.protocol.spec import RAY_NAMESPACE
-from etcray.runtime import ray_runtime
+from etcray.runtime import actor_settings, ray_private, ray_runtime
 from etcray.support.own_address import is_loopback
 from etcray.support.processes import descendants, process_lives, wait_until_gone
 
@@ -37,9 +37,7 @@ RAY_OLDEST: Final = (2, 52)
 """The first that asks for tokens; `pyproject.toml` has it, too."""
 
 OBJECT_STORE_BYTES: Final = 200 * 1024 * 1024
-"""Only what is larger than `INLINE_BYTES` passes through it: large pieces of a query's result."""
-INLINE_BYTES: Final = 4 * 1024 * 1024
-"""An argument or an answer of up to this size travels in the call's own message, which is quicker."""
+"""For the program's own tasks: a cluster does not use it."""
 
 CLIENT_SCHEME: Final = "ray://"
 REACH_SECONDS: Final = 5.0
@@ -49,16 +47,18 @@ VITAL_PROCESSES: Final = ("raylet", "gcs_server")
 """Without either, Ray can start no actor."""
 
 _OWN_SETTINGS: Final = {
+    **actor_settings.OF_NODE,
     "RAY_worker_niceness": "0",
     "RAY_task_events_report_interval_ms": "0",
     "RAY_enable_metrics_collection": "0",
     "RAY_USAGE_STATS_ENABLED": "0",
+    # Every process logs its statistics this often. Once a minute, that is most of an idle Ray's logs.
+    "RAY_event_stats_print_interval_ms": "3600000",
     # Ray's own processes run with the jemalloc that it brings along, and pass it on to workers if asked to.
     "RAY_LD_PRELOAD_ON_WORKERS": "1",
     # What one thread has freed serves the next, or goes back soon: Python's threads take turns anyway.
     # Large blocks are reused like others.
     "MALLOC_CONF": "narenas:1,dirty_decay_ms:3000,oversize_threshold:0",
-    "RAY_max_direct_call_object_size": str(INLINE_BYTES),
     # Ray kills workers when the machine's memory runs out, whoever uses it: supervisor first.
     "RAY_memory_monitor_refresh_ms": "0",
     # For the workers, what `on_loopback` is for this process.
@@ -80,6 +80,8 @@ class RaySession:
     """Of our own Ray."""
     token_path: str = ""
     """Of our own Ray, unless the user's settings say otherwise."""
+    vital: tuple[tuple[str, int], ...] = ()
+    """Of our own Ray: the names and ids of its `VITAL_PROCESSES`."""
 
     @property
     def is_connected(self) -> bool:
@@ -208,8 +210,8 @@ def connected_address() -> str:
     return ray_runtime.connection()[0]
 
 
-def _new_session(is_own: bool = False, directory: str = "", token_path: str = "") -> RaySession:
-    return RaySession(*ray_runtime.connection(), is_own, directory, token_path)
+def _new_session() -> RaySession:
+    return RaySession(*ray_runtime.connection())
 
 
 def is_lost(session: RaySession) -> bool:
@@ -221,16 +223,7 @@ def is_lost(session: RaySession) -> bool:
 def _dead_process(session: RaySession) -> str:
     """The name of one in an own Ray, or nothing. Does not reap it: workers exit once their raylet is reaped,
     and until then they serve."""
-    if not session.is_own:
-        return ""
-    import ray._private.worker as worker
-
-    node: Any = worker._global_node
-    started = {} if node is None else node.all_processes
-    for name in VITAL_PROCESSES:
-        if not all(process_lives(info.process.pid) for info in started.get(name, ())):
-            return name
-    return ""
+    return next((name for name, process_id in session.vital if not process_lives(process_id)), "")
 
 
 def start_own(*, dashboard: bool = False) -> RaySession:
@@ -291,12 +284,8 @@ def _opened(ray: RaySession) -> RaySession:
 
 
 def _check_dashboard() -> None:
-    try:
-        import ray.dashboard.optional_deps  # noqa: F401
-    except ImportError as error:
-        raise RayError(
-            "--dashboard needs the packages of Ray's dashboard: pip install 'etcray[dashboard]'"
-        ) from error
+    if ray_private.lacks_dashboard_packages():
+        raise RayError("--dashboard needs the packages of Ray's dashboard: pip install 'etcray[dashboard]'")
 
 
 def _start_in(directory: Path, dashboard: bool) -> RaySession:
@@ -316,10 +305,13 @@ def _start_in(directory: Path, dashboard: bool) -> RaySession:
         address="local",
         include_dashboard=dashboard,
         num_cpus=max(2, os.cpu_count() or 2),
+        labels=dict(actor_settings.NODE_LABELS),
         object_store_memory=OBJECT_STORE_BYTES,
-        # Ray's choice, unless a strict container does not let it write there.
-        _plasma_directory=None if os.access("/dev/shm", os.W_OK) else str(directory),
-        _temp_dir=str(directory / ray_directory.OPEN_DIRECTORY),
+        **ray_private.directory_options(
+            str(directory / ray_directory.OPEN_DIRECTORY),
+            # Ray's choice, unless a strict container does not let it write there.
+            None if os.access("/dev/shm", os.W_OK) else str(directory),
+        ),
     )
     try:
         if threading.current_thread() is threading.main_thread():
@@ -328,7 +320,8 @@ def _start_in(directory: Path, dashboard: bool) -> RaySession:
             _in_lasting_thread(start)
     except Exception as error:
         raise RayError(f"Ray could not be started on this machine: {error}") from error
-    return _new_session(True, str(directory), token_path)
+    vital = ray_directory.processes_named(str(directory), VITAL_PROCESSES)
+    return RaySession(*ray_runtime.connection(), True, str(directory), token_path, vital)
 
 
 def _in_lasting_thread(start: Callable[[], None]) -> None:
@@ -354,6 +347,8 @@ def _join(address: str, token_path: str) -> RaySession:
     changes = _with_token(token_path) if token_path else {}
     try:
         _initialize(changes, on_loopback=is_loopback(address.rpartition(":")[0].strip("[]")), address=address)
+    except ray_private.MissingNameError:
+        raise
     except Exception as error:
         raise RayError(f"cannot join Ray at {address!r}: {error}. Is it running? Try `ray status`") from error
     return _new_session()
@@ -365,10 +360,10 @@ def _initialize(
     import ray
 
     try:
-        with ray_settings.settings(changes, on_loopback=on_loopback, alone=alone):
+        is_new = options["address"] == "local"
+        with ray_settings.settings(changes, on_loopback=on_loopback, is_new=is_new, alone=alone):
             ray.init(log_to_driver=False, logging_level=logging.ERROR, namespace=RAY_NAMESPACE, **options)
-            if not ray_runtime.is_client():
-                ray_settings.hear_no_news()
+        ray_runtime.connection()  # here, so that its failure ends the connection
     except BaseException:
         ray.shutdown()
         ray_settings.put_back()
@@ -442,9 +437,8 @@ def _end(ours: _Connection) -> None:
         import ray
 
         has_failed = bool(_dead_process(ours.ray))
-        processes = _own_processes() if ours.ray.is_own else []
-        if has_failed:  # now, because a worker that has begun to exit can no longer be recognised
-            processes += ray_directory.processes_of(ours.ray.directory)
+        # Now, because a worker that has begun to exit can no longer be recognised.
+        processes = _own_processes(ours.ray.directory) if ours.ray.is_own else []
         with _calls.none():
             ray.shutdown()
         if has_failed:
@@ -456,14 +450,9 @@ def _end(ours: _Connection) -> None:
     ray_directory.remove(ours.ray.directory)
 
 
-def _own_processes() -> list[int]:
-    """The processes of the Ray that this process started, workers included."""
-    import ray._private.worker as worker
-
-    node: Any = worker._global_node
-    if node is None:
-        return []
-    started = [info.process.pid for infos in node.all_processes.values() for info in infos]
+def _own_processes(directory: str) -> list[int]:
+    """The processes of the Ray that this process started, workers and their children included."""
+    started = ray_directory.processes_of(directory)
     return sorted({*started, *(below for process_id in started for below in descendants(process_id))})
 
 

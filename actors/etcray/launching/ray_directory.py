@@ -14,13 +14,14 @@ import secrets
 import shutil
 import signal
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from etcray.errors import RayError
+from etcray.launching import ray_logs
 from etcray.launching.periodic import Periodic
 from etcray.support.processes import descendants, wait_until_gone
 
@@ -34,8 +35,8 @@ REFRESH_SECONDS: Final = 3600.0
 END_SECONDS: Final = 10.0
 """For killed processes to be gone."""
 
-_protected: Final[dict[Path, tuple[int, Periodic]]] = {}
-"""The descriptor that holds the lock, and the thread that refreshes timestamps."""
+_protected: Final[dict[Path, tuple[int, Periodic, Periodic]]] = {}
+"""The descriptor that holds the lock, and the threads that refresh timestamps and trim logs."""
 
 
 def create() -> Path:
@@ -54,7 +55,8 @@ def create() -> Path:
     with suppress(OSError):  # on a file system without flock the timestamps still protect it
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     refreshing = Periodic("etcray-ray-directory", REFRESH_SECONDS, partial(_refresh, directory))
-    _protected[directory] = descriptor, refreshing
+    trimming = Periodic("etcray-ray-logs", ray_logs.TRIM_SECONDS, partial(_trim_logs, directory))
+    _protected[directory] = descriptor, refreshing, trimming
     return directory
 
 
@@ -85,6 +87,12 @@ def _refresh(directory: Path) -> bool:
     return os.path.isdir(directory)
 
 
+def _trim_logs(directory: Path) -> bool:
+    session = directory / OPEN_DIRECTORY / "session_latest"
+    ray_logs.trim(session, lambda: [os.getpid(), *processes_of(str(directory))])
+    return os.path.isdir(directory)
+
+
 def write_token(directory: Path) -> Path:
     """A new authentication token for Ray, readable by this user only."""
     path = directory / "auth_token"
@@ -108,6 +116,16 @@ def processes_of(directory: str) -> list[int]:
     return found
 
 
+def processes_named(directory: str, names: Sequence[str]) -> tuple[tuple[str, int], ...]:
+    """Those of `processes_of` that run a program of one of these names, with it and in their order."""
+    found = []
+    for process_id in processes_of(directory):
+        with suppress(OSError):
+            program = Path(f"/proc/{process_id}/cmdline").read_bytes().partition(b"\0")[0]
+            found.append((os.path.basename(os.fsdecode(program)), process_id))
+    return tuple(one for name in names for one in found if one[0] == name)
+
+
 def end_processes(directory: str) -> None:
     """Kill what is left of that Ray, and wait for it."""
     left = processes_of(directory)
@@ -121,8 +139,9 @@ def remove(directory: str) -> None:
     """Only ever a directory that `create` made, in this process or in one that has ended."""
     path = Path(directory)
     if path in _protected:
-        descriptor, refreshing = _protected.pop(path)
+        descriptor, refreshing, trimming = _protected.pop(path)
         refreshing.stop()
+        trimming.stop()
         os.close(descriptor)
     if path.name.startswith(PREFIX):
         shutil.rmtree(path, ignore_errors=True)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 
-from etcray.launching import ray_settings
 from etcray.launching.ray_connection import RaySession
+from etcray.runtime import ray_private
 from etcray.support.own_address import is_loopback
 
 
@@ -15,7 +15,7 @@ def notes(session: RaySession) -> Iterator[str]:
     with its own security settings, so this process's settings are Ray's."""
     if session.is_own or is_loopback(session.address.rpartition(":")[0].strip("[]")):
         return
-    if found := exposure(asks_for_token=ray_settings.ask_for_token(), is_encrypted=_is_encrypted()):
+    if found := exposure(asks_for_token=ray_private.has_token_authentication(), is_encrypted=_is_encrypted()):
         yield f"warning: {found}"
 
 

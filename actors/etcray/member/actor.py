@@ -22,8 +22,10 @@ import ray
 from etcray.protocol import member as api
 from etcray.protocol.spec import ClusterSpec
 from etcray.support.processes import avoid_oom_killer
+from etcray.support.release import VERSION
+from etcray.transport.large_replies import Beginning, LargeReplies
 from etcray.transport.link import Address
-from etcray.transport.ray import joined
+from etcray.transport.ray import joined, takes_pieces
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
@@ -46,6 +48,8 @@ def calm_collector() -> None:
 class MemberActor:
     """One member's process. Created by the supervisor, which alone decides where and when."""
 
+    version: Final = VERSION
+
     def __init__(self, spec: bytes, member_name: str) -> None:
         gc.set_threshold(*COLLECTOR_THRESHOLDS)  # imports leave no garbage either
         from etcray_storage.engine import configure_arrow
@@ -58,6 +62,7 @@ class MemberActor:
         cluster = msgspec.msgpack.decode(spec, type=ClusterSpec)
         gc.freeze()
         self._member: Member = Member(cluster, member_name, ray_node=ray.get_runtime_context().get_node_id())
+        self._large_replies = LargeReplies()
         kind = "read replica" if self._member.spec.is_replica else "member"
         self._description = f"etcray {cluster.name}: {kind} {member_name}"
 
@@ -84,18 +89,26 @@ class MemberActor:
     # nor a gateway from finding the leader.
 
     @ray.method(concurrency_group="peers")
-    def exchange(self, *pieces: bytes) -> bytes:
+    def exchange(self, *pieces: bytes) -> bytes | Beginning:
         """Raft messages."""
-        return self._member.answer(*joined(pieces))
+        return self._answer(pieces)
 
     @ray.method(concurrency_group="requests")
-    def call(self, *pieces: bytes) -> bytes:
+    def call(self, *pieces: bytes) -> bytes | Beginning:
         """Any other member method."""
-        return self._member.answer(*joined(pieces))
+        return self._answer(pieces)
 
-    def probe(self, *pieces: bytes) -> bytes:
+    def probe(self, *pieces: bytes) -> bytes | Beginning:
         """The status, for a gateway."""
-        return self._member.answer(*joined(pieces))
+        return self._answer(pieces)
+
+    def _answer(self, pieces: tuple[bytes, ...]) -> bytes | Beginning:
+        reply = self._member.answer(*joined(pieces))
+        return self._large_replies.offer(reply) if takes_pieces(pieces) else reply
+
+    def rest(self, number: int, offset: int) -> bytes:
+        """A further piece of a large reply."""
+        return self._large_replies.rest(number, offset)
 
     def configure(self, spec: bytes) -> None:
         """Take the quotas and compaction of a newer spec."""
@@ -113,6 +126,7 @@ class MemberActor:
 
     def status(self, after_seconds: float = 0.0) -> bytes:
         """A caller that has it wait learns from Ray at once if the process ends meanwhile."""
+        self._large_replies.expire()
         time.sleep(after_seconds)
         return api.encode(self._member.status())
 

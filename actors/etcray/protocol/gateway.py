@@ -34,3 +34,5 @@ class GatewayStatus(msgspec.Struct, frozen=True, kw_only=True):
     counters: GatewayCounters | None
     unreachable: dict[int, str] = {}
     """Members that it cannot reach: at which address, and why."""
+    leader_silence_seconds: float = 0.0
+    """Since a leader last answered it, or since it opened. It asks every few seconds."""

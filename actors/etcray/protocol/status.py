@@ -31,7 +31,9 @@ class ActorReport(msgspec.Struct, frozen=True, kw_only=True):
     node: str = ""
     """That Ray node as people know it: by the name that it was given, or by its address."""
     unreachable: str = ""
-    """Which members it cannot reach, at which address and port, and what to do. Only with sockets."""
+    """Which members it cannot reach, and what to do. With sockets, also at which address and port."""
+    version: str = ""
+    """Of the etcray that its process runs; empty while that is not known."""
 
     @property
     def doing(self) -> str:
@@ -91,6 +93,8 @@ class GatewayReport(ActorReport, frozen=True, kw_only=True):
     """HOST:PORT as clients are told."""
     address: str = ""
     """HOST:PORT at which the machines of its Ray reach it."""
+    is_cut_off: bool = False
+    """The members have a leader, and it has not answered this gateway for several seconds."""
 
 
 class HistoryReport(ActorReport, frozen=True, kw_only=True):
@@ -141,7 +145,8 @@ class SupervisorReport(msgspec.Struct, frozen=True, kw_only=True):
     process_id: int
     ray_node: str
     node: str = ""
-    """As an actor's."""
+    version: str = ""
+    """Both as an actor's."""
 
 
 class AlarmReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -167,7 +172,8 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """A leader is known to a majority of the members, and every gateway serves; in a joined Ray with one on
     each machine, all that it began with have tried to, and one does."""
     ready: bool
-    """It serves, no alarm refuses what clients write, and the history is not down."""
+    """It serves, the gateways that `serving` needs reach the leader, no alarm refuses what clients write, and
+    the history is not down."""
     leader: MemberId
     """0 if there is none."""
     endpoints: tuple[str, ...]
@@ -216,6 +222,16 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
         """All that are kept alive."""
         return [*self.members, *self.gateways, *self.histories]
 
+    @property
+    def versions(self) -> dict[str, list[str]]:
+        """The names of the actors, by the version of etcray that they run."""
+        found: dict[str, list[str]] = {}
+        known = [(actor.name, actor.version) for actor in self.actors]
+        for name, version in (*known, ("supervisor", self.supervisor.version)):
+            if version:
+                found.setdefault(version, []).append(name)
+        return found
+
 
 def as_json(status: ClusterStatus) -> dict[str, Any]:
     """For programs: ids in hexadecimal, as etcd's tools print them; the numbers of JavaScript do not hold
@@ -235,13 +251,18 @@ def as_json(status: ClusterStatus) -> dict[str, Any]:
 
 
 def nearest_first(status: ClusterStatus, host: str) -> list[str]:
-    """Endpoints of all gateways, for who runs in the same Ray: the one on this host first. Others are taken
-    in any order, so that not all clients meet at one of them."""
+    """Endpoints of all gateways, for who runs in the same Ray: the one on this host first, unless it is cut
+    off. Others are taken in any order, so that not all clients meet at one of them."""
     able = [gateway for gateway in status.gateways if gateway.phase != "refused"] or list(status.gateways)
 
-    def distance(gateway: GatewayReport) -> tuple[bool, bool, float]:
+    def distance(gateway: GatewayReport) -> tuple[bool, bool, bool, float]:
         is_here = gateway.address.rpartition(":")[0].strip("[]") == host
-        return not is_here, gateway.phase != "serving", 0.0 if is_here else random.random()
+        return (
+            gateway.is_cut_off,
+            not is_here,
+            gateway.phase != "serving",
+            0.0 if is_here else random.random(),
+        )
 
     scheme = "" if status.client_tls is None else "https://"
     return [scheme + gateway.address for gateway in sorted(able, key=distance)]

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from etcray.runtime import ray_runtime
+from etcray.runtime import ray_private, ray_runtime
 
 CALL_SECONDS: Final = 30.0
-HEAD_RESOURCE: Final = "node:__internal_head__"
+HEAD_RESOURCE: Final = ray_private.HEAD_RESOURCE
 RESOURCE_SHARE: Final = 0.001
 """What a placeholder takes of a resource that selects nodes."""
 
@@ -25,13 +25,10 @@ def has_autoscaler(head: str, *, is_here: bool = False) -> bool:
     TimeoutError, or Ray's error, if the head does not tell."""
     import ray
 
-    detect = detector()
+    detect, find_logs = detector(), ray_private.logs_finder()
 
     def ask() -> bool:
-        from ray._private.worker import global_worker
-
-        worker: Any = global_worker
-        return detect(worker.node.get_logs_dir_path())
+        return detect(find_logs())
 
     return ask() if is_here else bool(ray.get(ray_runtime.run_on(head, ask), timeout=CALL_SECONDS))
 
@@ -81,32 +78,13 @@ class NodeUsage:
 
 
 def node_usage() -> dict[str, NodeUsage]:
-    """By node id, without draining nodes."""
-    from ray._private.worker import global_worker
-    from ray.core.generated import autoscaler_pb2
-
-    messages: Any = autoscaler_pb2
-    worker: Any = global_worker
-    reply = messages.GetClusterStatusReply.FromString(worker.gcs_client.get_cluster_status(CALL_SECONDS))
-    return {
-        node.node_id.hex(): NodeUsage(
-            idle_seconds=node.idle_duration_ms / 1000,
-            uses_resources=any(
-                node.available_resources.get(name, 0.0) < total
-                for name, total in node.total_resources.items()
-            ),
-        )
-        for node in reply.cluster_resource_state.node_states
-        if node.status in (messages.RUNNING, messages.IDLE)
-    }
+    """By node id, without draining nodes. Raises MissingNameError."""
+    return {node: NodeUsage(*usage) for node, usage in ray_private.node_usage(CALL_SECONDS).items()}
 
 
 def live_actors() -> list[tuple[str, str]]:
-    """The node id and the name (often empty) of every live actor in the Ray cluster."""
-    from ray._private.state import state
-
-    table: Any = state.actor_table(None, actor_state_name="ALIVE")
-    return [(actor["Address"]["NodeID"], actor["Name"]) for actor in table.values()]
+    """The node id and the name (often empty) of every live actor. Raises MissingNameError."""
+    return ray_private.live_actors()
 
 
 def requestable(words: Sequence[str], nodes: Iterable[dict[str, Any]]) -> str | None:
@@ -143,8 +121,7 @@ class NodeRequest:
             def __repr__(self) -> str:
                 return f"etcray {cluster}: reserves a node for a member"
 
-        core: Any = ray._raylet
-        resources = {f"{core.IMPLICIT_RESOURCE_PREFIX}etcray-{cluster}": 1.0}
+        resources = {ray_private.implicit_resource(f"etcray-{cluster}"): 1.0}
         options: dict[str, Any] = {"num_cpus": 0, "max_restarts": -1, "resources": resources}
         key, is_label, value = selector.partition("=")
         if is_label:

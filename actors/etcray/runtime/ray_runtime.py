@@ -13,8 +13,10 @@ from typing import Any, Final
 
 from etcray.protocol.spec import RAY_NAMESPACE
 from etcray.protocol.status import decode_status
+from etcray.runtime import actor_settings, ray_private
 from etcray.runtime.client_handles import with_positional_arguments
 from etcray.support.processes import wait_until_gone
+from etcray.support.release import UNNUMBERED
 
 STATUS_SECONDS: Final = 30.0
 """A supervisor that was killed is back well within this."""
@@ -39,6 +41,16 @@ def _in_environment() -> dict[str, Any]:
     return {"runtime_env": dict(environment)} if environment else {}
 
 
+def _in_environment_on(node: str) -> dict[str, Any]:
+    """With the `actor_settings` that the node lacks. A variable of the user's own environment is kept."""
+    described = next((one for one in living_nodes() if one["NodeID"] == node), {})
+    if not (lacking := actor_settings.lacking_on(described)):
+        return _in_environment()
+    own, inherited = _environment.get() or {}, job_environment().get("env_vars") or {}
+    added = {name: value for name, value in lacking.items() if name not in inherited}
+    return {"runtime_env": {**own, "env_vars": {**added, **own.get("env_vars", {})}}}
+
+
 def job_environment() -> dict[str, Any]:
     """The runtime environment that tasks and actors of this process inherit."""
     import ray
@@ -59,37 +71,28 @@ def environment_of(handle: Any) -> Any:
 
 def upload_package(uri: str, data: bytes) -> None:
     """Store a zip file for `py_modules` in the GCS. Ray keeps it for ten minutes, and after that while a job
-    or a detached actor refers to it. Its public API uploads only in `ray.init`."""
+    or a detached actor refers to it. Raises MissingNameError."""
     import ray
 
-    def upload(uri: str, data: bytes) -> None:
-        from ray._private.runtime_env import packaging
-
-        packaging.pin_runtime_env_uri(uri)
-        if not packaging.package_exists(uri):
-            packaging.upload_package_to_gcs(uri, data)
-
+    upload = ray_private.package_uploader()
     if is_client():  # its server does not pin for a connected client
-        ray.get(run_on(own_node(), upload, uri, data), timeout=UPLOAD_SECONDS)
+        ray_private.check_upload(ray.get(run_on(own_node(), upload, uri, data), timeout=UPLOAD_SECONDS))
     else:
-        upload(uri, data)
+        ray_private.check_upload(upload(uri, data))
 
 
 def is_client() -> bool:
     """Whether this process is connected through Ray Client, and so is on no Ray node."""
-    from ray._private.client_mode_hook import client_mode_should_convert
-
-    return bool(client_mode_should_convert())  # type: ignore[no-untyped-call]
+    return ray_private.is_client()
 
 
 def connection() -> tuple[str, str]:
     """The address of the connected Ray, and an ID that changes with each `ray.init`. Sends nothing."""
     from ray.runtime_context import get_runtime_context  # `ray.get_runtime_context` would connect
-    from ray.util.client import ray as clients
 
     if is_client():
-        client: Any = clients.get_context().client_worker  # type: ignore[no-untyped-call]
-        return f"ray://{client._conn_str}", str(client._client_id)
+        address, connection_id = ray_private.client_connection()
+        return f"ray://{address}", connection_id
     context = get_runtime_context()
     return str(context.gcs_address), str(context.get_worker_id())
 
@@ -100,13 +103,6 @@ def living_nodes() -> list[dict[str, Any]]:
 
     nodes: list[dict[str, Any]] = ray.nodes()  # type: ignore[no-untyped-call]
     return [node for node in nodes if node["Alive"]]
-
-
-def ending_nodes() -> frozenset[str]:
-    """The ids of nodes that are drained or preempted: Ray has been told that they end soon."""
-    from ray._private.state import state  # nothing public tells it
-
-    return frozenset(state.get_draining_nodes())
 
 
 def nodes_from_here() -> list[dict[str, Any]]:
@@ -180,14 +176,18 @@ def own_address() -> str:
     return address
 
 
-def locator() -> Callable[[object], tuple[int, str]]:
-    """A function for `__ray_call__` that gives an actor's process and Ray node. Ray sends it by value, so it
-    also runs in an actor of another version."""
+def locator() -> Callable[[object], tuple[int, str, str]]:
+    """A function for `__ray_call__` that gives an actor's process, its Ray node and its version of etcray.
+    Ray sends it by value, so it also runs in an actor of another version."""
 
-    def locate(_actor: object) -> tuple[int, str]:
+    def locate(actor: object) -> tuple[int, str, str]:
         import ray
 
-        return os.getpid(), str(ray.get_runtime_context().get_node_id())
+        return (
+            os.getpid(),
+            str(ray.get_runtime_context().get_node_id()),
+            getattr(actor, "version", UNNUMBERED),
+        )
 
     return locate
 
@@ -232,7 +232,7 @@ def create_actor(
 
     usual = {"max_restarts": 0, "max_task_retries": 0, "scheduling_strategy": on_node(node)}
     decorator: Any = ray.remote  # its annotations lack several options
-    remote = decorator(num_cpus=0, enable_task_events=False, **usual | _in_environment() | options)
+    remote = decorator(num_cpus=0, enable_task_events=False, **usual | _in_environment_on(node) | options)
     configured = remote(actor_class).options(name=name, namespace=RAY_NAMESPACE, lifetime="detached")
     return configured.remote(*arguments)
 

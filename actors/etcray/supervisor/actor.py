@@ -66,7 +66,7 @@ class Supervisor:
             self._hear,
             self._log.note,
         )
-        machines = Machines()
+        self._machines = machines = Machines()
         self._membership = MembershipKeeper(self._keeper, self._spec_store, machines)
         self._gateways = GatewayKeeper(self._keeper, self._spec_store, machines, self._log.note)
         self._autoscaling = Autoscaling(self._spec_store.spec, machines, self._log.note)
@@ -179,7 +179,8 @@ class Supervisor:
         doing = "; ".join(filter(None, (membership.described, self._autoscaling.described)))
         report = make_report(self._keeper, self._spec_store.spec, doing, membership.next_name)
         report = self._histories.complete(report)
-        return msgspec.structs.replace(report, quorum_warning=membership.quorum_warning)
+        warning = report.warning or self._machines.warning
+        return msgspec.structs.replace(report, quorum_warning=membership.quorum_warning, warning=warning)
 
     def _look(self) -> None:
         """For the log, on its thread."""

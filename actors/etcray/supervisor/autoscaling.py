@@ -115,8 +115,12 @@ class Autoscaling:
         if timeout is None:
             timeout = GATEWAY_IDLE_SECONDS if self._has_autoscaler else 0.0
         has_idle_gateways = timeout and self._spec.gateway_plan is not None
-        self.usage = self._observe(needs.kept | {head}, timeout) if has_idle_gateways else None
-        # Last, so that a timeout given by the user applies even if these fail.
+        try:
+            self.usage = self._observe(needs.kept | {head}, timeout) if has_idle_gateways else None
+        finally:  # last and in any case, so that neither part fails with the other
+            self._keep_nodes(needs, head)
+
+    def _keep_nodes(self, needs: Needs, head: str) -> None:
         if head != self._head:
             self._has_autoscaler = autoscaler.has_autoscaler(head, is_here=head == needs.own)
             self._head = head

@@ -55,6 +55,11 @@ from etcray_storage.types import NOBODY
 STATUS_INTERVAL_SECONDS: Final = 0.5
 """Between two status calls to one actor."""
 
+STATUS_REPEAT_SECONDS: Final = 2.0
+STATUS_CALLS_MAX: Final = 8
+"""An unanswered status call is repeated after so long, until so many are under way. Only sending reveals a
+connection that was dropped silently."""
+
 LOOP_INTERVAL_SECONDS: Final = 0.25
 """The loop comes round this often, even if nothing wakes it."""
 
@@ -309,12 +314,13 @@ class Keeper:
                 self.call(watched, "introduce", method, told)
 
     def _ask(self, name: str, watched: Watched, now: float) -> None:
-        is_time = now - watched.asked_at >= STATUS_INTERVAL_SECONDS
+        interval = STATUS_REPEAT_SECONDS if watched.status_calls else STATUS_INTERVAL_SECONDS
+        is_time = now - watched.asked_at >= interval
         phase = self.supervision.charges[name].phase
         answers = phase is Phase.SERVING or (phase is Phase.OPENING and watched.tells_progress)
-        if answers and is_time and not watched.is_asked:
+        if answers and is_time and watched.status_calls < STATUS_CALLS_MAX:
             watched.asked_at = now
-            watched.is_asked = True
+            watched.status_calls += 1
             # Without sockets nobody sees the end of a member on another node, except by a call in flight.
             is_remote_member = member_id_of(watched) != NOBODY and not watched.is_placed_on(self.node)
             waits = is_remote_member and phase is Phase.SERVING and self._cluster().transport is Transport.RAY
@@ -340,7 +346,7 @@ class Keeper:
             return
         watched = self.watched[news.name]
         if news.call == "status":
-            watched.is_asked = False
+            watched.status_calls -= 1
         elif news.call == "introduce":
             watched.introductions_awaited -= 1
         if news.error is None:
@@ -348,7 +354,7 @@ class Keeper:
         if news.error is not None:
             self._on_error(news, watched, news.error)
         elif news.call == "locate":
-            watched.process_id, watched.ray_node = news.answer
+            watched.process_id, watched.ray_node, watched.version = news.answer
             watched.placed_on = watched.ray_node
             is_here = watched.is_placed_on(self.node)
             if is_here and not self._processes.watch(news.name, watched.process_id):
@@ -382,6 +388,8 @@ class Keeper:
         before = _sockets_of(watched)
         watched.answered(status)
         self._raise_minimums(watched)
+        if isinstance(watched, WatchedMember):
+            watched.note_leadership(self.clock())
         if _sockets_of(watched) != before:
             self.introduce_soon()  # it listens for other hosts now, too
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -13,8 +13,12 @@ from etcray.protocol.spec import ClusterSpec
 from etcray.protocol.status import ClusterStatus, GatewayReport, HistoryReport, MemberReport, SupervisorReport
 from etcray.supervisor.keeper import Keeper
 from etcray.supervisor.watched import Watched, WatchedGateway, WatchedHistory, members_of
+from etcray.support.release import VERSION
 from etcray_storage import versions
 from etcray_storage.types import NOBODY, MemberId
+
+CUT_OFF_SECONDS: Final = 5.0
+"""A gateway that a leader has not answered for so long is reported. It asks after two seconds of silence."""
 
 
 def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: str) -> ClusterStatus:
@@ -22,10 +26,12 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
     now = keeper.clock()
     names = {int(member.spec.id): member.name for member in members_of(keeper.watched)}
     reports = [watched.report(_common(keeper, watched, now), names) for watched in keeper.watched.values()]
-    gateways = tuple(report for report in reports if isinstance(report, GatewayReport))
     copies = [report for report in reports if isinstance(report, HistoryReport)]
     histories = sorted((one for one in copies if one.role != "lost"), key=lambda one: one.role != "active")
     leader = find_leader(keeper)
+    gateways = tuple(_with_contact(keeper, one, leader) for one in reports if isinstance(one, GatewayReport))
+    cut_off = [gateway.is_cut_off for gateway in gateways if gateway.phase == "serving"]
+    is_reachable = not any(cut_off) if spec.gateway_plan is None else not all(cut_off)
     serving = leader != NOBODY and _are_there_for_clients(keeper, spec)
     statuses = [m.status for m in members_of(keeper.watched) if m.status is not None]
     alarms = report_alarms(statuses)
@@ -33,7 +39,7 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
         name=spec.name,
         cluster_id=spec.cluster_id,
         serving=serving,
-        ready=serving and not any(alarm.refuses for alarm in alarms),
+        ready=serving and is_reachable and not any(alarm.refuses for alarm in alarms),
         leader=leader,
         endpoints=tuple(dict.fromkeys(gateway.endpoint for gateway in keeper.gateways())),
         members=_listed(keeper, [report for report in reports if isinstance(report, MemberReport)]),
@@ -41,7 +47,9 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
         history=next(iter(histories or copies), None),
         history_standbys=tuple(histories[1:]),
         lost_histories=tuple(one for one in copies if one.role == "lost"),
-        supervisor=SupervisorReport(process_id=os.getpid(), ray_node=keeper.node, node=keeper.node_name),
+        supervisor=SupervisorReport(
+            process_id=os.getpid(), ray_node=keeper.node, node=keeper.node_name, version=VERSION
+        ),
         alarms=alarms,
         warning="" if alarms else warn_of_space(statuses) or _warn_of_history(keeper),
         membership=membership,
@@ -54,6 +62,20 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
         client_tls=spec.client_tls,
         authority=_authority_of(spec),
     )
+
+
+def _with_contact(keeper: Keeper, report: GatewayReport, leader: MemberId) -> GatewayReport:
+    """The time without a leader does not count against a gateway."""
+    gateway = keeper.watched[report.name]
+    leading = next((member for member in members_of(keeper.watched) if member.spec.id == leader), None)
+    if leading is None or not isinstance(gateway, WatchedGateway):
+        return report
+    seconds = min(gateway.leader_silence_seconds, keeper.clock() - leading.leadership[1])
+    if seconds < CUT_OFF_SECONDS:
+        return report
+    text = f"has not reached the leader {leading.name} for {seconds:.0f} s"
+    advice = report.unreachable or "check that process, and the network between them"
+    return msgspec.structs.replace(report, is_cut_off=True, unreachable=f"{text}; {advice}")
 
 
 def _warn_of_history(keeper: Keeper) -> str:
@@ -89,6 +111,7 @@ def _common(keeper: Keeper, watched: Watched, now: float) -> dict[str, Any]:
         "silent_seconds": round(keeper.supervision.silent_seconds(watched.name, now), 3),
         "process_id": watched.process_id,
         "ray_node": watched.ray_node,
+        "version": watched.version,
         "node": watched.pin.name if watched.pin is not None else keeper.node_name,
     }
 

@@ -40,7 +40,7 @@ from etcray.supervisor.placement import check_directory
 from etcray.transport.link import Address
 from etcray.transport.ray import RayAddress
 from etcray_storage.progress import Progress
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.types import NOBODY, MemberId, Term
 
 MEMBER_CONCURRENCY: Final = 16
 """Threads for the supervisor's calls, some of which wait, and for gateways that ask for the status."""
@@ -111,8 +111,9 @@ class Watched(ABC):
         self.process_id = 0
         self.ray_node = ""
         self.asked_at = 0.0
-        self.is_asked = False
-        """A status call is under way: there is never more than one."""
+        self.status_calls = 0
+        """Those that are under way."""
+        self.version = ""
         self.has_opened = False
         """Since this supervisor started."""
         self.introduced = 0
@@ -139,7 +140,7 @@ class Watched(ABC):
 
     def forget_process(self) -> None:
         """It has ended."""
-        self.process_id, self.is_asked = 0, False
+        self.process_id, self.status_calls, self.version = 0, 0, ""
         self.introduced, self.introductions_awaited, self.introduce_after = 0, 0, 0.0
         self.open_again_at = inf
 
@@ -189,6 +190,8 @@ class WatchedMember(Watched):
         self.is_drained = spec.is_drained
         self.minimum = spec.minimum
         """See `minimum_state`."""
+        self.leadership = (Term(0), inf)
+        """The last term in which it said that it leads, and when it first did, by the supervisor's clock."""
 
     def accepts(self, copy: Copy, cluster: ClusterSpec) -> bool:
         is_own = copy.owner == (f"{cluster.cluster_id:x}", f"{self.spec.id:x}")
@@ -243,6 +246,14 @@ class WatchedMember(Watched):
         elif heard.role != "closed" and heard.applied_index >= self.status.applied_index:
             self.status = heard
 
+    def note_leadership(self, now: float) -> None:
+        if (
+            self.status is not None
+            and self.status.role == "leader"
+            and self.status.term != self.leadership[0]
+        ):
+            self.leadership = self.status.term, now
+
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> MemberReport:
         """What the replicated list says is for whoever has seen the newest one to fill in."""
         told = {"opening": self.opening} | _told(MemberReport, self.spec, self.status) | common
@@ -262,10 +273,11 @@ class WatchedGateway(Watched):
         self._has_history = has_history
         self._unreachable: dict[int, str] = {}
         self.counters: GatewayCounters | None = None
+        self.leader_silence_seconds = 0.0
 
     def forget_process(self) -> None:
         super().forget_process()
-        self.counters = None
+        self.counters, self.leader_silence_seconds = None, 0.0
 
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
         return encode_spec(cluster), self.spec.index
@@ -280,6 +292,7 @@ class WatchedGateway(Watched):
     def answered(self, status: bytes) -> None:
         heard = msgspec.msgpack.decode(status, type=GatewayStatus)
         self._unreachable, self.counters = heard.unreachable, heard.counters
+        self.leader_silence_seconds = heard.leader_silence_seconds
 
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> GatewayReport:
         unreachable = _describe_unreachable(self._unreachable, names)

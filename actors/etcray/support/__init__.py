@@ -8,6 +8,8 @@ process_usage  this process's CPU and memory
 job_paths      keeps data out of Ray's package cache
 own_address    this machine's network address
 quantities     parses and prints sizes and durations
+release        the version of etcray that this process runs
+clean_output   keeps Ray's messages out of a command's standard output
 terminal       escapes untrusted text
 tls_files      reads certificates and keys
 """

@@ -1,11 +1,13 @@
 """Members called through Ray: the address is an actor handle, and `member.actor` is the other end.
 
 It needs no port but Ray's, and is as private as the Ray cluster: Ray's TLS and token settings apply.
+Nothing passes through Ray's object store, which other jobs may have filled: see `large_replies`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -15,16 +17,20 @@ import ray
 from ray.exceptions import GetTimeoutError, RayError
 
 from etcray.protocol.methods import Kind
+from etcray.transport.large_replies import PIECE_BYTES, Assembly, pieces_of
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.limits import KIB, STREAM_CALLS_MAX
-
-PIECE_BYTES: Final = 96 * KIB
-"""A request is passed as arguments of this size. Ray sends an argument above 100 KiB through its object
-store, which is slower, and which users' programs may have filled."""
+from etcray_storage.limits import STREAM_CALLS_MAX
 
 ABANDONED_CALLS_MAX: Final = 4
 """Calls of one link that timed out and have not ended. At the limit the member is not called until one ends:
 Ray would queue calls to a paused process without bound."""
+PROBE_SECONDS: Final = 2.0
+PROBES_MAX: Final = 256
+"""A link at its limit still sends a status call this often, up to so many. Only sending reveals a connection
+that was dropped silently, whose calls would otherwise never end."""
+
+_TAKES_PIECES: Final = b""
+"""As the last argument: the caller understands a `Beginning`. An older member joins it to the request."""
 
 
 class RayAddress:
@@ -36,6 +42,8 @@ class RayAddress:
         self._node = node
         self._unfinished: set[Future[bytes]] = set()
         """Abandoned calls, or all calls of an event loop. Single operations on a set are atomic."""
+        self._probes: set[Future[bytes]] = set()
+        self._called_at = 0.0
 
     def __reduce__(self) -> tuple[Any, ...]:
         return RayAddress, (self._handle, self._node)
@@ -53,15 +61,31 @@ class RayAddress:
         return _RayCall(self, self._submit(kind, request, ABANDONED_CALLS_MAX))
 
     def call_async(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
-        loop = asyncio.get_running_loop()
-        answer: asyncio.Future[bytes] = loop.create_future()
+        answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        self._await(self._submit(kind, request, STREAM_CALLS_MAX), Assembly(), answer)
+        return answer
 
+    def _await(self, reference: Any, assembly: Assembly, answer: asyncio.Future[bytes]) -> None:
         def on_end(call: Future[bytes]) -> None:
             with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(_pass_on, call, answer)
+                answer.get_loop().call_soon_threadsafe(self._pass_on, call, assembly, answer)
 
-        self.track(self._submit(kind, request, STREAM_CALLS_MAX)).add_done_callback(on_end)
-        return answer
+        self.track(reference).add_done_callback(on_end)
+
+    def _pass_on(self, call: Future[bytes], assembly: Assembly, answer: asyncio.Future[bytes]) -> None:
+        if answer.done():
+            return  # cancelled
+        try:
+            whole = assembly.add(call.result())
+            if whole is None:
+                self._await(self.fetch(assembly), assembly, answer)
+            else:
+                answer.set_result(whole)
+        except Exception as error:
+            answer.set_exception(_unreachable(error))
+
+    def fetch(self, assembly: Assembly) -> Any:
+        return assembly.fetch(self._handle)
 
     def track(self, reference: Any) -> Future[bytes]:
         """Count a call towards the limit until it ends."""
@@ -72,17 +96,27 @@ class RayAddress:
 
     def _submit(self, kind: Kind, request: bytes, unfinished_max: int) -> Any:
         if len(self._unfinished) >= unfinished_max:
+            self._probe()
             raise MemberUnreachableError("the member has not answered its last calls")
+        self._called_at = time.monotonic()
         if kind == Kind.MESSAGES:
             method = self._handle.exchange
         else:
             method = self._handle.probe if kind == Kind.STATUS else self._handle.call
         first = bytes([kind]) + request[:PIECE_BYTES]
-        others = [request[at : at + PIECE_BYTES] for at in range(PIECE_BYTES, len(request), PIECE_BYTES)]
         try:
-            return method.remote(first, *others)
+            return method.remote(first, *pieces_of(request, PIECE_BYTES), _TAKES_PIECES)
         except RayError as error:
             raise _unreachable(error) from error
+
+    def _probe(self) -> None:
+        now = time.monotonic()
+        if now >= self._called_at + PROBE_SECONDS and len(self._probes) < PROBES_MAX:
+            self._called_at = now
+            with suppress(RayError):
+                probe = self._handle.probe.remote(bytes([Kind.STATUS])).future()
+                self._probes.add(probe)
+                probe.add_done_callback(self._probes.discard)
 
 
 def joined(pieces: tuple[bytes, ...]) -> tuple[int, bytes]:
@@ -90,36 +124,35 @@ def joined(pieces: tuple[bytes, ...]) -> tuple[int, bytes]:
     return pieces[0][0], b"".join((memoryview(pieces[0])[1:], *pieces[1:]))
 
 
+def takes_pieces(pieces: tuple[bytes, ...]) -> bool:
+    """Whether the caller that passed these arguments can fetch a large reply in pieces."""
+    return pieces[-1] == _TAKES_PIECES
+
+
 class _RayCall:
     """See `calls.Pending`."""
 
-    __slots__ = ("_address", "_reference")
+    __slots__ = ("_address", "_assembly", "_reference")
 
     def __init__(self, address: RayAddress, reference: Any) -> None:
         self._address = address
         self._reference = reference
+        self._assembly = Assembly()
 
     def answer(self, seconds: float) -> bytes | None:
+        deadline = time.monotonic() + seconds
         try:
-            answer: bytes = ray.get(self._reference, timeout=seconds)
+            while (whole := self._assembly.add(ray.get(self._reference, timeout=seconds))) is None:
+                self._reference = self._address.fetch(self._assembly)
+                seconds = max(0.0, deadline - time.monotonic())
         except GetTimeoutError:
             return None
         except RayError as error:
             raise _unreachable(error) from error
-        return answer
+        return whole
 
     def abandon(self) -> None:
         self._address.track(self._reference)
-
-
-def _pass_on(call: Future[bytes], answer: asyncio.Future[bytes]) -> None:
-    if answer.done():
-        return  # cancelled
-    error = call.exception()
-    if error is None:
-        answer.set_result(call.result())
-    else:
-        answer.set_exception(_unreachable(error))
 
 
 def _unreachable(error: BaseException) -> MemberUnreachableError:

@@ -169,6 +169,11 @@ class Dispatcher:
         """Requests that wait for the cluster."""
         return sum(source.pending_count for source in self._sources) + self.large_answers.count
 
+    @property
+    def leader_silence(self) -> float:
+        """Seconds since a leader itself last answered this gateway; infinite if none has."""
+        return self.clock() - self._leader_confirmed_at
+
     async def has_leader(self) -> bool:
         """Whether a leader is known, asking around when the newest proof is old."""
         if self.clock() - self._leader_confirmed_at > LEADER_CONFIRMED_SECONDS:

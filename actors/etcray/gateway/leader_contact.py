@@ -1,0 +1,35 @@
+"""Whether a gateway itself reaches the leader. The members may agree on one that it cannot call."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from etcray.gateway.dispatch.dispatcher import Dispatcher
+
+QUIET_SECONDS: Final = 2.0
+"""After so long without an answer of the leader it is asked for one, and has as long to give it."""
+POLL_SECONDS: Final = 0.5
+
+
+async def keep_contact(dispatcher: Dispatcher) -> None:
+    """Keeps `Dispatcher.leader_silence` short while the leader can be reached, also without clients. The
+    calls also make the transport notice and replace a dropped connection. Runs until it is cancelled."""
+    while True:
+        await asyncio.sleep(POLL_SECONDS)
+        if dispatcher.leader_silence >= QUIET_SECONDS:
+            await dispatcher.status_of(dispatcher.delivery.leader, QUIET_SECONDS)
+        if dispatcher.leader_silence >= QUIET_SECONDS:
+            await asyncio.gather(*(dispatcher.status_of(one, QUIET_SECONDS) for one in dispatcher.members))
+
+
+async def describe_lost_contact(dispatcher: Dispatcher) -> str:
+    """For a request that has failed: that this gateway is cut off, or nothing."""
+    statuses = await dispatcher.statuses()
+    if dispatcher.leader_silence < QUIET_SECONDS:
+        return ""
+    if not statuses:
+        return "this gateway reaches no member: see `etcray status`"
+    if leader := next((status.leader for status in statuses if status.leader), None):
+        return f"member {leader:x} leads, but this gateway does not reach it: check the network between them"
+    return ""

@@ -1,0 +1,59 @@
+"""The settings of Ray that etcray's actors need, whichever Ray they run in.
+
+A worker reads them from its environment when it starts. An own Ray passes them to all its workers, and its
+node has a label that says so. On any other node an actor gets them as a runtime environment, which costs its
+start about a second of CPU. Ray's `--system-config` overrides both.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Any, Final
+
+from etcray_storage.limits import KIB, MIB
+
+INLINE_BYTES: Final = 4 * MIB
+"""An argument or a reply below this size travels in the call's own message, not through the object store."""
+CALL_BYTES_MAX: Final = 128 * MIB
+"""The same for all arguments of a call together: twice the largest request to a member."""
+UNACKNOWLEDGED_SECONDS: Final = 3
+"""A connection is closed when data sent on it is not acknowledged for this long. The next call reconnects."""
+
+_INLINE: Final = "RAY_max_direct_call_object_size"
+_CALL: Final = "RAY_task_rpc_inlined_bytes_limit"
+_RAY_DEFAULTS: Final = {_INLINE: 100 * KIB, _CALL: 10 * MIB}
+
+_EVERYWHERE: Final = {
+    _INLINE: str(INLINE_BYTES),
+    _CALL: str(CALL_BYTES_MAX),
+    # gRPC makes this the socket's TCP_USER_TIMEOUT. The peer's kernel acknowledges, so a busy or stopped
+    # process keeps its connections. More frequent pings would not do that, and Ray's servers answer more than
+    # one a minute with too_many_pings. So a caller that waits long has to send something itself.
+    "RAY_grpc_client_keepalive_timeout_ms": str(UNACKNOWLEDGED_SECONDS * 1000),
+}
+
+OF_NODE: Final = {
+    **_EVERYWHERE,
+    # No pings: the short timeout would apply to them, and fail a program's long task on a stalled machine.
+    "RAY_grpc_client_keepalive_time_ms": "2000000000",
+}
+"""For all processes of a node with `NODE_LABELS`."""
+NODE_LABELS: Final = {"etcray/actor-settings": "1"}
+"""The number changes with the settings, because an own Ray outlives a rolling upgrade."""
+
+OF_ACTOR: Final = {
+    **_EVERYWHERE,
+    # With the short timeout an actor would give up on a silent head before its raylet, with which it ends.
+    "RAY_gcs_rpc_server_reconnect_timeout_s": "100000000",
+}
+
+
+def lacking_on(node: Mapping[str, Any]) -> Mapping[str, str]:
+    """The variables that an actor needs in its runtime environment on this node of `ray.nodes()`."""
+    return {} if NODE_LABELS.items() <= node.get("Labels", {}).items() else OF_ACTOR
+
+
+def inline_bytes() -> int:
+    """The size from which a reply of this process goes through the object store."""
+    return min(int(os.environ.get(name) or default) for name, default in _RAY_DEFAULTS.items())

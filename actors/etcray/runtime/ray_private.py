@@ -1,0 +1,324 @@
+"""Every use of a name that Ray does not promise to keep. No other module has one.
+
+A newer Ray may lack any of them. Each function says what happens then: it falls back to something public,
+does without an optimisation, or raises `MissingNameError`, which names the remedy. Whoever calls one of the
+last kind loses that feature and no other.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import reduce
+from importlib import import_module
+from typing import Any, Final
+
+from etcray.errors import RayError
+
+RAY_NEWEST_TESTED: Final = "2.61"
+HEAD_RESOURCE: Final = "node:__internal_head__"
+"""Without it no node counts as the head, and no autoscaler is detected."""
+
+_CONSTANTS: Final = "ray._private.ray_constants"
+_SERVICES: Final = "ray._private.services"
+_NODE: Final = "ray._private.node:Node"
+_CLIENTS: Final = "ray.util.client:ray"
+_AGENT_PORTS: Final = (
+    "METRICS_AGENT_PORT_NAME",
+    "METRICS_EXPORT_PORT_NAME",
+    "DASHBOARD_AGENT_LISTEN_PORT_NAME",
+)
+
+
+class MissingNameError(RayError):
+    """The installed Ray lacks a private name for which there is no fallback."""
+
+
+def _find(path: str) -> Any:
+    """`MODULE` or `MODULE:ATTRIBUTE.ATTRIBUTE`; None if Ray lacks it."""
+    module, _, attributes = path.partition(":")
+    try:
+        return reduce(getattr, filter(None, attributes.split(".")), import_module(module))
+    except (ImportError, AttributeError):
+        return None
+
+
+def _missing(path: str, purpose: str, remedy: str = "") -> MissingNameError:
+    return MissingNameError(
+        f"Ray {_find('ray:__version__')} has no {path.replace(':', '.')}, which etcray needs to {purpose}. "
+        f"{f'{remedy}; or install' if remedy else 'Install'} a newer etcray, or Ray {RAY_NEWEST_TESTED}"
+    )
+
+
+def _need(path: str, purpose: str) -> Any:
+    if (found := _find(path)) is None:
+        raise _missing(path, purpose)
+    return found
+
+
+@contextmanager
+def _replaced(owner: Any, name: str, value: Any) -> Iterator[None]:
+    before = getattr(owner, name)
+    setattr(owner, name, value)
+    try:
+        yield
+    finally:
+        setattr(owner, name, before)
+
+
+# --- connecting -------------------------------------------------------------------------------
+
+
+def reload_settings(needed: Mapping[str, str] | None = None) -> None:
+    """Make this process read Ray's settings from the environment again. Only while it is disconnected.
+
+    Without the names nothing is reloaded, which is an error if there are `needed` variables."""
+    paths = "ray._raylet:Config.initialize", "ray._raylet:AuthenticationTokenLoader.reset_cache"
+    loader = "ray._raylet:AuthenticationTokenLoader.instance"
+    if lost := next((path for path in (*paths, loader) if _find(path) is None), None):
+        if needed:
+            variables = " and ".join(f"{name}={value}" for name, value in needed.items())
+            raise _missing(lost, "change Ray's authentication", f"Set {variables} before the program starts")
+        return
+    _find(paths[0])("")
+    _find(loader)().reset_cache()
+
+
+@contextmanager
+def on_loopback(*, is_needed: bool) -> Iterator[None]:
+    """Make `ray.init` keep a loopback address. On Linux it would substitute the machine's external one.
+
+    Without the name, that is an error if `is_needed`, unless the user has set Ray's variable for it."""
+    variable = "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"
+    with _constant_off("ENABLE_RAY_CLUSTER", variable, is_needed, "keep its own Ray on loopback"):
+        yield
+
+
+@contextmanager
+def without_uv_upload() -> Iterator[None]:
+    """Under `uv run`, Ray would upload the working directory, which may hold the cluster's data and keys, and
+    start each worker through uv. That happens only if the user sets Ray's variable for it.
+
+    Without the name, that is an error under `uv run`."""
+    name, is_under_uv = "RAY_ENABLE_UV_RUN_RUNTIME_ENV", "UV_RUN_RECURSION_DEPTH" in os.environ
+    with ExitStack() as stack:
+        if name not in os.environ:
+            stack.enter_context(_constant_off(name, name, is_under_uv, "keep the working directory private"))
+        yield
+
+
+@contextmanager
+def _constant_off(name: str, variable: str, is_needed: bool, purpose: str) -> Iterator[None]:
+    """A constant that Ray reads from this variable when it is imported."""
+    with ExitStack() as stack:
+        if _find(f"{_CONSTANTS}:{name}") is not None:
+            stack.enter_context(_replaced(_find(_CONSTANTS), name, False))
+        elif is_needed and variable not in os.environ:
+            raise _missing(f"{_CONSTANTS}:{name}", purpose, f"Set {variable}=0 before the program starts")
+        yield
+
+
+def has_token_authentication() -> bool:
+    """Only while connected. Falls back to Ray's variable."""
+    if is_enabled := _find("ray._private.authentication.authentication_utils:is_token_auth_enabled"):
+        return bool(is_enabled())
+    return os.environ.get("RAY_AUTH_MODE", "").lower() == "token"
+
+
+def is_client() -> bool:
+    """Whether this process is connected through Ray Client, and so is on no Ray node. Falls back to the
+    client's own state, which is false while it reconnects; without that there is no Ray Client."""
+    ask = _find("ray._private.client_mode_hook:client_mode_should_convert") or _find(
+        f"{_CLIENTS}.is_connected"
+    )
+    return ask is not None and bool(ask())
+
+
+def client_connection() -> tuple[str, str]:
+    """HOST:PORT of Ray Client's server, and the ID of the connection. Raises MissingNameError."""
+    purpose = "work through Ray Client"
+    context = _need(f"{_CLIENTS}.get_context", purpose)()
+    try:
+        return str(context.client_worker._conn_str), str(context.client_worker._client_id)
+    except AttributeError as error:
+        raise _missing(f"{error.name} in its client", purpose, "Run this on a node of the cluster") from error
+
+
+# --- starting an own Ray ----------------------------------------------------------------------
+
+
+def directory_options(temporary: str, objects: str | None) -> dict[str, str]:
+    """Keywords of `ray.init`, for its files and, if given, for its object store. It refuses an unknown one by
+    its name."""
+    return {"_temp_dir": temporary} | ({"_plasma_directory": objects} if objects else {})
+
+
+def lacks_dashboard_packages() -> bool:
+    """Without the module that imports them this is false, and Ray reports them itself."""
+    module = "ray.dashboard.optional_deps"
+    try:
+        import_module(module)
+    except ImportError as error:
+        is_unknown = isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}.")
+        return not is_unknown
+    return False
+
+
+@contextmanager
+def few_prestarted_workers(most: int) -> Iterator[None]:
+    """Ray derives this flag from `num_cpus`, which stays the machine's for the program's own tasks. Without
+    the name it starts a worker for each core."""
+    start_process = _find(f"{_SERVICES}:start_ray_process")
+
+    def limited(word: str) -> str:
+        flag, _, count = word.partition("=")
+        return f"{flag}={min(int(count), most)}" if flag == "--num_prestart_python_workers" else word
+
+    def start(command: list[str], *arguments: Any, **options: Any) -> Any:
+        return start_process([limited(word) for word in command], *arguments, **options)
+
+    with ExitStack() as stack:
+        if start_process is not None:
+            stack.enter_context(_replaced(_find(_SERVICES), "start_ray_process", start))
+        yield
+
+
+@contextmanager
+def without_helpers() -> Iterator[None]:
+    """Start Ray without the autoscaler, the log monitor and the dashboard server. `ray start` has flags for
+    the first two, `ray.init` has none. Each is a Python process; one whose name is missing is started."""
+
+    def start_nothing(self: Any, *_arguments: Any, **_options: Any) -> None:
+        self._webui_url = ""
+
+    with ExitStack() as stack:
+        for name in ("start_monitor", "start_log_monitor", "start_api_server"):
+            if _find(f"{_NODE}.{name}") is not None:
+                stack.enter_context(_replaced(_find(_NODE), name, start_nothing))
+        yield
+
+
+@contextmanager
+def with_stand_in_agents(command_for: Callable[[str | None], list[str]]) -> Iterator[None]:
+    """Start a node with other programs in place of its two agents. `command_for` gets the file for the port
+    of the runtime environments' agent, or None for the dashboard's.
+
+    A node waits for the port files; the dashboard agent's are written here with -1, as that agent does when
+    the dashboard's packages are not installed. Without any one of the names the node has Ray's agents."""
+    builder = "_build_python_executable_command_memory_profileable"
+    in_core = ("persist_port", "get_port_filename", "RUNTIME_ENV_AGENT_PORT_NAME", *_AGENT_PORTS)
+    found = [_find(f"{_NODE}.start_raylet"), _find(f"{_SERVICES}:{builder}")]
+    found += [_find(f"ray._raylet:{name}") for name in in_core]
+    if any(one is None for one in found):
+        yield
+        return
+    start_node, command_of, persist_port, port_file_name, environments_port, *dashboard_ports = found
+    port_files: dict[str, str | None] = {}
+
+    def start(self: Any, *arguments: Any, **options: Any) -> None:
+        session, node = getattr(self, "_session_dir", None), getattr(self, "_node_id", None)
+        port_files.clear()
+        if session and node:
+            for port in dashboard_ports:
+                persist_port(session, node, port, -1)
+            port_files["dashboard_agent"] = None
+            port_files["runtime_env_agent"] = os.path.join(session, port_file_name(node, environments_port))
+        start_node(self, *arguments, **options)
+
+    def command(component: str, *arguments: Any, **options: Any) -> Any:
+        if component in port_files:
+            return command_for(port_files[component])
+        return command_of(component, *arguments, **options)
+
+    with _replaced(_find(_NODE), "start_raylet", start), _replaced(_find(_SERVICES), builder, command):
+        yield
+
+
+# --- the cluster ------------------------------------------------------------------------------
+
+
+def package_uploader() -> Callable[[str, bytes], str]:
+    """A function that stores a zip file in the GCS; Ray's public API uploads only in `ray.init`. It returns
+    the name that Ray lacks, for `check_upload`, or nothing. Ray can send it to a node without etcray."""
+
+    def upload(uri: str, data: bytes) -> str:
+        from importlib import import_module
+
+        module = "ray._private.runtime_env.packaging"
+        try:
+            packaging = import_module(module)
+            pin, exists = packaging.pin_runtime_env_uri, packaging.package_exists
+            store = packaging.upload_package_to_gcs
+        except ImportError:
+            return module
+        except AttributeError as error:
+            return f"{module}.{error.name}"
+        pin(uri)
+        if not exists(uri):
+            store(uri, data)
+        return ""
+
+    return upload
+
+
+def check_upload(lacking: str) -> None:
+    """Raises MissingNameError."""
+    if lacking:
+        raise _missing(lacking, "ship itself to the nodes", "Install etcray on all nodes")
+
+
+def logs_finder() -> Callable[[], str]:
+    """A function that gives the log directory of its Ray node. Ray can send it to a node without etcray.
+    Falls back to the public names of newer versions."""
+
+    def find() -> str:
+        import os
+        from importlib import import_module
+
+        try:
+            return str(import_module("ray._private.worker").global_worker.node.get_logs_dir_path())
+        except (ImportError, AttributeError):
+            context = import_module("ray").get_runtime_context()
+            return os.path.join(context.get_temp_dir(), context.get_session_name(), "logs")
+
+    return find
+
+
+def draining_nodes() -> frozenset[str]:
+    """The ids of nodes that are drained or preempted. Raises MissingNameError."""
+    purpose = "move leaders and members off a draining node before it ends"
+    return frozenset(_need("ray._private.state:state.get_draining_nodes", purpose)())
+
+
+def live_actors() -> list[tuple[str, str]]:
+    """The node id and the name (often empty) of every live actor. Raises MissingNameError."""
+    actor_table = _need("ray._private.state:state.actor_table", "stop the gateways of idle nodes")
+    actors = actor_table(None, actor_state_name="ALIVE").values()
+    return [(actor["Address"]["NodeID"], actor["Name"]) for actor in actors]
+
+
+def node_usage(seconds: float) -> dict[str, tuple[float, bool]]:
+    """By node id, without draining nodes: for how many seconds the autoscaler has seen it idle, and whether
+    any of its resources is taken. Raises MissingNameError."""
+    purpose, messages = "stop the gateways of idle nodes", "ray.core.generated.autoscaler_pb2"
+    reply_class, *live = (
+        _need(f"{messages}:{name}", purpose) for name in ("GetClusterStatusReply", "RUNNING", "IDLE")
+    )
+    get_status = _need("ray._private.worker:global_worker.gcs_client.get_cluster_status", purpose)
+    return {
+        node.node_id.hex(): (
+            node.idle_duration_ms / 1000,
+            any(
+                node.available_resources.get(name, 0.0) < total
+                for name, total in node.total_resources.items()
+            ),
+        )
+        for node in reply_class.FromString(get_status(seconds)).cluster_resource_state.node_states
+        if node.status in live
+    }
+
+
+def implicit_resource(name: str) -> str:
+    """A resource that every node has once, without declaring it. Raises MissingNameError."""
+    return f"{_need('ray._raylet:IMPLICIT_RESOURCE_PREFIX', 'request nodes from the autoscaler')}{name}"

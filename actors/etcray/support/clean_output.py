@@ -1,0 +1,33 @@
+"""Keeps what Ray prints out of a command's standard output, which other programs parse."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stdout
+from traceback import walk_stack
+from typing import Any, TextIO, cast
+
+
+class _Diverting:
+    def __init__(self, output: TextIO) -> None:
+        self._output = output
+
+    def write(self, text: str) -> int:
+        # The whole stack, because Ray may replace `print` by a function of its own.
+        modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_stack(sys._getframe(1)))
+        is_thread_of_ray = all(module.startswith("ray.") or module == "threading" for module in modules)
+        return (sys.stderr if is_thread_of_ray else self._output).write(text)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._output, name)
+
+
+@contextmanager
+def ray_messages_on_stderr() -> Iterator[None]:
+    """Ray tells every driver of dead workers and nodes on `sys.stdout`, even with `log_to_driver=False`."""
+    if sys.stdout is None:  # it was closed when the process started
+        yield
+        return
+    with redirect_stdout(cast(TextIO, _Diverting(sys.stdout))):
+        yield

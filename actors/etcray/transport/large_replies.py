@@ -1,0 +1,111 @@
+"""Replies of Ray calls that are too large to travel in one message, in pieces that are not.
+
+Ray would put such a reply into its object store. If another job has filled that, the call blocks, and with it
+other calls of both processes. So the actor keeps the reply and returns a `Beginning`, and the caller fetches
+the other pieces from the actor's method `rest`. Only a caller that has said it can do so gets a `Beginning`.
+"""
+
+from __future__ import annotations
+
+import secrets
+import threading
+import time
+from collections.abc import Callable
+from itertools import count
+from typing import Any, Final
+
+from etcray.runtime.actor_settings import inline_bytes
+from etcray_storage.limits import KIB, MIB
+
+MARGIN_BYTES: Final = 4 * KIB
+"""For what Ray's serialisation adds."""
+PIECE_BYTES: Final = 96 * KIB
+"""A request is passed as arguments of this size, which is below Ray's default limit of 100 KiB."""
+KEPT_BYTES_MAX: Final = 512 * MIB
+"""Of all replies that one actor keeps. Above it the least recently used are dropped, and their calls fail."""
+KEPT_SECONDS: Final = 30.0
+"""A reply is dropped when no piece of it was fetched for this long."""
+
+Beginning = tuple[int, int, bytes]
+"""The number of a kept reply, its size, and its first piece."""
+
+
+class LargeReplies:
+    """The actor's side. Thread-safe."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._piece_bytes = max(inline_bytes() - MARGIN_BYTES, MARGIN_BYTES)
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._kept: dict[int, tuple[bytes, float]] = {}
+        """With the time of its last use, oldest first."""
+        self._numbers = count(secrets.randbits(62))
+
+    def offer(self, reply: bytes) -> bytes | Beginning:
+        """What to return for this reply."""
+        if len(reply) <= self._piece_bytes:
+            return reply
+        with self._lock:
+            while self._kept and len(reply) + self._kept_bytes() > KEPT_BYTES_MAX:
+                del self._kept[next(iter(self._kept))]
+            number = next(self._numbers)
+            self._kept[number] = reply, self._clock()
+        return number, len(reply), reply[: self._piece_bytes]
+
+    def rest(self, number: int, offset: int) -> bytes:
+        """The piece at this offset. The last one ends the keeping. Raises LookupError."""
+        end = offset + self._piece_bytes
+        with self._lock:
+            if number not in self._kept:
+                raise LookupError("a large reply was dropped before all of it was fetched")
+            reply, _ = self._kept.pop(number)
+            if end < len(reply):
+                self._kept[number] = reply, self._clock()
+        return reply[offset:end]
+
+    def expire(self) -> None:
+        """Drop those whose caller has given up. To be called regularly."""
+        oldest = self._clock() - KEPT_SECONDS
+        with self._lock:
+            self._kept = {number: kept for number, kept in self._kept.items() if kept[1] > oldest}
+
+    def _kept_bytes(self) -> int:
+        return sum(len(reply) for reply, _ in self._kept.values())
+
+
+class Assembly:
+    """The caller's side of one call."""
+
+    __slots__ = ("_number", "_offset", "_pieces", "_size")
+
+    def __init__(self) -> None:
+        self._pieces: list[bytes] = []
+        self._number = self._size = self._offset = 0
+
+    def add(self, returned: bytes | Beginning) -> bytes | None:
+        """Take what the call, or `fetch`, returned. The whole reply, or None if `fetch` has to follow."""
+        if not isinstance(returned, bytes):
+            self._number, self._size, returned = returned
+        elif not self._pieces:
+            return returned
+        self._pieces.append(returned)
+        self._offset += len(returned)
+        return b"".join(self._pieces) if self._offset >= self._size else None
+
+    def fetch(self, handle: Any) -> Any:
+        """A reference to the next piece."""
+        return handle.rest.remote(self._number, self._offset)
+
+
+def call_in_pieces(handle: Any, method: str, request: bytes) -> Any:
+    """Call a method of one argument, in an actor of any version. A reference to what `Assembly.add` takes."""
+
+    def call(actor: Any, *pieces: bytes) -> Any:  # local, so that Ray sends it by value
+        reply = getattr(actor, method)(b"".join(pieces))
+        return actor.large_replies.offer(reply) if reply and hasattr(actor, "large_replies") else reply or b""
+
+    return handle.__ray_call__.remote(call, *pieces_of(request))
+
+
+def pieces_of(request: bytes, start: int = 0) -> list[bytes]:
+    return [request[at : at + PIECE_BYTES] for at in range(start, len(request), PIECE_BYTES)]
