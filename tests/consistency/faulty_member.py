@@ -18,12 +18,10 @@ import time
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from etcray.gateway.actor import GatewayActor
 from etcray.member import opened
 from etcray.member.actor import MemberActor
-from etcray.protocol.spec import ClusterSpec
+from etcray.protocol.spec import decode_spec
 from tests.consistency.fault_files import (
     ENTRIES_KEPT,
     FAULTS_VARIABLE,
@@ -41,7 +39,7 @@ class FaultyMember(MemberActor):
 
     def __init__(self, spec: bytes, member_name: str) -> None:
         super().__init__(spec, member_name)
-        members = msgspec.msgpack.decode(spec, type=ClusterSpec).members
+        members = decode_spec(spec).members
         self._id = next(member.id for member in members if member.name == member_name)
         self._faults = Path(os.environ[FAULTS_VARIABLE])
         vars(opened)["time"] = FaultyClock(clock_file(self._faults, self._id))

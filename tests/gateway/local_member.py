@@ -15,7 +15,7 @@ from etcray.member.token_table import TokenTable
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.support.waiters import run
-from etcray_storage import commands
+from etcray_storage import commands, versions
 from etcray_storage.commands import ReadKind
 from etcray_storage.engine import Engine
 from etcray_storage.errors import BAD_LEADER_TRANSFEREE, EtcdError
@@ -28,6 +28,7 @@ from etcray_storage.mvcc.key_index import reference_of
 from etcray_storage.mvcc.kv_hash import KvHash, hash_revisions
 from etcray_storage.mvcc.rows import Point, RevisionRow
 from etcray_storage.types import NOBODY, Entry, EntryKind, Incarnation, Index, MemberId, Term
+from tests.storage.machine_driver import raising_to, with_values
 
 CLUSTER_ID = 0x1234
 MEMBER_ID = MemberId(0xABCD)
@@ -119,6 +120,8 @@ class LocalMember:
         self.backups_held = self.backups_made = 0
         self.matched: dict[MemberId, Index] = {}
         """How much of the log each other member is to be believed to hold."""
+        for batch in raising_to(versions.NEWEST):
+            self.apply(commands.encode_batch(batch))
 
     @property
     def leader(self) -> MemberId:
@@ -132,7 +135,7 @@ class LocalMember:
         flush = self.machine.take_flush()
         if flush is not None:
             self._tables.stage(flush)
-        return answer
+        return with_values(self.machine, answer)
 
     def call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
         """As a link. Tests replace the methods below."""

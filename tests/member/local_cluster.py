@@ -13,7 +13,7 @@ import msgspec
 from etcray.member.opened import OpenMember
 from etcray.protocol.member import Outcome, ProposeReply, ReadReply, ReadRequest, encode
 from etcray.protocol.spec import (
-    NO_UPKEEP,
+    DEFAULT_UPKEEP,
     ClusterSpec,
     Founder,
     MemberSpec,
@@ -113,11 +113,12 @@ class LocalCluster:
         nodes: int = 3,
         timing: Timing | None = None,
         spec: ClusterSpec | None = None,
-        upkeep: Upkeep = NO_UPKEEP,
+        upkeep: Upkeep = DEFAULT_UPKEEP,
         cache_bytes: int = CACHE_BYTES,
     ) -> None:
         """`spec`: of a cluster that is there already."""
         self.directory = directory
+        is_new = spec is None or not any(Path(member.data_directory).exists() for member in spec.members)
         spec = spec or make_spec(directory, nodes, timing or Timing(heartbeat_ms=30, election_ms=200))
         self.spec = msgspec.structs.replace(
             spec, upkeep=upkeep, transport=self.transport, cache_bytes=cache_bytes
@@ -131,6 +132,18 @@ class LocalCluster:
         for member in self.spec.members[:1]:  # nobody has to wait for a time-out
             if self._leader() is None:
                 self.campaign(member.id)
+        if is_new and self.spec.members:
+            self.wait_for_version(upkeep.cluster_version)
+
+    def wait_for_version(self, version: int) -> None:
+        """Every cluster begins at the first version, and its leader raises it. What is written before that
+        has the old formats."""
+
+        def is_reached() -> bool | None:
+            reached = {member.status().cluster_version for member in self.board.members.values()}
+            return reached == {version} or None
+
+        wait_for(is_reached, f"cluster version {version}")
 
     def __enter__(self) -> LocalCluster:
         return self

@@ -20,7 +20,6 @@ from etcray.protocol.spec import (
     ClusterSpec,
     MemberSpec,
     Timing,
-    Transport,
     derive_cluster_id,
     derive_member_id,
 )
@@ -282,5 +281,4 @@ def make_spec(count: int, timing: Timing) -> ClusterSpec:
         ),
         gateways=(),
         timing=timing,
-        transport=Transport.RAY,
     )

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import threading
 from typing import Any, TypeVar
 
+import msgspec
 from google.protobuf.message import Message
 
+from etcray.member.values import Values
+from etcray.support.waiters import run
+from etcray_storage import versions
 from etcray_storage.commands import (
     INTERNAL_SESSION,
     RECONFIGURATIONS,
@@ -23,6 +28,7 @@ from etcray_storage.commands import (
     ReadKind,
     SpaceReport,
     encode_batch,
+    encode_cluster_version,
     encode_lease_command,
     encode_member_command,
     encode_payload,
@@ -90,6 +96,21 @@ def with_rows(flush: Flush | None) -> Any:
     return flush and flush._replace(rows=list(flush.rows))  # type: ignore[misc]
 
 
+def raising_to(version: int) -> list[Batch]:
+    """What a leader proposes to take a new cluster to this version."""
+    if version == versions.FIRST:
+        return []
+    kinds = bytes([CommandKind.CLUSTER_VERSION])
+    return [Batch(INTERNAL_SESSION, 1, 0, kinds, [encode_cluster_version(version)])]
+
+
+def with_values(machine: StateMachine, answer: BatchAnswer) -> BatchAnswer:
+    """The answer as a member sends it, by the member's own code: references are replaced by values."""
+    bodies, lost = run(Values(lambda: machine, threading.Lock(), lambda _: None).complete(answer.bodies))
+    assert not lost
+    return msgspec.structs.replace(answer, bodies=bodies)
+
+
 class MemoryTables:
     """What the tables on disk do, with dicts."""
 
@@ -151,24 +172,29 @@ class MemoryTables:
 class MachineDriver:
     """A machine with one open session, one command an entry."""
 
-    def __init__(self, cache_bytes: int = CACHE_BYTES) -> None:
+    def __init__(self, cache_bytes: int = CACHE_BYTES, version: int = versions.NEWEST) -> None:
         self.tables = MemoryTables()
         self.cache_bytes = cache_bytes
         self.machine = StateMachine(self.tables, MEMBERS, cache_bytes)
         self.sequence = 0
         self.time_ms = 1_000
-        self.apply_batches(Batch(SESSION, 0, 0, b"", []))
+        self.apply_batches(*raising_to(version), Batch(SESSION, 0, 0, b"", []))
 
     @property
     def revision(self) -> int:
         return self.machine.revision
 
+    def as_sent(self, answer: BatchAnswer) -> BatchAnswer:
+        return with_values(self.machine, answer)
+
     def apply_batches(self, *batches: Batch) -> list[BatchAnswer]:
-        return self.apply_raw([encode_batch(batch) for batch in batches])
+        answers = self.apply_raw([encode_batch(batch) for batch in batches])
+        return [self.as_sent(answer) for answer in answers]
 
     def apply_raw(
         self, batches: list[bytes], entry_kind: EntryKind = EntryKind.COMMANDS
     ) -> list[BatchAnswer]:
+        """The machine's own answers, with references in place of values."""
         self.time_ms += 5
         data = encode_payload(Payload(self.time_ms, batches))
         index = Index(self.machine.applied_index + 1)
@@ -181,7 +207,7 @@ class MachineDriver:
         batch = Batch(SESSION, self.sequence, self.sequence - 1, bytes([kind]), [request])
         (answer,) = self.apply_raw([encode_batch(batch)], entry_kind)
         assert (answer.session, answer.sequence) == (SESSION, self.sequence)
-        return answer
+        return self.as_sent(answer)
 
     def answer(self, request: Message) -> tuple[int, bytes]:
         """The error's number and the body."""

@@ -15,7 +15,6 @@ from etcray_storage.commands import (
     PrefixQuotas,
     ReadKind,
     encode_auth,
-    encode_cluster_version,
     encode_prefix_quotas,
 )
 from etcray_storage.errors import StorageCorruptError, error_by_number
@@ -33,10 +32,13 @@ def by_leader(driver: MachineDriver, kind: CommandKind, request: bytes) -> None:
     assert answer.errors == [0]
 
 
+class KeepingReferences(MachineDriver):
+    def as_sent(self, answer):
+        return answer
+
+
 def driver_with(cache_bytes: int, version: int = versions.NEWEST) -> MachineDriver:
-    driver = MachineDriver(cache_bytes)
-    by_leader(driver, CommandKind.CLUSTER_VERSION, encode_cluster_version(version))
-    return driver
+    return KeepingReferences(cache_bytes, version)
 
 
 def completed(driver: MachineDriver, body: bytes) -> bytes:

@@ -5,20 +5,20 @@ from __future__ import annotations
 import pytest
 
 from etcray.errors import OptionsError
-from etcray.launching.upkeep import OF_NEW_CLUSTER, chosen
-from etcray.protocol.spec import NO_UPKEEP, Upkeep
+from etcray.launching.upkeep import chosen
+from etcray.protocol.spec import DEFAULT_UPKEEP, NO_UPKEEP, Upkeep
 from etcray.support.quantities import OFF
 
 GIB = 1 << 30
 
 
 def test_a_new_cluster_has_etcds_quota_and_one_that_had_none_goes_on_without() -> None:
-    assert chosen(OF_NEW_CLUSTER, None, None, None) == Upkeep(quota_bytes=2 * GIB, cluster_version=4)
+    assert chosen(DEFAULT_UPKEEP, None, None, None) == Upkeep(quota_bytes=2 * GIB, cluster_version=4)
     assert chosen(NO_UPKEEP, None, None, None) == NO_UPKEEP
 
 
 def test_another_mode_needs_a_retention_if_one_is_stored() -> None:
-    assert chosen(OF_NEW_CLUSTER, None, "revision", None) == OF_NEW_CLUSTER
+    assert chosen(DEFAULT_UPKEEP, None, "revision", None) == DEFAULT_UPKEEP
     with pytest.raises(OptionsError, match="needs --auto-compaction-retention"):
         chosen(Upkeep(keep_revisions=5), None, "periodic", None)
 
@@ -33,7 +33,7 @@ def test_what_is_not_said_stays() -> None:
 
 @pytest.mark.parametrize(("text", "seconds"), [("8", 8 * 3600), ("1h30m", 5400), ("5m0s", 300), ("45s", 45)])
 def test_a_span_is_what_etcd_takes_it_for(text: str, seconds: int) -> None:
-    assert chosen(OF_NEW_CLUSTER, OFF, "periodic", text) == Upkeep(keep_seconds=seconds, cluster_version=4)
+    assert chosen(DEFAULT_UPKEEP, OFF, "periodic", text) == Upkeep(keep_seconds=seconds, cluster_version=4)
 
 
 @pytest.mark.parametrize(
@@ -47,4 +47,4 @@ def test_a_span_is_what_etcd_takes_it_for(text: str, seconds: int) -> None:
 )
 def test_what_makes_no_sense_is_refused(arguments: tuple[int, str, str], message: str) -> None:
     with pytest.raises(OptionsError, match=message):
-        chosen(OF_NEW_CLUSTER, *arguments)
+        chosen(DEFAULT_UPKEEP, *arguments)

@@ -10,22 +10,22 @@ import pytest
 from etcray.member import cluster_version
 from etcray.member.fence import Fence
 from etcray.protocol.envelope import decode_envelope, encode
-from etcray.protocol.spec import Upkeep
+from etcray.protocol.spec import Timing, Transport, Upkeep, decode_spec
+from etcray.runtime import state_file
 from etcray_storage import versions
 from etcray_storage.commands import OWN, Batch, CommandKind, command_by, decode_batch, decode_payload
 from etcray_storage.errors import NOT_CAPABLE, DataDirectoryError
-from tests.member.local_cluster import LocalCluster, put_batch, wait_for
+from tests.gateway.local_member import LocalMember
+from tests.member.local_cluster import LocalCluster, make_spec, put_batch
+from tests.storage.machine_driver import MachineDriver
 
+FIRST = Upkeep(cluster_version=versions.FIRST)
 NEWEST = Upkeep(cluster_version=versions.NEWEST)
 TWO = msgspec.msgpack.encode(2)
 
 
 def versions_of(cluster):
     return {member.status().cluster_version for member in cluster.board.members.values()}
-
-
-def wait_for_version(cluster, version):
-    wait_for(lambda: versions_of(cluster) == {version} or None, f"cluster version {version}")
 
 
 def test_the_first_version_has_exactly_the_commands_of_the_release():
@@ -43,7 +43,7 @@ def test_the_version_rises_only_when_every_member_supports_it_and_then_stays(tmp
         is_old = any(one.id == fence.member and one.name in old_names for one in spec.members)
         return encode(msgspec.structs.replace(decode_envelope(made), version=1)) if is_old else made
 
-    with LocalCluster(tmp_path) as cluster:
+    with LocalCluster(tmp_path, upkeep=FIRST) as cluster:
         spec = cluster.spec
     monkeypatch.setattr(Fence, "envelope", as_its_release_would)
     with LocalCluster(tmp_path, spec=spec, upkeep=NEWEST) as cluster:
@@ -56,8 +56,8 @@ def test_the_version_rises_only_when_every_member_supports_it_and_then_stays(tmp
         cluster.put(1, 2, b"key", b"behind whatever that look has proposed")
         assert versions_of(cluster) == {1}
         old_names.clear()
-        wait_for_version(cluster, versions.NEWEST)
-    with LocalCluster(tmp_path, spec=spec) as cluster:
+        cluster.wait_for_version(versions.NEWEST)
+    with LocalCluster(tmp_path, spec=spec, upkeep=FIRST) as cluster:
         assert versions_of(cluster) == {versions.NEWEST}
 
 
@@ -76,7 +76,7 @@ def test_the_leader_refuses_a_command_above_the_version_and_applies_the_rest(tmp
     kind, request = command_by((OWN, 0, 0, 0), kind, TWO) if by_user else (kind, TWO)
     put = put_batch(1, 1, {b"key": b"value"})
     batch = Batch(1, 1, 0, bytes([kind]) + put.kinds, [request, *put.requests])
-    with LocalCluster(tmp_path, nodes=1) as cluster:
+    with LocalCluster(tmp_path, nodes=1, upkeep=FIRST) as cluster:
         cluster.open_session(1)
         for _ in range(2):
             answer = cluster.propose(batch).answer
@@ -89,10 +89,43 @@ def test_the_leader_refuses_a_command_above_the_version_and_applies_the_rest(tmp
 
 def test_a_release_that_is_too_old_for_the_cluster_says_so_and_leaves_the_data(tmp_path, monkeypatch):
     with LocalCluster(tmp_path, nodes=1, upkeep=NEWEST) as cluster:
-        wait_for_version(cluster, versions.NEWEST)
+        cluster.wait_for_version(versions.NEWEST)
     with monkeypatch.context() as older:
         older.setattr(versions, "NEWEST", 1)
         with pytest.raises(DataDirectoryError, match="supports up to 1: install a newer one"):
             LocalCluster(tmp_path, spec=cluster.spec)
     with LocalCluster(tmp_path, spec=cluster.spec) as cluster:
         assert versions_of(cluster) == {versions.NEWEST}
+
+
+def test_fixtures_and_new_specs_have_the_newest_version(tmp_path):
+    assert make_spec(tmp_path, 1, Timing()).upkeep.cluster_version == versions.NEWEST
+    assert MachineDriver().machine.cluster_version == versions.NEWEST
+    assert LocalMember().machine.cluster_version == versions.NEWEST
+    with LocalCluster(tmp_path) as cluster:
+        assert versions_of(cluster) == {versions.NEWEST}
+
+
+@pytest.mark.parametrize(
+    ("written", "upkeep", "transport"),
+    [
+        pytest.param({}, FIRST, Transport.DIRECT, id="8399d82"),
+        pytest.param(
+            {"upkeep": {"quota_bytes": 7}},
+            Upkeep(quota_bytes=7, cluster_version=versions.FIRST),
+            Transport.DIRECT,
+            id="7824fbb",
+        ),
+        pytest.param(
+            {"upkeep": {"cluster_version": 3}, "transport": "ray"},
+            Upkeep(cluster_version=3),
+            Transport.RAY,
+            id="2d906fa4",
+        ),
+    ],
+)
+def test_the_spec_of_a_release_keeps_its_meaning_in_files_and_messages(tmp_path, written, upkeep, transport):
+    fields = {"name": "old", "token": "", "cluster_id": 1, "members": [], "gateways": [], **written}
+    (tmp_path / state_file.FILE_NAME).write_bytes(msgspec.json.encode({"format": 1, "cluster": fields}))
+    for spec in (state_file.read(tmp_path), decode_spec(msgspec.msgpack.encode(fields))):
+        assert (spec.upkeep, spec.transport) == (upkeep, transport)

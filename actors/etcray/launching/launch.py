@@ -59,7 +59,6 @@ from etcray.launching.placement_options import chosen
 from etcray.launching.platforms import check_platform
 from etcray.launching.ray_connection import RaySession
 from etcray.launching.settings import changes
-from etcray.launching.upkeep import OF_NEW_CLUSTER
 from etcray.protocol.spec import (
     ClusterSpec,
     GatewaySpec,
@@ -432,8 +431,6 @@ def _new_spec(options: LaunchOptions, directory: Path) -> ClusterSpec:
         cluster_id=derive_cluster_id(options.name, token),
         members=compose_members(options.name, token, str(directory), pins),
         gateways=(),
-        upkeep=OF_NEW_CLUSTER,
-        transport=transports.OF_NEW_CLUSTER,
     )
     return restoring.founded_by_first(new) if options.has_past else new
 

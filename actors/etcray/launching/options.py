@@ -16,7 +16,16 @@ from etcray.launching.gateways import extra_addresses, parse_client_urls, parse_
 from etcray.launching.option_table import OPTIONS, value_of
 from etcray.launching.option_table import LaunchOptions as LaunchOptions
 from etcray.launching.restoring import BackupMoment, RestoreOptions
-from etcray.protocol.spec import DEFAULT_TIMING, NAME, VOTERS, ClusterSpec, Timing, Transport, Upkeep
+from etcray.protocol.spec import (
+    DEFAULT_TIMING,
+    DEFAULT_UPKEEP,
+    NAME,
+    VOTERS,
+    ClusterSpec,
+    Timing,
+    Transport,
+    Upkeep,
+)
 from etcray.protocol.tuning import DEFAULT_TUNING, tuned, unused_choices
 from etcray.supervisor.gateway_plan import GATEWAYS_MAX
 from etcray.support.job_paths import lasting
@@ -51,10 +60,10 @@ def check_options(options: LaunchOptions) -> None:
     restore_options(options).check(has_source=options.has_past)
     history_options.check(options, has_history=options.history is not False)
     tuned(DEFAULT_TUNING, options.durability, options.tune)
-    transports.chosen(transports.OF_NEW_CLUSTER, options.transport)
+    transports.chosen(Transport.RAY, options.transport)
     unused_choices(options.gateways_in, options.tune)
     parse_client_urls(options.advertise_client_urls)
-    upkeep_of(options, upkeep.OF_NEW_CLUSTER)
+    upkeep_of(options, DEFAULT_UPKEEP)
     parse_listen(options.listen, gateways)
 
 

@@ -14,8 +14,6 @@ from etcray.protocol.spec import ClusterSpec, Transport
 from etcray.runtime import ray_runtime
 from etcray.support.own_address import is_loopback
 
-OF_NEW_CLUSTER: Final = Transport.RAY
-
 NAMES: Final[Mapping[str, Transport]] = {
     "ray": Transport.RAY,
     "direct": Transport.DIRECT,

@@ -8,13 +8,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from etcray.errors import OptionsError
-from etcray.protocol.spec import Upkeep
+from etcray.protocol.spec import DEFAULT_UPKEEP, Upkeep
 from etcray.support.quantities import OFF, Limit, parse_bytes, parse_count, parse_duration, settled
-from etcray_storage import versions
 from etcray_storage.limits import MIB
 
-OF_NEW_CLUSTER: Final = Upkeep(quota_bytes=2048 * MIB, cluster_version=versions.NEWEST)
-"""As in etcd."""
 QUOTA_BYTES_MIN: Final = 16 * MIB
 """An empty store takes some itself."""
 PREFIX_QUOTAS_MAX: Final = 32
@@ -26,7 +23,7 @@ REVISION: Final = "revision"
 def chosen(stored: Upkeep, quota: Limit, mode: str | None, retention: str | None) -> Upkeep:
     """Raises OptionsError."""
     if isinstance(quota, int) and quota <= 0:  # as in etcd
-        quota = OFF if quota else OF_NEW_CLUSTER.quota_bytes
+        quota = OFF if quota else DEFAULT_UPKEEP.quota_bytes
     upkeep = settled(stored, quota_bytes=quota)
     if 0 < upkeep.quota_bytes < QUOTA_BYTES_MIN:
         raise OptionsError(f"--quota-backend-bytes must be at least {QUOTA_BYTES_MIN // MIB}M, or off")

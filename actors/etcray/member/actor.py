@@ -16,11 +16,10 @@ import os
 import time
 from typing import TYPE_CHECKING, Final
 
-import msgspec
 import ray
 
 from etcray.protocol import member as api
-from etcray.protocol.spec import ClusterSpec
+from etcray.protocol.spec import decode_spec
 from etcray.support.processes import avoid_oom_killer
 from etcray.support.release import VERSION
 from etcray.transport.large_replies import Beginning, LargeReplies
@@ -59,7 +58,7 @@ class MemberActor:
         configure_arrow()
         from etcray.member.member import Member
 
-        cluster = msgspec.msgpack.decode(spec, type=ClusterSpec)
+        cluster = decode_spec(spec)
         gc.freeze()
         self._member: Member = Member(cluster, member_name, ray_node=ray.get_runtime_context().get_node_id())
         self._large_replies = LargeReplies()
@@ -112,7 +111,7 @@ class MemberActor:
 
     def configure(self, spec: bytes) -> None:
         """Take the quotas and compaction of a newer spec."""
-        self._member.configure(msgspec.msgpack.decode(spec, type=ClusterSpec))
+        self._member.configure(decode_spec(spec))
 
     def member_died(self, member: int) -> None:
         """The supervisor saw a member's process end."""

@@ -10,13 +10,14 @@ import hashlib
 import re
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from etcray.protocol.erasing import StoredErasure
 from etcray.protocol.tuning import Tuning
-from etcray_storage.limits import CACHE_BYTES, REQUEST_BYTES_MAX
+from etcray_storage import versions
+from etcray_storage.limits import CACHE_BYTES, MIB, REQUEST_BYTES_MAX
 from etcray_storage.lineage import Ancestor
 from etcray_storage.types import ClusterId, MemberId
 
@@ -237,11 +238,13 @@ class Upkeep(msgspec.Struct, frozen=True, kw_only=True):
     """or all but so many revisions."""
     prefix_quotas: tuple[tuple[str, int], ...] = ()
     """Prefixes, and the bytes that the keys below each may take with their values; in order."""
-    cluster_version: int = 1
+    cluster_version: int = versions.NEWEST
     """The leader raises the cluster version to this, once all members support it."""
 
 
 NO_UPKEEP: Final = Upkeep()
+DEFAULT_UPKEEP: Final = Upkeep(quota_bytes=2048 * MIB)
+"""The quota is etcd's."""
 
 
 class ClientTls(msgspec.Struct, frozen=True, kw_only=True):
@@ -344,7 +347,10 @@ class Transport(StrEnum):
 
 
 class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """One cluster. Stored beside the members' directories as `cluster.json`."""
+    """One cluster. Stored beside the members' directories as `cluster.json`.
+
+    The defaults are those of a new cluster. What an earlier release wrote may lack fields, and may mean
+    something else by that: read it with `decode_spec` or `with_old_defaults`."""
 
     name: str
     token: str
@@ -379,15 +385,13 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     """A member whose Ray node has been gone for so long is replaced on another; 0: never."""
     replicas: int = 0
     """So many members without a vote are kept besides, for reads."""
-    transport: Transport = Transport.DIRECT
-    """A launch gives a new cluster RAY. One that was stored without a transport has used sockets."""
+    transport: Transport = Transport.RAY
     transport_ports: tuple[int, int] | None = None
     """The first and the last TCP port that members may listen on with DIRECT. None: the system chooses."""
     tuning: Tuning = Tuning()
     """Durability and sizes, as the newest launch chose them."""
     cache_bytes: int = CACHE_BYTES
-    upkeep: Upkeep = NO_UPKEEP
-    """The same of quota and compaction. A cluster of an etcray without them goes on without."""
+    upkeep: Upkeep = DEFAULT_UPKEEP
     client_tls: ClientTls | None = None
     """None: clients speak without. Stays until a launch says something else, as a closed door should."""
     authority: Authority | None = None
@@ -427,7 +431,21 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
 
 
 encode_spec = msgspec.msgpack.Encoder().encode
-decode_spec = msgspec.msgpack.Decoder(ClusterSpec).decode
+
+
+def with_old_defaults(fields: dict[str, Any]) -> dict[str, Any]:
+    """The fields of an encoded spec. A release that did not write one of these used sockets, had no quota,
+    or was at the first cluster version, and its cluster goes on like that."""
+    upkeep = fields.get("upkeep", {})
+    if isinstance(upkeep, dict):  # anything else is left for the typed decoder to refuse
+        upkeep = {"cluster_version": versions.FIRST, **upkeep}
+    return {"transport": Transport.DIRECT, **fields, "upkeep": upkeep}
+
+
+def decode_spec(encoded: bytes) -> ClusterSpec:
+    """During a rolling upgrade it may come from an earlier release. Raises msgspec.DecodeError."""
+    fields = with_old_defaults(msgspec.msgpack.decode(encoded, type=dict[str, Any]))
+    return msgspec.msgpack.decode(msgspec.msgpack.encode(fields), type=ClusterSpec)
 
 
 def client_urls(gateways: Iterable[GatewaySpec]) -> tuple[str, ...]:

@@ -15,12 +15,12 @@ from __future__ import annotations
 import fcntl
 import os
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from etcray.errors import ClusterRunningError
-from etcray.protocol.spec import ClusterSpec, derive_cluster_id
+from etcray.protocol.spec import ClusterSpec, derive_cluster_id, with_old_defaults
 from etcray.runtime.run_file import for_owner
 from etcray_storage.errors import DataDirectoryError
 
@@ -43,7 +43,7 @@ class _Version(msgspec.Struct):
 
 class _Content(msgspec.Struct, kw_only=True):
     format: int
-    cluster: ClusterSpec
+    cluster: dict[str, Any]
 
 
 def load(directory: Path, name: str) -> ClusterSpec | None:
@@ -84,7 +84,8 @@ def read(directory: Path) -> ClusterSpec | None:
                 f"{path} has format {version}, this etcray knows formats up to {FORMAT}: "
                 "start it with the newer version that wrote it"
             )
-        return msgspec.json.decode(raw, type=_Content).cluster
+        fields = with_old_defaults(msgspec.json.decode(raw, type=_Content).cluster)
+        return msgspec.json.decode(msgspec.json.encode(fields), type=ClusterSpec)
     except msgspec.DecodeError as error:
         raise DataDirectoryError(
             f"{path} is not a cluster file ({error}). Restore it from a copy, or use another --data-dir"
@@ -118,7 +119,7 @@ def save(directory: Path, spec: ClusterSpec) -> None:
     """Replace the file atomically and durably. Raises DataDirectoryError if it cannot be written."""
     path = directory / FILE_NAME
     temporary = directory / f".{FILE_NAME}.{os.getpid()}"
-    raw = msgspec.json.format(msgspec.json.encode(_Content(format=FORMAT, cluster=spec)), indent=2)
+    raw = msgspec.json.format(msgspec.json.encode({"format": FORMAT, "cluster": spec}), indent=2)
     try:
         with open(temporary, "wb", opener=for_owner) as file:
             file.write(raw + b"\n")

@@ -15,7 +15,7 @@ from typing import Final
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
 from etcray_bench.results.records import Sample
 from etcray_bench.results.store import now
-from etcray_storage import commands
+from etcray_storage import commands, versions
 from etcray_storage.commands import CommandKind
 from etcray_storage.limits import FLUSH_ROWS
 from etcray_storage.log.log import Log
@@ -52,6 +52,17 @@ def entry_of(index: int, requests: list[bytes]) -> Entry:
     return Entry(Index(index), Term(1), EntryKind.COMMANDS, payload)
 
 
+def first_entry() -> Entry:
+    """Raises the cluster version, as the leader of a new cluster does, and opens the session."""
+    kinds, newest = bytes([CommandKind.CLUSTER_VERSION]), commands.encode_cluster_version(versions.NEWEST)
+    batches = (
+        commands.Batch(commands.INTERNAL_SESSION, 1, 0, kinds, [newest]),
+        commands.Batch(1, 0, 0, b"", []),
+    )
+    payload = commands.encode_payload(commands.Payload(1, [commands.encode_batch(one) for one in batches]))
+    return Entry(Index(1), Term(1), EntryKind.COMMANDS, payload)
+
+
 def sync(puts: int, directory: Path) -> Part:
     """Append 4 KiB to a file, and sync it."""
     file = os.open(directory / "file", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
@@ -81,7 +92,7 @@ def apply(puts: int, directory: Path) -> Part:
     requests = requests_of(puts)
     tables = Tables.open(directory / "tables")
     machine = StateMachine(tables, [ListedMember(MEMBER_ID, "solo", (), ())])
-    machine.apply(entry_of(1, []))
+    machine.apply(first_entry())
 
     def once() -> None:
         index = machine.applied_index + 1
