@@ -22,6 +22,8 @@ from tests.etcd_tools import etcd_program
 if TYPE_CHECKING:
     from etcray import Cluster
 
+pytest_plugins = ["tests.failures"]
+
 # A shell that starts something in the background has it ignore Ctrl-C, and what it starts inherits that: the
 # programs whose end by Ctrl-C is tested would not end.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -18,6 +18,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from etcray_bench import failures
 from etcray_bench.etcd import free_ports
 
 SECONDS_MAX: Final = 3_600.0
@@ -78,7 +79,7 @@ def size_of(directory: Path) -> int:
 def main() -> None:
     if not (Path(".git").exists() and Path("actors/etcray").is_dir()):
         sys.exit("run this in the top directory of a git checkout of etcray")
-    with tempfile.TemporaryDirectory(prefix="etcray-first-") as temporary:
+    with failures.Watch(), tempfile.TemporaryDirectory(prefix="etcray-first-") as temporary:
         directory = clone(Path(temporary) / "run")
         print(f"first put answered after {seconds_to_first_put(directory):.0f} s")
         print(f"the environment takes {size_of(directory / '.venv') // MIB} MiB")

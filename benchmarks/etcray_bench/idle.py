@@ -22,6 +22,7 @@ from typing import Final
 from etcray.launching import ray_connection
 from etcray.runtime import ray_runtime
 from etcray.support.processes import stat_fields
+from etcray_bench import failures
 from etcray_bench.etcd import free_ports
 from etcray_bench.processes import cpu_seconds
 
@@ -90,7 +91,7 @@ def main() -> None:
         return
     (port,) = free_ports(1)
     endpoint = f"127.0.0.1:{port}"
-    with tempfile.TemporaryDirectory(prefix="etcray-idle-") as directory:
+    with failures.Watch(), tempfile.TemporaryDirectory(prefix="etcray-idle-") as directory:
         options = ["--name", f"idle-{port}", "--listen", endpoint, "--data-dir", directory, *sys.argv[1:]]
         up = subprocess.Popen([*ETCRAY, "up", *options], stdout=subprocess.DEVNULL)
         try:

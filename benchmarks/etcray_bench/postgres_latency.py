@@ -20,6 +20,7 @@ import psycopg
 
 from etcray import Cluster
 from etcray.launching.gateways import free_ports
+from etcray_bench import failures
 
 KEYS: Final = 1_000
 PAIRS: Final = 60
@@ -48,6 +49,7 @@ def compare(ways: list[Callable[[str], list[Any]]], sql: str) -> str:
 def main() -> None:
     web_port, sql_port = free_ports(2, HOST)
     with (
+        failures.Watch(),
         tempfile.TemporaryDirectory(prefix="etcray-postgres-") as directory,
         Cluster.launch(
             nodes=1,

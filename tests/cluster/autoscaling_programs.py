@@ -19,6 +19,7 @@ from ray.core.generated import autoscaler_pb2, gcs_pb2
 from etcray import Client, Cluster
 from etcray.client.errors import EtcrayError
 from etcray.runtime import ray_runtime
+from etcray_bench import failures
 
 IDLE_SECONDS = 2
 WAIT_SECONDS = 120.0
@@ -131,6 +132,7 @@ def autoscaled(data: str) -> None:
         # 3. A member's node is lost with its disk: another one is requested, and gets the new member.
         member = cluster.status().members[0]
         raylet = int(Path(f"/proc/{member.process_id}/stat").read_text().rpartition(")")[2].split()[1])
+        failures.expect("died")
         for process in (raylet, member.process_id):
             os.kill(process, signal.SIGKILL)
         until(lambda: "waiting for the autoscaler" in cluster.status().membership, "request", cluster)

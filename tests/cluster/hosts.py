@@ -3,6 +3,8 @@ and they reach each other, and nobody else, through a switch.
 
 They are Linux namespaces that live as long as their first process. Killing it is a power loss. A host can
 come back like a Kubernetes pod: with its disk, under a new address and hostname.
+
+Once a host is killed, unplugged or told to stop, any actor's death is expected: see `etcray_bench.failures`.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from typing import Final
 import pytest
 
 from etcray.support.processes import wait_until_gone
+from etcray_bench import failures
 from tests.cluster.ray_nodes import FAST_HEALTH_CHECKS
 
 NETWORK: Final = "10.99.0"
@@ -115,6 +118,7 @@ class Hosts:
 
     def unplug(self, number: int) -> None:
         """What it sends, and what is sent to it, vanishes."""
+        failures.expect("died")
         self._ip(self._switch, f"link set {self._ports[number]} nomaster")
 
     def allow_only(self, number: int, ports: str) -> None:
@@ -134,11 +138,13 @@ class Hosts:
         """As if it had lost power. Idempotent."""
         self._blocking.pop(number, None)
         if (power := self._power.pop(number, None)) is not None:
+            failures.expect("died")
             os.kill(power, signal.SIGKILL)
             assert wait_until_gone([power], 60.0) == []
 
     def signal_ray(self, number: int) -> None:
         """Send SIGTERM to the host's `ray start --block`, as Kubernetes does to a pod that is deleted."""
+        failures.expect("died")
         entered = self._blocking[number].pid
         os.kill(int(Path(f"/proc/{entered}/task/{entered}/children").read_text()), signal.SIGTERM)
 
@@ -180,17 +186,23 @@ class Hosts:
         return out
 
     def start_ray(
-        self, *numbers: int, head: int = 1, options: Sequence[str] = (), block: bool = False
+        self,
+        *numbers: int,
+        head: int = 1,
+        options: Sequence[str] = (),
+        block: bool = False,
+        stock: bool = False,
     ) -> str:
         """Hosts join the Ray cluster of the head, which starts first. Returns its address. `options` are for
-        `ray start`; with `block` it stays in the foreground, as under KubeRay."""
+        `ray start`; with `block` it stays in the foreground, as under KubeRay. With `stock` it is Ray's own
+        command with its own agents, which take seconds of CPU to start."""
         address = f"{self.addresses[head]}:{RAY_PORT}"
         as_head = ("--head", f"--port={RAY_PORT}", "--include-dashboard=false")
         for group, role in (
             ({head} & set(numbers), as_head),
             (set(numbers) - {head}, (f"--address={address}",)),
         ):
-            started = {number: self._begin_ray(number, block, *role, *options) for number in group}
+            started = {number: self._begin_ray(number, block, stock, *role, *options) for number in group}
             for number, process in started.items():
                 if block:
                     self._wait_for_ray(number, process)
@@ -213,10 +225,10 @@ class Hosts:
         logs = sorted(self.disk(number).glob("ray/session_2*/logs/raylet.*"))
         return "".join(f"\n{log.name}: {log.read_text(errors='replace')[-3000:]}" for log in logs)
 
-    def _begin_ray(self, number: int, block: bool, *arguments: str) -> subprocess.Popen[str]:
+    def _begin_ray(self, number: int, block: bool, stock: bool, *arguments: str) -> subprocess.Popen[str]:
         """Without processes that nobody needs here."""
         (self.disk(number) / "ray.log").write_text("")
-        ray = (sys.executable, "-m", "tests.cluster.ray_command")
+        ray = (str(PROGRAMS / "ray"),) if stock else (sys.executable, "-m", "tests.cluster.ray_command")
         blocking = ("sh", "-c", f'exec "$@" --block >{self.directory}/ray.log 2>&1', "ray")
         return self.start(
             number,
@@ -236,6 +248,7 @@ class Hosts:
 
     def end(self) -> None:
         """Idempotent."""
+        failures.expect("died")
         for process in reversed(self.running):
             process.kill()
             process.communicate()

@@ -14,6 +14,7 @@ from typing import Any
 
 from etcray.launching.ray_settings import without_helpers
 from etcray.support.processes import descendants, wait_until_gone
+from etcray_bench import failures
 
 FAST_HEALTH_CHECKS = {
     "RAY_health_check_initial_delay_ms": "0",
@@ -60,6 +61,7 @@ class RayNodes:
 
 def kill_all(process_id: int) -> None:
     """A process and all below it, before any of them can react."""
+    failures.expect("died")
     processes = [process_id, *descendants(process_id)]
     for stop in (signal.SIGSTOP, signal.SIGKILL):
         for each in processes:

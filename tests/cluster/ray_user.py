@@ -25,6 +25,7 @@ from ray._private import ray_constants
 from etcray import Cluster
 from etcray.errors import ClusterNotFoundError, RayError
 from etcray.launching import ray_connection, ray_settings
+from etcray_bench import failures
 
 THREADS = 6
 PIDFD_OPEN = 434
@@ -123,7 +124,7 @@ def launch(directory: str) -> None:
 
     clusters["right"].client().put("key", "value")
     (member,) = clusters["right"].status().members
-    os.kill(member.process_id, signal.SIGKILL)
+    failures.kill(member.process_id)
     while clusters["right"].status().members[0].process_id in (0, member.process_id):
         time.sleep(0.1)
     task: Any = ray.remote(read)

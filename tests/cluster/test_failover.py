@@ -12,6 +12,7 @@ import pytest
 
 from etcray import Client, Cluster
 from etcray.support.processes import descendants
+from etcray_bench import failures
 from tests.cluster.writers import (
     Writers,
     is_gone,
@@ -58,7 +59,7 @@ def test_the_leader_is_killed_and_no_client_sees_an_error(victim: Cluster) -> No
 def kill_supervisor(cluster: Cluster) -> None:
     """Its successor finds the others as they are."""
     before = cluster.status()
-    os.kill(before.supervisor.process_id, signal.SIGKILL)
+    failures.kill(before.supervisor.process_id)
 
     def has_found_them() -> bool:
         status = cluster.status()

@@ -45,8 +45,12 @@ def keys_written(writer: subprocess.Popen[str]) -> int:
 
 
 def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts) -> None:
-    """By certificates that nobody had to make."""
-    ray = hosts.start_ray(1, 2)
+    """By certificates that nobody had to make, and on Ray as users start it."""
+    ray = hosts.start_ray(1, 2, stock=True)
+    for number in (1, 2):
+        commands = hosts.run(number, "sh", "-c", "cat /proc/[0-9]*/cmdline")
+        assert "dashboard/agent.py" in commands
+        assert "idle_agent" not in commands
     data = str(hosts.directory / "data")
     up = ["--address", ray, "--name", "jobs", "--data-dir", data, "--auto-tls", "--detach"]
     hosts.run(1, "etcray", "up", *up)

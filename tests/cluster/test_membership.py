@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import signal
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -15,6 +13,7 @@ from etcray import Cluster
 from etcray.cluster import Teller
 from etcray.errors import MembershipError
 from etcray.protocol.status import ClusterStatus, MemberReport
+from etcray_bench import failures
 from tests.cluster.test_cli_sql import run
 from tests.cluster.writers import Writers, kill, leader_of, wait_for
 from tests.etcd_tools import Etcdctl, require_release
@@ -145,7 +144,7 @@ def grow_while_the_supervisor_is_killed(cluster: Cluster) -> ClusterStatus:
     growth = threading.Thread(target=lambda: status.append(cluster.resize(3, tell=tell)))
     growth.start()
     assert told.wait(60)
-    os.kill(cluster.status().supervisor.process_id, signal.SIGKILL)
+    failures.kill(cluster.status().supervisor.process_id)
     growth.join()
     return status[0]
 
@@ -245,6 +244,7 @@ def test_a_member_whose_disk_is_lost_is_replaced_by_itself(
     with whole.client() as client:
         client.put("before", "damage")
     victim = leader_of(whole)
+    failures.expect(matching=rf"\b{victim.name}\b")
     lose(victim)
     kill(victim)
     wait_for(lambda: victim.id not in {m.id for m in whole.status().members}, "the replacement")

@@ -13,6 +13,7 @@ from pathlib import Path
 from etcray import Client, Cluster
 from etcray.client import NotAnsweredError, UnavailableError
 from etcray.protocol.status import ActorReport, ClusterStatus, MemberReport
+from etcray_bench import failures
 
 WAIT_SECONDS = 60.0
 PAUSE_SECONDS = 0.01
@@ -113,6 +114,8 @@ def leader_of(cluster: Cluster) -> MemberReport:
 
 def kill(actor: ActorReport, how: signal.Signals = signal.SIGKILL) -> None:
     assert actor.process_id > 0, f"{actor.name} has no process: 0 would mean all of ours"
+    if how is signal.SIGKILL:
+        failures.expect("died", process=actor.process_id)
     os.kill(actor.process_id, how)
 
 
@@ -122,7 +125,7 @@ def kill_all(cluster: Cluster) -> None:
     status = cluster.status()
     for actor in (*status.members, *status.gateways):
         kill(actor)
-    os.kill(status.supervisor.process_id, signal.SIGKILL)
+    failures.kill(status.supervisor.process_id)
 
 
 def is_gone(process_id: int) -> bool:

@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 import uvloop
 
+from etcray_bench import failures
 from etcray_storage.limits import CACHE_BYTES
 from tests.consistency.dumps import Dumps
 from tests.consistency.faults import Faults
@@ -243,7 +244,8 @@ def run_campaign(plan: Plan, output: Path | None = None, tell: Tell = lambda tol
     with tempfile.TemporaryDirectory(prefix="etcray-campaign-", ignore_cleanup_errors=True) as directory:
         campaign = Campaign(plan, Path(directory) / "run", tell)
         try:
-            uvloop.run(campaign.run())
+            with failures.Watch():
+                uvloop.run(campaign.run())
         except Exception as error:
             campaign.result.problem = f"{type(error).__name__}: {error}"[:2_000]
             if output is not None:

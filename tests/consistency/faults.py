@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
+from etcray_bench import failures
 from etcray_bench.systems.system import SystemFailedError
 from tests.consistency.fault_files import (
     ENTRIES_KEPT,
@@ -125,9 +126,11 @@ class Faults:
         """Ray's control service dies, and with it this Ray: a new one starts on the same directories."""
         status = await self._status()
         began = time.perf_counter()
-        _end(status["ray"]["gcs_server"])
-        await asyncio.sleep(self._random.choice((0.0, 1.0, 3.0)))
-        await asyncio.to_thread(self._cluster.restart)
+        with failures.expecting("died"), failures.expecting("failed", matching=" supervisor failed "):
+            _end(status["ray"]["gcs_server"])
+            await asyncio.sleep(self._random.choice((0.0, 1.0, 3.0)))
+            await asyncio.to_thread(self._cluster.end)
+        await asyncio.to_thread(self._cluster.start)
         for member in status["members"]:
             self.restarts.setdefault(member["id"], []).append((began, time.perf_counter()))
         return "killed Ray's control service, started in a new Ray"
@@ -292,6 +295,7 @@ class Faults:
         member = await self._choose_member()
         began = time.perf_counter()
         file = broken_file(self._cluster.faults, member["process_id"])
+        failures.expect(process=member["process_id"])
         file.touch()
         try:
             await self._gone(member["process_id"])
@@ -413,4 +417,4 @@ def is_whole(status: dict[str, Any]) -> bool:
 def _end(process_id: int) -> None:
     assert process_id > 0, "a process that nobody knows"
     with suppress(ProcessLookupError):
-        os.kill(process_id, signal.SIGKILL)
+        failures.kill(process_id)

@@ -23,6 +23,7 @@ from typing import Final
 
 import uvloop
 
+from etcray_bench import failures
 from tests.consistency.campaign import Tell, name_sources
 from tests.consistency.dumps import Dumps
 from tests.consistency.faults import Faults
@@ -113,7 +114,8 @@ def run_cycles(
     with tempfile.TemporaryDirectory(prefix="etcray-cycles-", ignore_cleanup_errors=True) as directory:
         run = KillCycles(Path(directory) / "run", seed, clients, tell)
         try:
-            uvloop.run(run.run(cycles))
+            with failures.Watch():
+                uvloop.run(run.run(cycles))
         except Exception as error:
             run.result.problem = f"{type(error).__name__}: {error}"[:2_000]
         run.check()

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
+from etcray_bench import failures
 from etcray_bench.systems.hosted import HostedProcess
 from etcray_bench.systems.system import SystemFailedError
 from etcray_storage.limits import CACHE_BYTES
@@ -118,11 +119,6 @@ class RunningCluster:
         takes too long."""
         return await asyncio.to_thread(self._ask, **command)
 
-    def restart(self) -> None:
-        """After its Ray was killed: end what is left, and start it again on what is on disk."""
-        self.end()
-        self.start()
-
     def stop(self) -> None:
         """Cleanly if it can be, and in any case."""
         host = self._host
@@ -137,9 +133,10 @@ class RunningCluster:
         if host is None:
             return
         session = host.process.pid
-        for process_id in {*members_of_session(session), *self.processes}:
-            if belongs(process_id, self._ray_directory, str(self.directory), session):
-                _signal(process_id, signal.SIGKILL)
+        with failures.expecting("died"):
+            for process_id in {*members_of_session(session), *self.processes}:
+                if belongs(process_id, self._ray_directory, str(self.directory), session):
+                    _signal(process_id, signal.SIGKILL)
         _signal(session, signal.SIGKILL)
         host.close()
         deadline = time.monotonic() + GONE_SECONDS_MAX

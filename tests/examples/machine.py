@@ -19,6 +19,8 @@ from pathlib import Path
 
 import pytest
 
+from etcray.support.event_log import FAILURE_LOG
+
 ADDRESS = "10.0.0.1"
 HOME = "/var/home"
 SECONDS_MAX = 240
@@ -220,6 +222,7 @@ def _environment():
     }
     return inherited | {
         "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+        FAILURE_LOG: os.environ[FAILURE_LOG],
         "HOME": HOME,
         "TMPDIR": "/var/tmp",
         "PIP_NO_INDEX": "1",

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from etcray.support.processes import descendants
+from etcray_bench import failures
 from tests.cluster.hosts import Hosts
 from tests.examples.blocks import example
 from tests.examples.machine import ADDRESS, HOME, Machine
@@ -83,6 +84,7 @@ def test_a_job_ships_etcray_keeps_its_data_out_of_the_cache_and_leaves_a_cluster
 
         member = member_of(machine)
         assert member["data_directory"] == f"{HOME}/jobs-data/jobs/member1"
+        failures.expect("died", process=member["process_id"])
         machine.run(f"kill -9 {member['process_id']}")
         value = f"etcray get from --print-value-only --endpoints {ADDRESS}:2379 --command-timeout 120"
         assert machine.run(value) == "task\n"
@@ -257,6 +259,7 @@ def test_members_are_recognised_without_their_launcher_and_without_their_head(ho
     assert "taking over 'jobs', which still runs" in printed
 
     # The gateway has served no request yet.
+    failures.expect("died")
     for process in descendants(hosts._power[1]):  # the head and the launcher; their host stays
         with suppress(ProcessLookupError):
             os.kill(process, signal.SIGKILL)

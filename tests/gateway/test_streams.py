@@ -15,6 +15,7 @@ from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.direct_stream import Conversation, Responses
 from etcray.gateway.grpc.unary_call import Responder
 from etcray.protocol.http2_frames import FLOW_CONTROL_ERROR, WINDOW_UPDATE
+from etcray_bench import failures
 from etcray_storage import limits
 from etcray_storage.errors import Code, EtcdError
 from tests.gateway.grpc_calls import refusal
@@ -191,6 +192,7 @@ def test_client_that_ignores_its_window_loses_its_stream_and_no_other(
 def test_defect_in_a_handler_is_told_to_the_log_and_the_client(
     gateway: ServingGateway, caplog: pytest.LogCaptureFixture, method: str
 ) -> None:
+    failures.expect("internal_error", matching="a defect")
     code, text = refusal(gateway, method, b"crash")
     assert code == grpc.StatusCode.INTERNAL
     assert "ZeroDivisionError" in text

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import os
-import signal
 import threading
 import time
 from collections.abc import Iterator
@@ -19,6 +17,7 @@ from etcray import Client, Cluster
 from etcray.client.errors import UnavailableError
 from etcray.launching.options import LaunchOptions
 from etcray.protocol.status import HistoryReport
+from etcray_bench.failures import kill
 
 pytestmark = pytest.mark.cluster
 
@@ -44,11 +43,6 @@ def until(condition: Any, what: str) -> None:
             return
         time.sleep(0.05)
     raise AssertionError(f"waited a minute for {what}")
-
-
-def kill(process_id: int) -> None:
-    assert process_id > 0, "0 would mean all of our processes"
-    os.kill(process_id, signal.SIGKILL)
 
 
 def answers(client: Client, revision: int) -> list[tuple[Any, ...]]:

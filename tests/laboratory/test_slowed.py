@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import signal
 import time
 
 import pytest
@@ -11,6 +9,7 @@ from ray.experimental import internal_kv
 
 from etcray import Cluster
 from etcray.launching.options import LaunchOptions
+from etcray_bench import failures
 from etcray_bench.network import Network
 from etcray_bench.systems import slowed
 
@@ -61,7 +60,7 @@ def test_a_network_moves_the_leader_and_outlasts_a_restart(tmp_path):
         assert control.counts()["gateway_writes"] >= 3
 
         killed = cluster.status().gateways[0].process_id
-        os.kill(killed, signal.SIGKILL)
+        failures.kill(killed)
 
         def is_back():
             (gateway,) = cluster.status().gateways

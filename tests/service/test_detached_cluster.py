@@ -16,6 +16,7 @@ import pytest
 from etcray import Client
 from etcray.runtime import run_file
 from etcray.support.processes import descendants, wait_until_gone
+from etcray_bench import failures
 
 pytestmark = pytest.mark.cluster
 
@@ -85,6 +86,8 @@ def test_it_survives_a_logout_and_the_death_of_its_ray(tmp_path, systemd):
         wait_for(lambda: run_file.read(answer["name"]))
         assert etcray("status", name).returncode == 0
 
+        failures.expect("died")
+        failures.expect("failed", matching=" supervisor failed ")  # its calls to Ray raise
         for victim in ("raylet", "gcs_server"):
             before, directory = titles(launcher), run_file.read(answer["name"]).ray_directory
             os.kill(next(process for process, title in before.items() if title == victim), signal.SIGKILL)

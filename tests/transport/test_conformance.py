@@ -17,6 +17,7 @@ from etcray.transport.carriers import carrier_of
 from etcray.transport.link import MemberUnreachableError
 from etcray.transport.memory import MemoryAddress
 from etcray.transport.ray import PIECE_BYTES, RayAddress
+from etcray_bench import failures
 from etcray_storage.commands import Batch, encode_batch
 from tests.member.local_cluster import LocalCluster, put_batch, range_request, value_of, wait_for
 from tests.transport.stream_cluster import StreamCluster
@@ -57,7 +58,7 @@ class OnRay:
 
     def end(self, member):
         self._ended = self._report(member).process_id
-        os.kill(self._ended, 9)
+        failures.kill(self._ended)
 
     def bring_back(self, member):
         def is_back():

@@ -36,7 +36,7 @@ from etcray.protocol.spec import (
 )
 from etcray.runtime import ray_runtime
 from etcray.runtime.log_places import Everywhere
-from etcray.support.event_log import EventLog, beside, own_output
+from etcray.support.event_log import EventLog, beside, note_logged_errors, own_output
 from etcray.support.release import VERSION
 from etcray.support.tls_files import TlsFileError
 from etcray.transport.carriers import carrier_of
@@ -96,6 +96,7 @@ class GatewayActor:
         """To the members."""
         self._history: RayHistoryChannel | None = None
         self._log = EventLog(beside(cluster_directory(self._cluster), self._spec.name), self._spec.name)
+        note_logged_errors(self._log.note)
         self._endpoint = ""
         self._opened_at = 0.0
         self._watch: asyncio.Task[None] | None = None

@@ -20,6 +20,7 @@ from etcray.protocol.spec import (
 )
 from etcray.protocol.status import ActorReport, ClusterStatus, HistoryReport, MemberReport
 from etcray.runtime import ray_runtime
+from etcray.support.event_log import PLANNED_STOP, add_to_failure_log
 
 LOOK_SECONDS: Final = 0.2
 STOP_SECONDS: Final = 15.0
@@ -44,6 +45,7 @@ def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None]) -> No
     and the others stay as they are."""
     status = cluster.status()
     _check(status)
+    _announce(status.supervisor.process_id)
     _end(cluster, "the supervisor", supervisor_actor_name(cluster.name), tell, is_kept_by_ray=True)
     before = status.supervisor.process_id
     _wait(cluster, "the supervisor", seconds, lambda now: now.supervisor.process_id not in (0, before))
@@ -82,6 +84,7 @@ def _replace(
 ) -> None:
     # It may have crashed and been restarted since the rolling restart began.
     earlier = {old.process_id, *(now.process_id for now in cluster.status().actors if now.name == old.name)}
+    _announce(old.process_id)
     _end(cluster, old.name, actor, tell)
 
     def is_back(status: ClusterStatus) -> bool:
@@ -105,6 +108,10 @@ def _is_listed(status: ClusterStatus, actor: ActorReport) -> bool:
 def _is_there(actor: ActorReport) -> bool:
     is_behind = isinstance(actor, MemberReport) and (not actor.ready or actor.lag > LAG_MAX)
     return actor.phase == "serving" and bool(actor.process_id) and not is_behind
+
+
+def _announce(process_id: int) -> None:
+    add_to_failure_log(time.time(), "restart", PLANNED_STOP, {"process": process_id})
 
 
 def _end(

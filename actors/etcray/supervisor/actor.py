@@ -46,6 +46,7 @@ class Supervisor:
         gateway_class: ActorFactory,
         history_class: ActorFactory,
     ) -> None:
+        from ray import get_runtime_context
         from ray.util import metrics
 
         os.umask(0o077)  # what this process writes is for its owner
@@ -76,6 +77,8 @@ class Supervisor:
         self._stopping = threading.Event()
         self._stop_lock = threading.Lock()
         self._report = self._make_report()
+        if get_runtime_context().was_current_actor_reconstructed:
+            self._log.note("died", who="supervisor", reason="Ray has restarted it", process=0)
         self._log.note("opened", process=os.getpid())
         self._log.start(self._look)
         first = self._spec_store.spec

@@ -238,7 +238,7 @@ class Keeper:
             self._refused(watched, error)
             return
         except Exception as error:
-            traceback.print_exc()
+            self._note("internal_error", who=watched.name, reason=traceback.format_exc())
             self.supervision.refused(charge.name, f"{type(error).__name__}: {error}", now)
             return
         self._begin(watched)
@@ -449,7 +449,7 @@ class Keeper:
         if watched.is_let_go:
             self.introduce_soon()
         output = output_of(watched.process_id) if watched.is_placed_on(self.node) else ""
-        self._note("died", who=watched.name, reason=problem, output=output)
+        self._note("died", who=watched.name, reason=problem, output=output, process=watched.process_id)
         self._bury(watched)
 
     def _bury(self, watched: Watched) -> None:

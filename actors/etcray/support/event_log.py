@@ -6,17 +6,24 @@
 Each line begins with the time, in UTC, and the actor, so the files of all actors can be sorted into one:
 `log_files` reads them, `etcray logs` shows them. Whoever notes something never waits: a thread that may wait
 for the disk writes it. What cannot be written is left out: nobody depends on it.
+
+If ETCRAY_FAILURE_LOG names a file, deaths and internal errors are also appended to that, without a rate
+limit. It outlasts data directories, so that tests and benchmarks can tell that a cluster had to heal.
 """
 
 from __future__ import annotations
 
 import json
+import logging
+import os
 import re
+import sys
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import UTC, datetime
 from logging import INFO, Formatter, LogRecord
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
@@ -44,6 +51,12 @@ STUCK_SECONDS: Final = 1.0
 TEXT_MAX: Final = 8_192
 """Characters of one value."""
 
+FAILURE_LOG: Final = "ETCRAY_FAILURE_LOG"
+FAILURES: Final = frozenset({"died", "failed", "cannot_open", "request_failed", "internal_error"})
+"""The events that are copied there."""
+PLANNED_STOP: Final = "planned_stop"
+"""Only there: a rolling restart is about to end this `process`."""
+
 NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 
 Value = str | int | float
@@ -53,6 +66,39 @@ Note = Callable[..., None]
 
 def nothing(_event: str, **_fields: Value) -> None:
     """A `Note` for whoever has no log."""
+
+
+def add_to_failure_log(at: float, actor: str, event: str, fields: dict[str, Value]) -> None:
+    """Nothing without the variable. Unless the fields name a `process`, it is this one."""
+    if path := os.environ.get(FAILURE_LOG):
+        when = datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        line = f"{when} {quoted(actor)} {described(event, {'process': os.getpid(), **fields})}\n"
+        try:
+            with open(path, "ab", buffering=0) as file:  # one write: many processes append
+                file.write(line.encode())
+        except OSError as error:
+            sys.stderr.write(f"cannot write to {FAILURE_LOG}: {error}\n")
+
+
+class ErrorHandler(logging.Handler):
+    """Notes as `internal_error` what the servers' code, or asyncio for it, logs as an error."""
+
+    def __init__(self, note: Note) -> None:
+        super().__init__(logging.ERROR)
+        self._note = note
+
+    def emit(self, record: LogRecord) -> None:
+        is_ours = record.name.partition(".")[0] in ("etcray", "etcray_storage", "asyncio")
+        if is_ours and not record.name.startswith("etcray.client"):  # its errors are the program's
+            self._note("internal_error", reason=self.format(record)[-TEXT_MAX:], output=own_output())
+
+
+def note_logged_errors(note: Note) -> None:
+    """For the process of an actor. They still go to its standard error too."""
+    root = logging.getLogger()
+    if not root.handlers:
+        root.addHandler(logging.StreamHandler())
+    root.addHandler(ErrorHandler(note))
 
 
 class _File(RotatingFileHandler):
@@ -95,6 +141,7 @@ class EventLog:
 
     def __init__(self, path: Path, actor: str) -> None:
         self._notes: deque[tuple[float, str, dict[str, Value]]] = deque(maxlen=NOTES_MAX)
+        self._actor = actor
         self._file = EventFile(path, actor, BYTES_MAX)
         self._sorts: dict[str, _Sort] = {}
         self._writing = threading.Lock()
@@ -138,6 +185,8 @@ class EventLog:
             self.write()
 
     def _take(self, at: float, event: str, fields: dict[str, Value]) -> None:
+        if event in FAILURES:
+            add_to_failure_log(at, self._actor, event, fields)
         sort = self._sorts.get(event)
         if sort is None or not sort.since <= at < sort.since + PERIOD_SECONDS:
             self._end(event)

@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, ExitStack
 from pathlib import Path
 from typing import NamedTuple, Self
 
+from etcray_bench import failures
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment, PointValues, Settings, Teller
 from etcray_bench.experiments.progress import Progress
@@ -96,7 +97,10 @@ def measure_once(
                 system.set_network(experiment.network_at(point))
             with using(system.access):
                 samples = (experiment.measure(system, point, settings, tell),)
+            system.collect_failures()
+        clusters.watch.check()
     except Exception as error:
+        samples = ()
         problem = str(error) if type(error) is LaboratoryError else f"{type(error).__name__}: {error}"
     if problem or spec.is_restored:  # the next repetition starts from the restored data again
         clusters.discard(spec)
@@ -116,6 +120,7 @@ class Clusters(AbstractContextManager["Clusters"]):
     def __init__(self, settings: Settings, tell: Teller, warn: Teller = lambda warning: None) -> None:
         self.settings = settings
         self._tell, self._warn = tell, warn
+        self.watch = failures.Watch()
         self._running: dict[SystemSpec, tuple[System, ExitStack]] = {}
 
     def want(self, specs: frozenset[SystemSpec]) -> None:
@@ -162,5 +167,6 @@ class Clusters(AbstractContextManager["Clusters"]):
 
     def __exit__(self, *_: object) -> None:
         with ExitStack() as stack:  # a second Ctrl-C during one stop must not skip the others
+            stack.callback(self.watch.close)
             for spec in list(self._running):
                 stack.callback(self.discard, spec)

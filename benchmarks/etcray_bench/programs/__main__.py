@@ -12,6 +12,7 @@ from pathlib import Path
 import typer
 
 from etcray import Cluster
+from etcray_bench import failures
 from etcray_bench.programs import kills, queues, require, waiters
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, pretty_exceptions_enable=False)
@@ -21,6 +22,7 @@ app = typer.Typer(add_completion=False, no_args_is_help=True, pretty_exceptions_
 def _cluster() -> Iterator[tuple[Cluster, Path]]:
     # In the working directory: /tmp is often in memory, where syncing costs nothing.
     with (
+        failures.Watch(),
         tempfile.TemporaryDirectory(prefix=".etcray-programs-", dir=".") as directory,
         Cluster.launch(
             3, name=f"programs-{os.getpid()}", data_dir=directory, listen="127.0.0.1:0"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import time
 from collections import Counter
@@ -16,6 +15,7 @@ from typing import Final
 from etcray import Client, Cluster
 from etcray.client import UnavailableError
 from etcray.support.processes import descendants
+from etcray_bench import failures
 from etcray_bench.programs import require, victims
 
 KINDS: Final = ("map", "queue")
@@ -63,7 +63,7 @@ def run(cluster: Cluster, directory: Path, kind: str, items: int, kills: int) ->
                     require(time.monotonic() < deadline, f"stalled at {done} items, before kill {number}")
                     time.sleep(POLL_SECONDS)
                 require(done < items, f"the job was finished before kill {number}")
-                os.kill(victim, signal.SIGKILL)
+                failures.kill(victim)
                 killed[target] += 1
                 if target == "driver":
                     driver.wait()

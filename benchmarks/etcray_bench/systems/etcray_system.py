@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from etcray_bench import failures
 from etcray_bench.load import Load, LoadError, Part, Progress
 from etcray_bench.load.processes import Job, OnEdge, OnProgress
 from etcray_bench.network import Network
@@ -117,7 +118,12 @@ class EtcraySystem(System):
     def signal(self, process: Process, which: Signals) -> None:
         if which == Signals.SIGKILL:
             self._killed.add(process)
+            failures.expect("died", process=process.id)
         self.ask("signal", process=process, which=which)
+
+    def collect_failures(self) -> None:
+        if self._address:
+            failures.add_events(self.ask("events")["lines"])
 
     def is_whole(self) -> bool:
         status = self.status()

@@ -33,6 +33,7 @@ from etcray.launching.option_table import LaunchOptions, options_from
 from etcray.protocol.spec import GatewaySpec
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import ray_runtime
+from etcray.runtime.log_places import Everywhere
 from etcray.supervisor.gateway_plan import compose_gateway
 from etcray.supervisor.placement import ANY, pin_of, suited
 from etcray_bench.systems import agents
@@ -63,6 +64,7 @@ class Host:
         """Those of the current load."""
         self._paused: set[Process] = set()
         self._control: Control | None = None
+        self._events: Everywhere | None = None
 
     def answer(self, command: Mapping[str, Any]) -> dict[str, Any]:
         arguments = {name: value for name, value in command.items() if name != "do"}
@@ -72,6 +74,12 @@ class Host:
     def do_status(self) -> dict[str, Any]:
         """With the processes of its own Ray."""
         return {"status": msgspec.to_builtins(self._cluster.status()), "ray": own_ray_processes()}
+
+    def do_events(self) -> dict[str, Any]:
+        """The new lines of the event log, from all nodes."""
+        if self._events is None:
+            self._events = Everywhere(self._cluster.status(), self._cluster.look)
+        return {"lines": self._events()}
 
     def do_usage(self, roles: Mapping[str, Sequence[tuple[int, str]]]) -> dict[str, Any]:
         """CPU time and memory, read on the node of each process."""

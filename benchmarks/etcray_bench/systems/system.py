@@ -168,6 +168,9 @@ class System(ABC):
     def stop(self) -> None:
         """Idempotent."""
 
+    def collect_failures(self) -> None:  # noqa: B027
+        """Within a `failures.Watch`: add those that its processes cannot log there themselves."""
+
     def __enter__(self) -> Self:
         return self
 

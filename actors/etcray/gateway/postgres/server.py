@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import hmac
 import itertools
+import logging
 import os
 import re
-import sys
 import time
-import traceback
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -129,7 +128,7 @@ class PostgresServer:
         except TimeoutError:
             stream.transport.abort()
         except Exception as error:  # a defect ends this session, not the gateway
-            traceback.print_exc(file=sys.stderr)
+            logging.getLogger(__name__).critical("a PostgreSQL session failed", exc_info=True)
             stream.write(PostgresError(messages.INTERNAL_ERROR, repr(error), is_fatal=True).message())
         finally:
             if connection.queries is not None:
