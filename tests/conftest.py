@@ -9,20 +9,18 @@ import sys
 import tempfile
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from hypothesis import settings
 
 from etcray_bench.etcd import EtcdCluster, EtcdNotFoundError
-from tests import rings
+from etcray_storage.compiled import is_compiled
+from tests import long_parts, rings
 from tests.etcd_tools import etcd_program
 
 if TYPE_CHECKING:
     from etcray import Cluster
-
-pytest_plugins = ["tests.failures"]
 
 # A shell that starts something in the background has it ignore Ctrl-C, and what it starts inherits that: the
 # programs whose end by Ctrl-C is tested would not end.
@@ -103,7 +101,23 @@ def _skipped_without_etcd() -> Iterator[None]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--long", action="store_true", help="also ring 3: campaigns, mutants and all samples")
+    parser.addoption("--long", action="store_true", help="also ring 3: campaigns and all cases of samples")
+    parser.addoption("--part", choices=list(long_parts.PARTS), help="only what --long adds in this part")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    for plugin in ("tests.failures", "tests.skips"):
+        config.pluginmanager.import_plugin(plugin)
+    if os.environ.get("ETCRAY_TEST_WHEEL") and not is_compiled():
+        raise pytest.UsageError("ETCRAY_TEST_WHEEL is set, but this Python imports etcray uncompiled")
+    if config.getoption("--part", None) and not config.getoption("--long"):
+        raise pytest.UsageError("--part needs --long")
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    build = "compiled" if is_compiled() else "uncompiled"
+    choice = f"; {rings.SAMPLE_VARIABLE}={rings.sample_choice()} repeats this choice of samples"
+    terminalreporter.write_line(f"etcray is {build}{'' if takes_everything(config) else choice}")
 
 
 def takes_everything(config: pytest.Config) -> bool:
@@ -123,17 +137,26 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     workers finish together."""
     config.stash[COLLECTED] = frozenset(item.nodeid for item in items)
     rings.assign(items, with_third=takes_everything(config))
+    if part := config.getoption("--part", None):
+        chosen = {item for item in items if _is_in_part(item, part)}
+        config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
+        items[:] = [item for item in items if item in chosen]
     yield
     slow = {item.path for item in items if item.get_closest_marker("slow")}
     clusters = {item.path for item in items if item.get_closest_marker("cluster")}
     items.sort(
         key=lambda item: (
-            not _shares_a_cluster(item.path),
+            not item.nodeid.startswith(rings.TIMING_SENSITIVE),
             item.path.parent.name != "compiled",
             item.path not in clusters,
             item.path not in slow,
         )
     )
+
+
+def _is_in_part(item: pytest.Item, part: str) -> bool:
+    is_longer = item.get_closest_marker("ring3") or "is_long" in getattr(item, "fixturenames", ())
+    return bool(is_longer) and long_parts.part_of(item.nodeid) == part
 
 
 def pytest_collection_finish() -> None:
@@ -148,19 +171,13 @@ COLLECTED = pytest.StashKey[frozenset[str]]()
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """For several processes (`-n 2`). Real clusters take every core there is, and most tests in `cluster/`
-    share one: that folder is one group, which one process runs from beginning to end. Every other file
-    goes to one process, so that what it sets up is set up once."""
+    """For several processes (`-n 2`). A file goes to one process, so that what it sets up is set up once.
+    All timing-sensitive files go to the same one, so that their clusters run one at a time."""
     from xdist.scheduler import LoadScopeScheduling  # type: ignore[import-untyped]
 
-    class ClustersTogether(LoadScopeScheduling):  # type: ignore[misc]
+    class ByFile(LoadScopeScheduling):  # type: ignore[misc]
         def _split_scope(self, nodeid: str) -> str:
-            file = nodeid.partition("::")[0]
-            return "clusters" if _shares_a_cluster(config.rootpath / file) else file
+            return "timing" if nodeid.startswith(rings.TIMING_SENSITIVE) else nodeid.partition("::")[0]
 
     config.option.loadscopereorder = False  # in the order of `pytest_collection_modifyitems`
-    return ClustersTogether(config, log)
-
-
-def _shares_a_cluster(file: Path) -> bool:
-    return file.parent.name == "cluster"
+    return ByFile(config, log)

@@ -38,13 +38,13 @@ class Target:
 
 
 def _targets() -> list[Any]:
-    """Without --long only the oldest etcdctl asks etcd, since that checks the test and not etcray."""
+    """Only with --long is etcd asked too, since that checks the test and not etcray."""
     releases = [found for found in distributions() if found.etcdctl is not None]
     if not releases:
         return [pytest.param(None, marks=pytest.mark.skip(reason="no etcdctl on PATH"))]
-    again = pytest.mark.long("checks the test itself against etcd, with a further etcdctl")
+    again = pytest.mark.long("checks the test itself against etcd")
     cases = [("etcray", found, pytest.mark.cluster) for found in releases]
-    cases += [("etcd", found, pytest.mark.slow if found is releases[-1] else again) for found in releases]
+    cases += [("etcd", found, again) for found in releases]
     return [
         pytest.param((kind, found), id=f"{kind}-{found.version}", marks=mark) for kind, found, mark in cases
     ]

@@ -35,9 +35,10 @@ def voter_names(status: Status) -> set[str]:
     return {voter["name"] for voter in voters(status)}
 
 
-@pytest.mark.sample(1)
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("transport", ["ray", "direct"])
+@pytest.mark.parametrize(
+    "transport", ["ray", pytest.param("direct", marks=pytest.mark.long("the other transport"))]
+)
 def test_one_change_of_each_kind(hosts: Hosts, transport: str) -> None:
     wishes = ("--replace-after", "5", "--replicas", "1", "--leader-on", "host=4")
     churn = Churn(hosts, (2, 3, 4), "--transport", transport, *wishes)

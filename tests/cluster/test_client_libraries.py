@@ -23,6 +23,8 @@ from tests.tls.authority import Authority
 
 pytestmark = pytest.mark.slow
 
+NOT_INSTALLED = pytest.mark.long("needs a library from Maven or npm")
+
 HERE = Path(__file__).parent
 SECONDS_MAX = 240
 GO_MODULE: Final = "go.etcd.io/etcd/client/v3"
@@ -78,6 +80,7 @@ def test_aetcd_works(cluster: Cluster) -> None:
 
 
 @pytest.mark.cluster
+@NOT_INSTALLED
 def test_etcd3_of_npm_works(cluster: Cluster) -> None:
     node = shutil.which("node")
     if node is None:
@@ -115,7 +118,10 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str
         yield gateway.address, str(authority.cert)
 
 
-@pytest.mark.parametrize("name", LIBRARIES)
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=NOT_INSTALLED if name in ("jetcd", "etcd3") else ()) for name in LIBRARIES],
+)
 def test_a_user_works_over_tls(name: str, guarded: tuple[str, str], tmp_path: Path) -> None:
     tool, program, probe, advice = LIBRARIES[name]
     (tmp_path / "go.mod").write_text(f"module users\n\ngo 1.24\n\nrequire {GO_MODULE} {GO_VERSION}\n")

@@ -15,6 +15,8 @@ from typing import Final
 
 import pytest
 
+from tests.conftest import takes_everything
+
 pytestmark = pytest.mark.slow
 
 ROOT: Final = Path(__file__).parents[2]
@@ -34,9 +36,6 @@ TESTS: Final = (
     *(f"tests/storage/test_{name}.py" for name in ("columns", "plain", "txn", "wire")),
 )
 """Those of what is compiled."""
-
-LEFT_OUT: Final = ("50-99", "100-149", "150-199")
-"""Seeds of the simulation of Raft: the others prove as much of the compiled modules."""
 
 MORE_TESTS: Final = (
     "tests/bench",
@@ -81,10 +80,12 @@ def libraries_in(wheel: Path) -> list[str]:
 
 @pytest.fixture(scope="module")
 def installed(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """What stands for site-packages."""
-    is_long = bool(request.config.getoption("--long"))
-    options = {"ETCRAY_COMPILE_BENCH": "1"} if is_long else {}
-    wheel = build_wheel(tmp_path_factory.mktemp("wheel"), **options)
+    """What stands for site-packages. CI has built the wheel already."""
+    if given := os.environ.get("ETCRAY_TEST_WHEEL"):
+        wheel = Path(given)
+    else:
+        options = {"ETCRAY_COMPILE_BENCH": "1"} if takes_everything(request.config) else {}
+        wheel = build_wheel(tmp_path_factory.mktemp("wheel"), **options)
     assert libraries_in(wheel)
     directory = tmp_path_factory.mktemp("installed")
     pip("install", "-q", "--target", str(directory), str(wheel))
@@ -134,13 +135,12 @@ def test_it_serves_outside_of_the_checkout(installed: Path, tmp_path: Path) -> N
     assert "not compiled" not in said
 
 
+@pytest.mark.long("runs unit tests a second time")
 @pytest.mark.timeout(1200)
-def test_compiled_modules_pass_the_tests_of_the_sources(installed: Path, is_long: bool) -> None:
+def test_compiled_modules_pass_the_tests_of_the_sources(installed: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join((str(installed), str(ROOT)))}
     asked = [sys.executable, "-c", "from etcray_storage.compiled import is_compiled as f; print(f())"]
     assert subprocess.check_output(asked, env=environment, text=True) == "True\n"
-    simulated = "tests/raft/test_simulation.py::test_random_schedule_is_safe_and_heals"
-    tests = [*TESTS, *(MORE_TESTS if is_long else (f"--deselect={simulated}[{seeds}]" for seeds in LEFT_OUT))]
     command = [
         sys.executable,
         "-m",
@@ -150,7 +150,8 @@ def test_compiled_modules_pass_the_tests_of_the_sources(installed: Path, is_long
         "no:cacheprovider",
         "-m",
         "not cluster",
-        *tests,
+        *TESTS,
+        *MORE_TESTS,
     ]
     done = subprocess.run(
         command,

@@ -100,6 +100,8 @@ class Result:
     differing: list[str] = field(default_factory=list)
     """After what they were not the same, byte for byte."""
     members_agree: bool = False
+    is_compiled: bool = False
+    """Whether every member's process had the compiled modules."""
     violations: list[str] = field(default_factory=list)
     windows: int = 0
     window_operations: int = 0
@@ -134,6 +136,7 @@ class Campaign:
         began = time.monotonic()
         try:
             await asyncio.to_thread(self.cluster.start)
+            self.result.is_compiled = await self.cluster.is_compiled()
             await self.clients.open()
             self.truth.open()
             await self._storm()
@@ -272,6 +275,7 @@ def describe(result: Result) -> str:
     search = f"{result.windows_illegal} of {result.windows} windows illegal"
     rows = [
         ("seed", str(result.seed)),
+        ("members", "compiled" if result.is_compiled else "not compiled"),
         ("operations", f"{counts['operations']:,} in {result.seconds} s"),
         ("of unknown outcome", f"{counts['unknown']}, {counts['unknown_applied']} of them applied"),
         ("revisions", f"{result.revisions:,}"),

@@ -7,6 +7,7 @@ It launches the cluster and then answers one JSON line on stdin with one on stdo
     {"do": "status"}                       the status, and the processes of Ray
     {"do": "dump", "member": name, "from": revision, "to": revision}
                                            a digest of everything that member has at `to`
+    {"do": "compiled"}                     whether all members run compiled modules
     {"do": "add"}                          add a member
     {"do": "remove", "member": name}       remove it
     {"do": "lead", "member": name}         have it lead
@@ -33,6 +34,7 @@ from etcray.protocol.spec import RAY_NAMESPACE, member_actor_name
 from etcray.support.waiters import run
 from etcray_bench.systems.hosted import answer_lines, own_stdout, say
 from etcray_storage.commands import ReadKind
+from etcray_storage.compiled import is_compiled
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.consistency.fault_files import FAULTS_VARIABLE
 from tests.consistency.faulty_member import faulty_gateway_class, faulty_member_class
@@ -76,6 +78,8 @@ def answer(cluster: Cluster, command: dict[str, Any]) -> dict[str, Any]:
         return {"status": msgspec.to_builtins(cluster.status()), "ray": ray_processes()}
     if command["do"] == "dump":
         return {"digest": dump(command["member"], command["from"], command["to"])}
+    if command["do"] == "compiled":
+        return {"compiled": all(runs_compiled(member.name) for member in cluster.status().members)}
     if command["do"] == "add":
         return {"added": cluster.add_member(timeout=CHANGE_SECONDS_MAX).name}
     if command["do"] == "remove":
@@ -94,6 +98,13 @@ def ray_processes() -> dict[str, int]:
 
     node: Any = worker._global_node
     return {kind: found[0].process.pid for kind, found in node.all_processes.items() if found}
+
+
+def runs_compiled(member: str) -> bool:
+    import ray
+
+    handle = ray.get_actor(member_actor_name(NAME, member), namespace=RAY_NAMESPACE)
+    return bool(ray.get(handle.__ray_call__.remote(lambda _: is_compiled()), timeout=DUMP_SECONDS_MAX))
 
 
 def dump(member: str, first: int, last: int) -> str:

@@ -22,6 +22,7 @@ from etcray.gateway.actor import GatewayActor
 from etcray.member import opened
 from etcray.member.actor import MemberActor
 from etcray.protocol.spec import decode_spec
+from etcray_storage.compiled import is_compiled
 from tests.consistency.fault_files import (
     ENTRIES_KEPT,
     FAULTS_VARIABLE,
@@ -49,6 +50,7 @@ class FaultyMember(MemberActor):
 
 def _plant(mistake: str) -> None:
     if mistake:
+        assert not is_compiled(), "a mistake cannot be planted in compiled modules"
         from tests.simulation.mutants import MUTANTS
         from tests.simulation.substitution import Replacements
 

@@ -106,6 +106,10 @@ class RunningCluster:
         self.processes.discard(0)
         return status
 
+    async def is_compiled(self) -> bool:
+        heard = await asyncio.to_thread(self._ask, do="compiled")
+        return bool(heard["compiled"])
+
     async def dump(self, member: str, first: int, last: int) -> str:
         """See `cluster_process.dump`."""
         heard = await asyncio.to_thread(

@@ -6,13 +6,15 @@ from pathlib import Path
 
 import pytest
 
+from etcray_storage.compiled import is_compiled
 from tests.consistency import campaign, kill_cycles
 
 pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.sample(1)
-@pytest.mark.parametrize("transport", ["ray", "direct"])
+@pytest.mark.parametrize(
+    "transport", ["ray", pytest.param("direct", marks=pytest.mark.long("the other transport"))]
+)
 def test_a_history_under_faults_is_strictly_serializable(
     tmp_path: Path, is_long: bool, transport: str
 ) -> None:
@@ -27,6 +29,7 @@ def test_a_history_under_faults_is_strictly_serializable(
     )
     result = campaign.run_campaign(plan, tmp_path / "results.jsonl")
     assert result.ok, campaign.describe(result)
+    assert result.is_compiled == is_compiled(), "CI runs this on the wheel, and so must the members"
     assert result.counts["operations"] >= plan.operations
     assert set(result.faults) == set(plan.faults)
     assert result.comparisons >= len(faults)

@@ -12,7 +12,7 @@ import pytest
 
 from tests.consistency import campaign
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.uncompiled]
 
 
 @pytest.mark.long("a campaign against planted mistakes")

@@ -9,7 +9,7 @@ from tests.etcd_tools import require_etcd
 from tests.examples.blocks import example, examples
 
 HOURS = 3 * 3600
-pytestmark = [pytest.mark.long("runs experiments"), pytest.mark.timeout(HOURS)]
+pytestmark = [pytest.mark.cluster, pytest.mark.long("runs experiments"), pytest.mark.timeout(HOURS)]
 
 SMALLER = {
     "etcray experiment": "--quick --repetitions 1 --seconds 0.5 --warmup-seconds 0.2",

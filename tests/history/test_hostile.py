@@ -13,6 +13,7 @@ from etcray_storage.history.rows import empty_sides
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.query.messages import Query, QueryAnswer
 from etcray_storage.query.pool import QueryPool
+from tests import rings
 from tests.history.hostile import Hostile, corpus
 from tests.history.model import Model, open_store, rows_of
 
@@ -113,7 +114,7 @@ def test_hostile_statements_are_refused_or_stopped_and_change_nothing(
     before, resident = target.files(), resident_mib()
     wrong = []
     statements = [hostile for hostile in CORPUS if hostile.group == group]
-    for hostile in statements[:: 3 if group in COSTLY and not is_long else 1]:
+    for hostile in statements[rings.every(3 if group in COSTLY and not is_long else 1)]:
         answer = target.ask(target.filled_in(hostile.sql), milliseconds_for(hostile))
         if problem := what_is_wrong(hostile, answer):
             wrong.append(

@@ -113,7 +113,6 @@ def test_there_are_200_questions() -> None:
     assert len(set(STATEMENTS)) == len(STATEMENTS) >= 200
 
 
-@pytest.mark.sample(25)
 @pytest.mark.parametrize("sql", STATEMENTS)
 @pytest.mark.slow
 def test_nothing_tells_of_a_key_that_a_user_may_not_read(stores: Both, sql: str) -> None:

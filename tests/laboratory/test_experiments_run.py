@@ -16,7 +16,7 @@ from etcray_bench.experiments.sweep import Clusters, measure_once
 from etcray_bench.results.records import Point, Value
 from tests.etcd_tools import etcd_program
 
-pytestmark = [pytest.mark.cluster, pytest.mark.xdist_group("laboratory")]
+pytestmark = pytest.mark.cluster
 
 SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "parts": {},

@@ -21,7 +21,7 @@ from etcray_bench.systems.etcray_system import EtcraySystem
 from etcray_bench.systems.spec import SystemSpec
 from tests.cluster.ray_nodes import RayNodes
 
-pytestmark = [pytest.mark.cluster, pytest.mark.xdist_group("laboratory")]
+pytestmark = pytest.mark.cluster
 
 NAMES = ("head", "left", "right")
 WAIT_SECONDS_MAX = 180.0

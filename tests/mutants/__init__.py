@@ -19,8 +19,8 @@ is not valid Python.
     python -m tests.mutants --list                   list all, as a Markdown table
 
 First, every named test runs once on the unchanged sources and must pass; its duration determines its timeout
-with a mutant. `test_mutants` checks that all mutants still match and that all named tests exist; with
-`--long` it also runs a few mutants.
+with a mutant. `test_mutants` checks that all mutants still match and that all named tests exist.
+`.ci/long` runs them all, in three shares.
 
 Modules
 -------

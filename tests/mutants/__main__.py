@@ -15,9 +15,20 @@ from tests.mutants.runner import CAUGHT, Result, check_sound, run
 from tests.simulation.mutants import MUTANTS as PLANTED
 
 
+def share(text: str) -> slice:
+    """Every N-th mutant, so that slow areas are spread over all shares."""
+    number, count = map(int, text.split("/"))
+    if not 1 <= number <= count:
+        raise ValueError(text)
+    return slice(number - 1, None, count)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.mutants")
     parser.add_argument("--only", action="append", default=[], metavar="WORD", help="an area, name or row")
+    parser.add_argument(
+        "--share", type=share, default=slice(None), metavar="K/N", help="the K-th of N equal shares"
+    )
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument(
         "--results",
@@ -31,7 +42,7 @@ def main() -> int:
         print(f"{len(MUTANTS)} mutants of the source, and {len(PLANTED)} that the simulation plants.\n")
         print(table())
         return 0
-    mutants = chosen(options.only)
+    mutants = chosen(options.only)[options.share]
     if options.results is not None and options.results.exists():
         lines = options.results.read_bytes().splitlines()
         done = {result.name for result in map(msgspec.json.Decoder(Result).decode, lines)}

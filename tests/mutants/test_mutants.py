@@ -1,4 +1,4 @@
-"""The catalogue is in order, and a few of its mutants are caught for real; the rest is a command."""
+"""The catalogue is in order, and the runner's verdicts are right. `.ci/long` runs the mutants."""
 
 from __future__ import annotations
 
@@ -12,21 +12,9 @@ import pytest
 from tests.conftest import COLLECTED
 from tests.mutants.catalogue import MUTANTS, ROWS, SIMULATED, table
 from tests.mutants.mutant import Edit, MisfitError, Mutant, mutated
-from tests.mutants.runner import BROKEN, CAUGHT, SURVIVED, run
+from tests.mutants.runner import BROKEN, SURVIVED, run
 from tests.mutants.workshop import ROOT
 from tests.simulation.mutants import MUTANTS as PLANTED
-
-SAMPLE = (
-    "a vote leaves before it is durable",
-    "an entry of an older term is committed by counting",
-    "promises leave with their record, not after it",
-    "a batch that arrives again is applied again",
-    "the errors for compacted and future revisions are swapped",
-    "an expiry ends a lease that was granted after it was decided",
-    "a poll behind the floor is not told that it missed something",
-    "a member is replaced although the rest has no majority",
-)
-"""One of each area, all of them fast."""
 
 _TEST = "tests/raft/test_properties.py::test_two_majorities_share_a_voter"
 _QUORUM = "quorum.majority"
@@ -76,14 +64,6 @@ def test_every_test_that_is_named_exists(request: pytest.FixtureRequest) -> None
     known |= {line.partition("[")[0] for line in known}
     known |= {line.partition("::")[0] for line in known}
     assert not named - known
-
-
-@pytest.mark.long("runs mutants")
-def test_a_sample_of_the_mutants_is_caught() -> None:
-    sample = [mutant for mutant in MUTANTS if mutant.name in SAMPLE]
-    assert len(sample) == len(SAMPLE)
-    results = run(sample, jobs=2, tell=lambda _: None)
-    assert {result.name: result.verdict for result in results} == dict.fromkeys(SAMPLE, CAUGHT)
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcray.gateway.postgres.messages import message
+from tests import rings
 from tests.history.test_hostile import (  # noqa: F401
     CORPUS,
     COSTLY,
@@ -65,7 +66,7 @@ def outcome(port, sql, milliseconds):
 def test_hostile_statements_are_refused_or_stopped_and_change_nothing(target, port, group, is_long):  # noqa: F811
     before, wrong = target.files(), []
     statements = [hostile for hostile in CORPUS if hostile.group == group]
-    for hostile in statements[:: 16 if group in COSTLY and not is_long else 1]:
+    for hostile in statements[rings.every(16 if group in COSTLY and not is_long else 1)]:
         codes, told = outcome(port, target.filled_in(hostile.sql), milliseconds_for(hostile))
         expected = {""} if hostile.sql in VALID_HERE | OF_THE_CATALOG else hostile.expected
         if not codes & expected or SECRET.encode() in told or b"root:" in told:

@@ -9,6 +9,7 @@ from psycopg import errors
 from etcray.client import Client
 from etcray.protocol.spec import ClientAuth, ClientTls
 from etcray_storage.errors import Code
+from tests import rings
 from tests.gateway.serving import ServingGateway, until
 from tests.history import test_readable as readable
 from tests.history.test_readable import stores  # noqa: F401
@@ -124,7 +125,7 @@ def test_nothing_tells_of_keys_that_the_user_may_not_read(stores, is_long):  # n
     statements = [
         "SELECT count(*) FROM history",
         "SELECT id, count(*) FROM leases, pg_attribute GROUP BY id ORDER BY id",
-        *readable.STATEMENTS[:: 1 if is_long else 12],
+        *readable.STATEMENTS[rings.every(1 if is_long else 12)],
     ]
     first, second = map(answers, stores, (readable.HERS, readable.OTHERS))
     assert first == second

@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+import etcray
+import etcray_storage
 from etcray import Client
 from etcray_storage import versions
 from tests.cluster.writers import wait_for
@@ -32,11 +34,16 @@ class Installation:
         self._site.mkdir()
         self._environment = {**os.environ, "PYTHONPATH": str(self._site)}
 
-    def install(self, source):
-        for package in PACKAGES:
-            link = self._site / Path(package).name
+    def install(self, *paths):
+        for path in paths:
+            link = self._site / path.name
             link.unlink(missing_ok=True)
-            link.symlink_to(source / package)
+            link.symlink_to(path)
+
+    def install_this_version(self):
+        """As this process has it: a wheel has libraries beside its packages."""
+        packages = [Path(package.__path__[0]) for package in (etcray, etcray_storage)]
+        self.install(*packages, *packages[1].parent.glob("etcray*__mypyc.*.so"))
 
     def etcray(self, *arguments):
         command = [sys.executable, "-m", "etcray.cli", *arguments, "--name", "rolling"]
@@ -54,7 +61,7 @@ def check_out(directory):
         pytest.skip(f"this checkout lacks commit {RELEASE}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as tar:
         tar.extractall(directory, filter="data")
-    return directory
+    return [directory / package for package in PACKAGES]
 
 
 class Load(threading.Thread):
@@ -89,7 +96,7 @@ class Load(threading.Thread):
 @pytest.mark.timeout(600)
 def test_a_released_cluster_is_upgraded_under_load(tmp_path):
     machine = Installation(tmp_path)
-    machine.install(check_out(tmp_path / "released"))
+    machine.install(*check_out(tmp_path / "released"))
     machine.etcray(
         "up", "--detach", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0", "--gateways=2"
     )
@@ -101,7 +108,7 @@ def test_a_released_cluster_is_upgraded_under_load(tmp_path):
         try:
             wait_for(lambda: load.rounds > 10 or load.error, "writes before the upgrade")
             wait_for(lambda: machine.status()["history"]["phase"] == "serving", "the history")
-            machine.install(ROOT)
+            machine.install_this_version()
             for newer in (("config", "set", "quota-backend-bytes=4G"), ("history", "prune", "--all")):
                 with pytest.raises(AssertionError, match="older version"):
                     machine.etcray(*newer)
