@@ -21,7 +21,7 @@ from etcray.launching import environments, finding, ray_client, ray_connection
 from etcray.launching import launch as launching
 from etcray.launching.backing_up import back_up, wait_for_history
 from etcray.launching.client_tls import files_for_own_clients
-from etcray.launching.cluster_membership import CHANGE_SECONDS, Membership, Teller, silent
+from etcray.launching.cluster_membership import CHANGE_SECONDS, Membership, Teller, free_name, silent
 from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_of, places
 from etcray.launching.option_table import LaunchOptions, options_from, taking_all_options
 from etcray.launching.ray_connection import RaySession
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from etcray.client.sql import Parameters, SqlResult
     from etcray.protocol.history import BackupReply
 
-__all__ = ["Cluster", "Teller"]
+__all__ = ["Cluster", "Teller", "free_name"]
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -65,6 +65,13 @@ LOOK_SECONDS: Final = 0.5
 def _warn(step: str) -> None:
     if step.startswith("warning: "):
         warnings.warn(step.removeprefix("warning: "), RuntimeWarning, stacklevel=2)
+
+
+def _warn_also_of_history(step: str) -> None:
+    """For a launch that did not ask for the history: one that was off begins to keep old values."""
+    if step.startswith("--history is now"):
+        step = "warning: the history was off, and is on now: pass history=None to keep the stored setting"
+    _warn(step)
 
 
 class Cluster(Membership):
@@ -141,18 +148,15 @@ class Cluster(Membership):
 
         Every option of `etcray up` is a keyword, with underscores for dashes. Its value is the flag's text or
         a Python value: `quota_backend_bytes="8G"`, `history=False`, `backup_every=3600`,
-        `tune={"append_bytes": 65536}`. Omitted options keep their stored values. `client_tls`, `client_auth`,
-        `backups` and `from_backup` also take several options as one object.
+        `tune={"append_bytes": 65536}`. Omitted options keep their stored values, except that `history` is
+        True unless it is given; None keeps that too. `client_tls`, `client_auth`, `backups` and `from_backup`
+        also take several options as one object.
 
         Raises ClusterError (see `etcray.errors`) or DataDirectoryError; nothing is left running then."""
         first = {"nodes": nodes, "gateways": gateways, "name": name, "data_dir": data_dir}
         with naming_parameters():
-            chosen = options_from({**first, "listen": listen, "address": address, **options})
-        return cls._launch_and_wait(chosen, timeout)
-
-    @classmethod
-    def _launch_and_wait(cls, options: LaunchOptions, timeout: float | None) -> Cluster:
-        cluster = cls.launch_with(options, tell=_warn)
+            chosen = options_from({**first, "listen": listen, "address": address, "history": True, **options})
+        cluster = cls.launch_with(chosen, tell=_warn if "history" in options else _warn_also_of_history)
         try:
             cluster.wait_ready(timeout)
         except BaseException:

@@ -1,3 +1,18 @@
 """The public import path of `etcray.protocol.tuning`."""
 
+from collections.abc import Iterable
+from typing import Final
+
+from etcray.errors import OptionsError
 from etcray.protocol.tuning import *  # noqa: F403
+from etcray.protocol.tuning import unused_choices
+
+# The rest is for programs written when the transport was a part of the tuning.
+TRANSPORTS: Final = ("streams", "calls", "ray", "direct")
+
+
+def without_effect(transport: str | None, gateways_in: str | None, numbers: Iterable[str]) -> list[str]:
+    """As `unused_choices`. Every transport has an effect, so it is only checked. Raises OptionsError."""
+    if transport not in (None, *TRANSPORTS):
+        raise OptionsError(f"--transport must be ray or direct, not {transport!r}")
+    return unused_choices(gateways_in, numbers)

@@ -7,7 +7,7 @@ import json
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -150,7 +150,9 @@ def test_a_cluster_without_history_says_so_and_keeps_what_it_had(directory: Path
         connection.close()
         with cluster.client() as client:
             client.put("/jobs/1", "written without history")
-    with launched(directory, history=True) as cluster:
+    with ExitStack() as stack:
+        with pytest.warns(RuntimeWarning, match="the history was off, and is on now"):
+            cluster = stack.enter_context(launched(directory))
         found = cluster.sql("SELECT value_text FROM kv WHERE key_text = '/jobs/1'")
         assert found.fetchall() == [("written without history",)]
         # The supervisor's report is half a second old: it may be of a history that nobody has asked yet.

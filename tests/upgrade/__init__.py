@@ -1,7 +1,10 @@
-"""Checks this version against the API, messages and data of released versions. Each release has three files.
+"""Checks this version against the API, messages and data of released versions. Each release has four files.
 
 `offered_by_COMMIT.txt` is its public API (`surface`): names, parameters, commands, options, HTTP routes,
 metrics with their types and labels, SQL tables and columns.
+
+`importable_by_COMMIT.txt` has the names in its other public modules, and the defaults of all public
+parameters (`modules`).
 
 `spoken_by_COMMIT.txt` has every field of every message between its processes (`messages`), nested ones
 included. Members of two versions serve together during an upgrade, so messages may only grow.

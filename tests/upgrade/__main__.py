@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import argparse
 import subprocess
+from importlib import import_module
 from pathlib import Path
 
 import etcray
 import etcray_bench
 import etcray_storage
-from tests.upgrade import stored
-from tests.upgrade.messages import spoken
-from tests.upgrade.surface import surface
 
 HERE = Path(__file__).parent
 PACKAGES = {"actors": etcray, "storage": etcray_storage, "benchmarks": etcray_bench}
+LISTS = {
+    "offered": ("surface", "surface"),
+    "importable": ("modules", "importable"),
+    "spoken": ("messages", "spoken"),
+}
+"""The module and the function of each. Imported on demand: an old release lacks what some of them use."""
 
 
 def git(*arguments: str) -> list[str]:
@@ -36,13 +40,14 @@ def differences_from(commit: str) -> list[str]:
 
 parser = argparse.ArgumentParser(prog="python -m tests.upgrade", description=__doc__)
 parser.add_argument("commit", help="of the etcray that this Python imports; it names the files")
-parser.add_argument("--only", choices=("offered", "spoken", "stored"), help="record only this file")
+parser.add_argument("--only", choices=(*LISTS, "stored"), help="record only this file")
 options = parser.parse_args()
 if different := differences_from(options.commit):
     parser.error(f"this Python does not import {options.commit}: {different[0]} differs")
 print(f"recording {Path(etcray.__file__).parent} as {options.commit}")
-for kind, lines in (("offered", surface), ("spoken", spoken)):
+for kind, (module, function) in LISTS.items():
     if options.only in (None, kind):
+        lines = getattr(import_module(f"tests.upgrade.{module}"), function)
         (HERE / f"{kind}_by_{options.commit}.txt").write_text("\n".join(lines()) + "\n")
 if options.only in (None, "stored"):
-    stored.record(HERE / f"stored_by_{options.commit}.tar.xz")
+    import_module("tests.upgrade.stored").record(HERE / f"stored_by_{options.commit}.tar.xz")

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
 
+from etcray.errors import OptionsError
+from etcray.tuning import without_effect
+from tests.upgrade.modules import lines_of
 from tests.upgrade.surface import REQUIRED, surface
 
 RELEASED = sorted(Path(__file__).parent.glob("offered_by_*.txt"))
+IMPORTABLE = sorted(Path(__file__).parent.glob("importable_by_*.txt"))
 
 
 @pytest.fixture(scope="module")
@@ -30,3 +35,43 @@ def test_no_call_has_to_say_more_than_before(file: Path, offered: set[str]) -> N
     new = {line for line in offered - released if line.startswith(REQUIRED)}
     called = {line.removeprefix(REQUIRED).partition("(")[0] for line in new}
     assert not called & released, f"parameters without a default: {sorted(new)}"
+
+
+DIFFERENCES = {
+    "8399d82": (
+        # None now: the stored value, or for a new cluster the same.
+        r"Cluster\.launch\((gateways=1|listen='127.0.0.1:2379')\)",
+        # None now: it waits for as long as the start makes progress.
+        r"Cluster\.(launch|wait_ready)\(timeout=60.0\)",
+        # The launcher's own helpers and removed tuning choices, which 7824fbb did not have any more.
+        r"etcray.cluster:(NAME|NODES_IN_WORDS|READY_SECONDS|STOP_SECONDS|describe_problems|hopeless)\b",
+        r"etcray.spec:gateway_actor_name\(index=\)",
+        r"etcray.tuning:(GatewayPlace|Knob|Transport|(Tuning|tuned).(connections_lent|gateways_in|transport))",
+    ),
+    # The options also serve `etcray up` and `configure`, where None keeps the stored value.
+    "7824fbb": (r"LaunchOptions\(history=True\)",),
+    "2d906fa4": (
+        # True, as in both earlier releases; a launch warns if that changes the stored value.
+        r"Cluster\.launch\(history=None\)",
+        # That of a new cluster; the old one applies when an old spec is decoded.
+        r"Upkeep\(cluster_version=1\)",
+    ),
+}
+"""Lines of a release that do not hold any more, each for a reason."""
+
+
+@pytest.mark.parametrize("file", IMPORTABLE, ids=lambda file: file.stem)
+def test_public_modules_keep_their_names_and_defaults(file: Path) -> None:
+    released = set(file.read_text().splitlines())
+    assert len(released) > 1_000
+    names = {re.match(r"([\w.]+):(\w+)", line).groups() for line in released}
+    gone = released - {line for module, name in names for line in lines_of(module, name)}
+    known = DIFFERENCES.get(file.stem.rpartition("_")[2], ())
+    assert sorted(line for line in gone if not any(re.search(pattern, line) for pattern in known)) == []
+
+
+def test_without_effect_lists_unused_choices_and_checks_the_transport() -> None:
+    assert without_effect("ray", "actors", ["append_bytes"]) == []
+    assert len(without_effect(None, "members", ["connections_lent"])) == 2
+    with pytest.raises(OptionsError, match="--transport"):
+        without_effect("pigeons", None, [])

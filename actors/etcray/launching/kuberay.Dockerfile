@@ -1,6 +1,6 @@
 # The image for kuberay.yaml. Build it in the root of a checkout:
 #
-#   docker build -t etcray:0.1.0 -f actors/etcray/launching/kuberay.Dockerfile .
+#   docker build -t etcray:local -f actors/etcray/launching/kuberay.Dockerfile .
 ARG RAY_IMAGE=rayproject/ray:2.56.1-py311
 
 # Ray's CPU images have no C compiler, and uncompiled etcray runs at about half the speed.

@@ -51,7 +51,7 @@ spec:
       spec:
         containers:
           - name: head
-            image: etcray:0.1.0
+            image: etcray:local
             # Naming any port replaces the defaults of the head service, so those are listed too.
             ports:
               - {name: gcs-server, containerPort: 6379}
@@ -91,7 +91,7 @@ spec:
         spec:
           containers: &containers
             - name: worker
-              image: etcray:0.1.0
+              image: etcray:local
               ports: [{name: etcd, containerPort: 2379}]
               env: *env
               readinessProbe: {httpGet: {path: /readyz, port: 2379}, periodSeconds: 5, timeoutSeconds: 5}

@@ -467,6 +467,7 @@ def taking_all_options(function: F) -> F:
     signature = inspect.signature(function)
     own = [one for one in signature.parameters.values() if one.kind is not one.VAR_KEYWORD]
     names = [name for name in (*_KEYWORDS, *_GROUPS) if name not in signature.parameters]
-    more = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None) for name in names]
+    defaults = dict.fromkeys(names) | {"history": True}
+    more = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=defaults[name]) for name in names]
     function.__signature__ = signature.replace(parameters=[*own, *more])  # type: ignore[attr-defined]
     return function
