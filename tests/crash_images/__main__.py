@@ -8,6 +8,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from etcray_bench.failures import Watch
 from tests.crash_images.campaign import Result, run
 
 
@@ -50,4 +51,6 @@ def _report(total: Result, seconds: float) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    with Watch():
+        status = main()
+    sys.exit(status)

@@ -9,6 +9,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from etcray_bench.failures import Watch
 from tests.differential import stores
 from tests.differential.calls import Call
 from tests.differential.comparison import Comparison, Difference
@@ -94,4 +95,6 @@ def _shrink(
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    with Watch():
+        status = main()
+    sys.exit(status)

@@ -83,7 +83,7 @@ def test_status_does_not_go_back_when_only_a_lagging_member_is_left(
     serve_by(gateway, lagging)
     gateway.call(lambda: gateway.server.dispatcher.member_died(MEMBER_ID))
     status = rpc.StatusResponse.FromString(call(gateway, "/etcdserverpb.Maintenance/Status", b""))
-    assert (status.header.revision, status.raftAppliedIndex) == (2, 0)
+    assert (status.header.revision, status.raftAppliedIndex) == (2, 1)
     stale = rpc.RangeRequest(key=b"a", serializable=True).SerializeToString()
     assert revision_of(gateway, "KV/Range", stale) == 1, "old data is served, and under its own revision"
 

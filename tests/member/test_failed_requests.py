@@ -15,6 +15,7 @@ from etcray.protocol.member import (
     ReadRequest,
     encode,
 )
+from etcray_bench.failures import expect
 from etcray_storage import errors
 from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.errors import StorageMemoryError
@@ -46,6 +47,7 @@ def reads(*requests):
 
 
 def break_rows_of(monkeypatch, key, error):
+    expect("request_failed", matching=type(error).__name__)
     rows = Tables.rows
 
     def broken(tables, points):
@@ -86,6 +88,7 @@ def test_a_write_whose_response_cannot_be_read_has_happened_and_times_out(cluste
 
 
 def test_an_error_in_another_call_is_logged(cluster, monkeypatch):
+    expect("request_failed", matching="ZeroDivisionError")
     monkeypatch.setattr(Tables, "hash_kv", lambda *_: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         cluster.leader().hash_kv(encode(HashKVRequest(0)))

@@ -10,6 +10,8 @@ from etcray_storage.types import NOBODY
 
 counts: Final[Counter[str]] = Counter()
 """Of the running simulation, which clears it."""
+failed_requests: Final[list[str]] = []
+"""The tracebacks, likewise. No fault that is simulated explains one."""
 
 
 class LeaderLog:
@@ -28,7 +30,9 @@ class LeaderLog:
 class EventLog:
     def __init__(self, _path: object, _member: str) -> None: ...
 
-    def note(self, _event: str, **_fields: object) -> None: ...
+    def note(self, event: str, **fields: object) -> None:
+        if event == "request_failed":
+            failed_requests.append(str(fields["traceback"]))
 
     def write(self) -> None: ...
 

@@ -61,6 +61,7 @@ class Simulation:
         the.world = world
         files.start()
         leader_log.counts.clear()
+        leader_log.failed_requests.clear()
         self.checker = watching.checker = Checker()
         self.network = Network(world)
         timing = Timing(heartbeat_ms=profile.heartbeat_ms, election_ms=profile.election_ms)
@@ -158,6 +159,7 @@ class Simulation:
         self.faults.start()
         self.world.run(until=1.0 + self.profile.seconds)
         self._heal()
+        assert not leader_log.failed_requests, leader_log.failed_requests[0]
         self._check_history()
         self._check_leases()
 

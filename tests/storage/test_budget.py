@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcray_storage import errors, versions
-from etcray_storage.commands import INTERNAL_SESSION, Batch, CommandKind, ReadKind, encode_cluster_version
+from etcray_storage.commands import Batch, CommandKind, ReadKind
 from etcray_storage.limits import MIB
 from etcray_storage.machine import sessions
 from etcray_storage.machine.budget import DELETED_BYTES_MAX, KEY_BYTES, READ_BYTES_MAX, Budget
@@ -20,10 +20,7 @@ WRITE = RequestOp(request_put=PutRequest(key=b"written"))
 
 
 def filled(version=versions.COMMAND_BUDGET, read_max=200_000, deleted_max=100_000):
-    driver = MachineDriver()
-    driver.apply_batches(
-        Batch(INTERNAL_SESSION, 1, 0, bytes([CommandKind.CLUSTER_VERSION]), [encode_cluster_version(version)])
-    )
+    driver = MachineDriver(version=version)
     for number in range(KEYS):
         driver.put((b"k%03d" % number).ljust(KEY_LENGTH), bytes(2_000))
     driver.machine._handlers.budget = Budget(driver.machine._store, read_max, deleted_max)
