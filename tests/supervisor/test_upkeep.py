@@ -13,7 +13,7 @@ GIB = 1 << 30
 
 
 def test_a_new_cluster_has_etcds_quota_and_one_that_had_none_goes_on_without() -> None:
-    assert chosen(DEFAULT_UPKEEP, None, None, None) == Upkeep(quota_bytes=2 * GIB, cluster_version=4)
+    assert chosen(DEFAULT_UPKEEP, None, None, None) == Upkeep(quota_bytes=2 * GIB)
     assert chosen(NO_UPKEEP, None, None, None) == NO_UPKEEP
 
 
@@ -33,7 +33,7 @@ def test_what_is_not_said_stays() -> None:
 
 @pytest.mark.parametrize(("text", "seconds"), [("8", 8 * 3600), ("1h30m", 5400), ("5m0s", 300), ("45s", 45)])
 def test_a_span_is_what_etcd_takes_it_for(text: str, seconds: int) -> None:
-    assert chosen(DEFAULT_UPKEEP, OFF, "periodic", text) == Upkeep(keep_seconds=seconds, cluster_version=4)
+    assert chosen(DEFAULT_UPKEEP, OFF, "periodic", text) == Upkeep(keep_seconds=seconds)
 
 
 @pytest.mark.parametrize(
