@@ -93,7 +93,7 @@ def test_a_network_that_makes_no_sense_is_refused(make, words):
 
 
 def test_without_a_network_nothing_is_wrapped(tmp_path):
-    spec = make_spec(tmp_path, 1, Timing())
+    spec = msgspec.structs.replace(make_spec(tmp_path, 1, Timing()), transport=Transport.DIRECT)
     assert network_of({"members": 3}) is None
     assert type(carriers.carrier_of(spec)) is DirectCarrier
     assert type(carriers.carrier_of(msgspec.structs.replace(spec, transport=Transport.RAY))) is CallCarrier

@@ -21,7 +21,7 @@ import msgspec
 from etcray.member import opened
 from etcray.protocol import member as api
 from etcray.protocol.member import StreamAddress
-from etcray.protocol.spec import ClusterSpec, MemberSpec, decode_spec, encode_spec
+from etcray.protocol.spec import ClusterSpec, MemberSpec, Transport, decode_spec, encode_spec
 from etcray.transport.direct.sockets import socket_path
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import OperatingError
@@ -84,6 +84,7 @@ class MemberProcess:
             stderr=subprocess.DEVNULL,
         )
         assert self.process.stdin is not None
+        cluster = msgspec.structs.replace(cluster, transport=Transport.DIRECT)  # there is no Ray
         self.process.stdin.write(encode_spec(cluster).hex().encode() + b"\n")
         self.process.stdin.flush()
 

@@ -12,6 +12,7 @@ from etcray.protocol import member as api
 from etcray.protocol.member import Outcome
 from etcray.protocol.spec import Timing
 from etcray.transport.link import MemberUnreachableError
+from etcray_bench import failures
 from etcray_storage.commands import Batch, encode_batch
 from etcray_storage.disk_space import MAINTENANCE_FREE_BYTES_MIN
 from etcray_storage.errors import NO_SPACE
@@ -111,6 +112,7 @@ def test_a_disk_that_is_full_at_once_loses_nothing_that_was_answered(disk: Path)
         for _ in range(10):
             assert client.put() == 0
         wait_for(lambda: (disk / "m1" / "BALLAST").exists() or None, "the reserve")
+        failures.expect("failed", matching="(?i)StorageFullError|no space left")
         fill(disk, leave=0)
         error = 0
         try:

@@ -12,6 +12,7 @@ import pytest
 from etcray.member.opened import EXIT_FATAL
 from etcray.protocol.spec import Timing
 from etcray.transport.link import MemberUnreachableError
+from etcray_bench import failures
 from etcray_storage.commands import Batch, encode_batch
 from etcray_storage.errors import QuarantinedError, StorageBusyError
 from tests.member.local_cluster import STEADY, LocalCluster, make_spec, put_batch
@@ -100,6 +101,7 @@ def test_a_running_member_finds_damage_by_itself_and_ends(tmp_path: Path) -> Non
             value = random.Random(sequence).randbytes(20_000)
             process.propose(encode_batch(put_batch(SESSION, sequence, {b"key%d" % sequence: value})))
         process.call("defragment")  # so that all of it is in the tables' file, not in its WAL
+        failures.expect("failed", matching="StorageCorruptError")
         damage(the_file(directory, "tables/*.duckdb"))
         assert process.process.wait(60) == EXIT_FATAL
         with pytest.raises(MemberUnreachableError):
