@@ -153,6 +153,7 @@ def test_a_process_whose_directory_was_replaced_ends_without_an_answer(tmp_path:
     with processes(tmp_path, 1) as cluster:
         cluster.put(b"key", b"value")
         (process,) = cluster.running.values()
+        wait_for(lambda: (tmp_path / "m1" / "BALLAST").exists() or None, "the files of a first start")
         process.stop()  # its background threads create and rename files
         os.waitpid(process.process.pid, os.WUNTRACED)
         (tmp_path / "m1").rename(tmp_path / "moved")
