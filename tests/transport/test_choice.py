@@ -11,7 +11,7 @@ from etcray.errors import OptionsError
 from etcray.launching import transports
 from etcray.launching.launch import checked
 from etcray.launching.options import LaunchOptions, in_force
-from etcray.protocol.spec import ClientTls, ClusterSpec, Transport
+from etcray.protocol.spec import ClientTls, Transport, decode_spec
 from tests.transport.stream_cluster import make_stream_spec
 
 TLS = ClientTls(cert_file="cert", key_file="key")
@@ -22,7 +22,7 @@ def test_a_new_cluster_uses_ray_and_a_stored_one_keeps_its_transport(tmp_path):
     assert checked(LaunchOptions(), tmp_path)[1].transport is Transport.RAY
     fields = msgspec.to_builtins(make_stream_spec(tmp_path))
     del fields["transport"]
-    released = msgspec.convert(fields, ClusterSpec)
+    released = decode_spec(msgspec.msgpack.encode(fields))
     assert in_force(released, LaunchOptions(), tmp_path).transport is Transport.DIRECT
     changed = in_force(released, LaunchOptions(transport="ray"), tmp_path)
     assert in_force(changed, LaunchOptions(), tmp_path).transport is Transport.RAY
