@@ -189,8 +189,42 @@ def test_on_a_shared_file_system_members_are_spread_and_wait_for_a_new_node(ray)
     assert ray.locate() == "d"
 
 
-def test_a_machine_that_returns_without_its_disk_is_left_to_say_so(ray):
+def test_a_machine_that_returns_before_its_volume_is_waited_for(ray, tmp_path):
     ray.join("a", hostname="old")
+    member = ray.members[0]
+    history = WatchedHistory("test", HistorySpec(directory=str(tmp_path / "data" / "history"), pin=OLD))
+    for now in range(1, 590):
+        for watched in (member, history):
+            with pytest.raises(LookupError, match=r"is up, but lacks .*Mount its volume"):
+                ray.locate(watched, now)
+    assert (member.gone_since, member.is_quarantined) == (1, False)
+    ray.write("a")
+    soon = 590 + disks.REPEAT_SECONDS_MIN
+    assert (ray.locate(member, soon), member.gone_since, ray.locate(history, soon)) == ("a", None, "a")
+
+
+def test_the_volume_of_a_drained_machine_has_the_usual_time_from_its_return(ray):
+    member = ray.members[0]
+    member.is_drained = True
+    with pytest.raises(LookupError):
+        ray.locate(now=1)
+    ray.join("a", hostname="old")
+    for now in (1_000, 1_001):
+        with pytest.raises(LookupError, match="Mount its volume"):
+            ray.locate(now=now)
+    assert (member.is_drained, member.gone_since) == (False, 1_000)
+
+
+def test_what_never_had_a_directory_does_not_wait_for_one(ray, tmp_path):
+    ray.join("a", hostname="old")
+    new = WatchedMember("test", msgspec.structs.replace(ray.spec.members[0], joining=True), 0)
+    history = WatchedHistory("test", HistorySpec(directory=str(tmp_path / "data" / "history"), pin=OLD))
+    assert (ray.locate(new), ray.locate(history)) == ("a", "a")
+
+
+def test_a_machine_that_returns_with_a_wrong_directory_is_left_to_say_so(ray):
+    ray.join("a", hostname="old")
+    ray.write("a", cluster=77)
     assert (ray.locate(), ray.members[0].is_at_home) == ("a", True)
 
 

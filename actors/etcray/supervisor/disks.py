@@ -21,7 +21,8 @@ ANSWER_SECONDS: Final = 45.0
 
 REPEAT_SECONDS_MIN: Final = 5.0
 REPEAT_SECONDS_MAX: Final = 300.0
-"""A node is asked again, in case a disk was attached, after as long as the search had lasted before."""
+"""A node is asked again, in case a disk was attached, after as long as the search had lasted before.
+The machine that had the directory is asked at the shortest interval."""
 
 TASKS_MAX: Final = 64
 """Tasks of one search that are waited for at once."""
@@ -100,12 +101,13 @@ class DiskSearch:
         self._refused: dict[str, tuple[float, str]] = {}
         """By node: until when its copy is passed over, and why."""
 
-    def look(self, nodes: Collection[str], now: float) -> Search:
-        """Ask those of these live nodes that are due, and collect the answers."""
+    def look(self, nodes: Collection[str], now: float, home: Collection[str] = ()) -> Search:
+        """Ask those of these live nodes that are due, and collect the answers. `home`: the nodes of the
+        machine that had the directory."""
         probes = self._probes = {node: probe for node, probe in self._probes.items() if node in nodes}
         awaited = sum(self._is_awaited(probe, now) for probe in probes.values())
         for node in nodes:
-            if awaited < TASKS_MAX and self._is_due(probes.get(node), now):
+            if awaited < TASKS_MAX and self._is_due(probes.get(node), now, node in home):
                 self._ask(node, probes.setdefault(node, _Probe(now)), now)
                 awaited += 1
         for probe in probes.values():
@@ -133,10 +135,11 @@ class DiskSearch:
     def _is_awaited(probe: _Probe, now: float) -> bool:
         return probe.task is not None and now - probe.asked_at < ANSWER_SECONDS
 
-    def _is_due(self, probe: _Probe | None, now: float) -> bool:
+    def _is_due(self, probe: _Probe | None, now: float, is_home: bool) -> bool:
         if probe is None:
             return True
-        pause = min(max(probe.asked_at - probe.first_asked_at, REPEAT_SECONDS_MIN), REPEAT_SECONDS_MAX)
+        lasted = 0.0 if is_home else probe.asked_at - probe.first_asked_at
+        pause = min(max(lasted, REPEAT_SECONDS_MIN), REPEAT_SECONDS_MAX)
         return self.repeats and probe.task is None and now >= probe.asked_at + pause
 
     def _ask(self, node: str, probe: _Probe, now: float) -> None:

@@ -36,6 +36,9 @@ def locate(
         if not cluster.formed and not watched.has_opened and nodes_at(watched.home, nodes):
             found = choose_node(watched.home, nodes, watched.place)
         else:
+            if isinstance(watched, WatchedMember) and watched.is_drained and nodes_at(watched.home, nodes):
+                # Its machine is back, which ends the drain. The disk has the usual time to follow.
+                watched.is_drained, watched.search = False, None
             watched.search = watched.search or DiskSearch(watched.directory, own_node, now)
             try:
                 found = _find(watched, watched.search, others, cluster, nodes, now)
@@ -58,7 +61,7 @@ def _find(
 ) -> str:
     assert watched.home is not None
     home = nodes_at(watched.home, nodes)
-    found = search.look([str(node["NodeID"]) for node in nodes], now)
+    found = search.look([str(node["NodeID"]) for node in nodes], now, home)
     copies = {node: copy for node, copy in found.copies.items() if watched.accepts(copy, cluster)}
     refused = search.refusals(now)
     members = [one for one in others if isinstance(one, WatchedMember) and one is not watched]
@@ -71,6 +74,11 @@ def _find(
     if not found.is_complete and not is_certain:
         raise SearchingError
     if chosen is None and home:
+        if found.copies.keys().isdisjoint(home) and _awaits_volume(watched, members):
+            raise LookupError(
+                f"{watched.home.hostname} ({watched.home.name}) is up, but lacks {watched.directory}. "
+                "Mount its volume; if that is lost, wait for --replace-after or use `etcray member replace`"
+            )
         return choose_node(watched.home, nodes, watched.place)  # it says what is wrong with its directory
     if chosen is None:
         names = {str(node["NodeID"]): pin_of(node).name for node in nodes}
@@ -91,6 +99,16 @@ def _find(
     if isinstance(watched, WatchedMember) and has_moved and is_heard(watched.spec.id, statuses):
         raise LookupError("Ray has lost its node, but the leader still hears from it: its copy is not used")
     return chosen
+
+
+def _awaits_volume(watched: Watched, members: Collection[WatchedMember]) -> bool:
+    """Whether a directory that its machine lacks may yet be mounted there. A copy of the history may be new,
+    so it goes by the members of that machine."""
+    if isinstance(watched, WatchedMember):
+        return watched.has_opened or not watched.spec.joining
+    return any(
+        one.home == watched.home and one.gone_since is not None and _awaits_volume(one, ()) for one in members
+    )
 
 
 def _by_preference(
