@@ -73,8 +73,8 @@ class MemberSpec(msgspec.Struct, frozen=True, kw_only=True):
     pin: NodePin | None = None
     """None: the node of the supervisor, which is the only one in a Ray that etcray itself started."""
     joining: bool = False
-    """It was added to a cluster that existed, and has not opened its directory yet: it may begin with an
-    empty one. Every other member of a formed cluster whose directory is empty has lost its promises."""
+    """It has not opened its directory yet, and the cluster was formed without it: it may begin with an empty
+    one. Every other member of a formed cluster whose directory is empty has lost its promises."""
     is_replica: bool = False
     """For reads only; it never votes."""
     minimum: MinimumState = MinimumState()

@@ -10,8 +10,11 @@ from __future__ import annotations
 import random
 import threading
 from dataclasses import dataclass, field
+from math import inf
 from pathlib import Path
 from typing import Any, Final
+
+import msgspec
 
 from etcray.protocol.goals import Change, Goal, HandOver, StartActor, StopActor
 from etcray.protocol.member import (
@@ -49,6 +52,9 @@ SILENT_SECONDS: Final = 10.0
 
 RETRY_SECONDS: Final = 0.5
 """Before the next attempt, when the leader refused a change for a reason that passes."""
+
+FOUNDERS_SECONDS: Final = 10.0
+"""A new cluster that has had a leader for so long is formed without the founders that have not opened."""
 
 UNFIT_DEATHS: Final = 3
 UNFIT_SECONDS: Final = 600.0
@@ -102,6 +108,8 @@ class MembershipKeeper:
         """By member name; kept while its node is away."""
         self._unfit_until: dict[str, float] = {}
         """By Ray node."""
+        self._failing_since: dict[str, float] = {}
+        """By member name: since when one that never had a directory has failed to open."""
         self._joined_at: dict[str, float] = {}
         """When each live Ray node was first seen."""
         self._missing: frozenset[str] = frozenset()
@@ -165,6 +173,7 @@ class MembershipKeeper:
 
     def turn(self) -> None:
         """Look, decide, act."""
+        self._form_without_late_founders()
         self._note_nodes()
         self._store_minimums()
         self.facts = facts = self._facts()
@@ -198,6 +207,18 @@ class MembershipKeeper:
 
     # --- facts --------------------------------------------------------------------------------
 
+    def _form_without_late_founders(self) -> None:
+        """Nothing is healed or changed before the cluster is formed."""
+        if self._spec_store.spec.formed:
+            return
+        members, leader = members_of(self._keeper.watched), find_leader(self._keeper)
+        since = next((member.leadership[1] for member in members if member.spec.id == leader), inf)
+        if self._keeper.clock() - since >= FOUNDERS_SECONDS:
+            late = [member for member in members if not member.has_opened and not member.minimum.incarnation]
+            self._spec_store.formed({member.name for member in late})
+            for member in late:
+                member.spec = msgspec.structs.replace(member.spec, joining=True)
+
     def _note_nodes(self) -> None:
         """What has to be remembered of a node after it is gone, or after a member has failed on it."""
         now, label = self._keeper.clock(), self._spec_store.spec.placement.zone_label
@@ -207,13 +228,17 @@ class MembershipKeeper:
         self._zones = {one.name: zones.get(one.placed_on, self._zones.get(one.name, "")) for one in members}
         self._joined_at = {node: self._joined_at.get(node, now) for node in zones}
         self._unfit_until = {node: until for node, until in self._unfit_until.items() if until > now}
+        unopened = {member.name for member in members if not member.has_opened}
+        self._failing_since = {name: at for name, at in self._failing_since.items() if name in unopened}
         for member in members:
             if member.placed_on in zones:
                 member.is_drained = member.placed_on in ending
             charge = self._keeper.supervision.charges[member.name]
             has_failed = charge.phase is Phase.REFUSED or charge.deaths_in_a_row >= UNFIT_DEATHS
-            if member.spec.joining and not member.has_opened and has_failed and member.ray_node:
-                self._unfit_until[member.ray_node] = now + UNFIT_SECONDS
+            if member.spec.joining and not member.has_opened and has_failed:
+                self._failing_since.setdefault(member.name, now)
+                if member.ray_node:
+                    self._unfit_until[member.ray_node] = now + UNFIT_SECONDS
 
     def _store_minimums(self) -> None:
         members, now = members_of(self._keeper.watched), self._keeper.clock()
@@ -286,10 +311,15 @@ class MembershipKeeper:
             place_name=watched.pin.name if watched is not None and watched.pin else self._keeper.node_name,
             zone=self._zones.get(watched.name, "") if watched is not None else "",
             is_quarantined=watched is not None and watched.is_quarantined,
-            gone_since=watched.gone_since if watched is not None else None,
+            gone_since=self._gone_since(watched, member.is_learner) if watched is not None else None,
             is_leaving=watched is not None and watched.is_drained,
             may_lead=watched is None or self._may_lead(watched),
         )
+
+    def _gone_since(self, watched: WatchedMember, is_learner: bool) -> float | None:
+        """A voter that cannot create its directory is as absent as one whose directory is missing."""
+        times = (watched.gone_since, None if is_learner else self._failing_since.get(watched.name))
+        return min((time for time in times if time is not None), default=None)
 
     def _may_lead(self, watched: WatchedMember) -> bool:
         words = self._spec_store.spec.placement.leader_on

@@ -8,7 +8,7 @@ first day, and finds the newest one the same way.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -129,10 +129,15 @@ class SpecStore:
             self.spec = before
             raise
 
-    def formed(self) -> None:
-        """All founders have opened."""
+    def formed(self, unopened: Collection[str] = ()) -> None:
+        """From now on only the founders that have never opened may begin with an empty directory."""
         if not self.spec.formed:
-            self._change(formed=True)
+            members = tuple(
+                msgspec.structs.replace(member, joining=True) if member.name in unopened else member
+                for member in self.spec.members
+            )
+            with suppress(DataDirectoryError):  # as in `record`
+                self._change(formed=True, members=members)
 
     def _change(self, **changes: Any) -> None:
         founders: tuple[Founder, ...] = self.spec.first_members
