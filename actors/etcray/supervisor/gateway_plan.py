@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -13,6 +13,7 @@ from etcray.protocol.spec import (
     GatewayPlan,
     GatewaySpec,
     NodePin,
+    client_urls,
     endpoint_of,
 )
 from etcray.support.own_address import is_loopback, outer_address
@@ -66,3 +67,18 @@ def compose_gateway(
     return GatewaySpec(
         index=index, host=host, also=also, port=port, pin=pin, reached=reached, advertised=told
     )
+
+
+def urls_in_member_order(
+    gateways: Sequence[GatewaySpec], homes: Mapping[str, NodePin | None]
+) -> tuple[str, ...]:
+    """The gateways' URLs. Gateways deal the members out to these in the order of their names, so each
+    member's place has the URL of a gateway on its own machine, if one is left. `homes`: by member name."""
+    left = list(client_urls(gateways))
+    places: list[str | None] = [None] * len(left)
+    for place, (_, home) in zip(range(len(left)), sorted(homes.items()), strict=False):
+        beside = (one.url for one in gateways if home and one.pin and one.pin.address == home.address)
+        if (url := next((url for url in beside if url in left), None)) is not None:
+            places[place] = url
+            left.remove(url)
+    return tuple(url or left.pop(0) for url in places)

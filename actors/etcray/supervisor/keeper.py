@@ -23,10 +23,11 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
 
-from etcray.protocol.spec import ClusterSpec, GatewaySpec, Transport, client_urls
+from etcray.protocol.spec import ClusterSpec, GatewaySpec, Transport
 from etcray.protocol.tuning import Durability
 from etcray.runtime import ray_runtime
 from etcray.runtime.ray_runtime import Failure, failure_of, problem_of
+from etcray.supervisor.gateway_plan import urls_in_member_order
 from etcray.supervisor.locating import SearchingError, locate
 from etcray.supervisor.minimum_state import raised
 from etcray.supervisor.placement import pin_of
@@ -305,7 +306,8 @@ class Keeper:
         )
         pinned = [member for member in members_of(self.watched) if member.pin is not None]
         incarnations = {int(member.spec.id): member.minimum.incarnation for member in pinned}
-        known = Known(members, history, client_urls(self.gateways()), incarnations)
+        urls = urls_in_member_order(self.gateways(), {member.name: member.pin for member in pinned})
+        known = Known(members, history, urls, incarnations)
         for watched in untold:
             watched.introduced = self._introduction
             introductions = watched.introductions(known)
