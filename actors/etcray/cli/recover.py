@@ -57,8 +57,10 @@ def _next_steps(prospect: Prospect, of_name: str, of_directory: str) -> list[str
 
     voters = len([member for member in prospect.chosen.members if not member.is_learner])
     size = min(count for count in VOTERS if count >= min(voters, max(VOTERS)))
+    of_ray = " --address auto" if any(member.pin for member in prospect.cluster.members) else ""
+    start = f"etcray up{of_ray}{of_name}{of_directory}"
     return [
-        f"{prospect.chosen.name} is the only member now. Start it with `etcray up{of_name}{of_directory}`",
+        f"{prospect.chosen.name} is the only member now. Start it with `{start}`",
         f"Then add members with `etcray resize {size}{of_name}`",
     ]
 
