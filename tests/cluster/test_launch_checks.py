@@ -16,11 +16,11 @@ from etcray import Cluster
 from etcray.errors import ClusterRunningError, OptionsError, PortInUseError, RayError, naming_parameters
 from etcray.launching.client_auth import ClientAuthOptions
 from etcray.launching.gateways import check_ports, compose_gateways
-from etcray.launching.launch import launch
+from etcray.launching.launch import _newest_anywhere, checked, launch
 from etcray.launching.options import LaunchOptions, check_against_stored, check_options
 from etcray.launching.placement_options import chosen
 from etcray.protocol.spec import ClusterSpec, NodePin, Placement, compose_members, derive_cluster_id
-from etcray.runtime import run_file, state_file
+from etcray.runtime import ray_runtime, run_file, state_file
 from etcray.runtime.run_file import RunRecord
 from etcray.supervisor.placement import check_directory, choose_homes, choose_node, pin_of, spread, suited
 from etcray.support.processes import process_started
@@ -161,6 +161,37 @@ def test_a_newer_format_is_refused_by_its_number_alone(tmp_path: Path) -> None:
 def test_a_damaged_state_file_is_refused(tmp_path: Path, content: str) -> None:
     (tmp_path / "cluster.json").write_text(content)
     with pytest.raises(DataDirectoryError, match="not a cluster file"):
+        state_file.load(tmp_path, "here")
+
+
+@pytest.mark.parametrize("is_copy_here", [True, False])
+def test_a_truncated_state_file_gives_way_to_a_members_copy(tmp_path, monkeypatch, is_copy_here) -> None:
+    spec, told = make_spec(tmp_path), []
+    (tmp_path / "cluster.json").write_text('{"format": 1, "clu')
+    elsewhere = []
+    monkeypatch.setattr(ray_runtime, "wait_for", lambda *_: elsewhere)
+    with pytest.raises(DataDirectoryError, match="the copy in any member's directory"):
+        checked(LaunchOptions(name="here"), tmp_path)
+    joining = LaunchOptions(name="here", address="auto")
+    assert checked(joining, tmp_path)[0] is None
+    with pytest.raises(DataDirectoryError, match="not a cluster file"):
+        _newest_anywhere("here", tmp_path, None, [], told.append)
+    if is_copy_here:
+        (tmp_path / "member1").mkdir()
+        state_file.save(tmp_path / "member1", spec)
+    else:
+        elsewhere.append(spec)
+    stored, _ = checked(joining, tmp_path)
+    assert _newest_anywhere("here", tmp_path, stored, [], told.append).token == spec.token
+    assert "is damaged: using a member's copy" in told[0]
+    assert (tmp_path / "cluster.json.damaged").read_text() == '{"format": 1, "clu'
+
+
+def test_a_file_of_a_newer_format_does_not_give_way_to_a_copy(tmp_path: Path) -> None:
+    (tmp_path / "member1").mkdir()
+    state_file.save(tmp_path / "member1", make_spec(tmp_path))
+    (tmp_path / "cluster.json").write_text('{"format": 99}')
+    with pytest.raises(DataDirectoryError, match="format 99"):
         state_file.load(tmp_path, "here")
 
 

@@ -207,7 +207,12 @@ def new_record(options: LaunchOptions, directory: Path) -> RunRecord:
 def checked(options: LaunchOptions, directory: Path) -> tuple[ClusterSpec | None, ClusterSpec]:
     """The cluster that is stored there, and what a new one would be. Raises OptionsError for what makes no
     sense beside it, DataDirectoryError."""
-    stored = state_file.load(directory, options.name)
+    try:
+        stored = state_file.load(directory, options.name)
+    except state_file.DamagedFileError:
+        if options.address is None or options.has_past:
+            raise
+        stored = None  # other nodes may have a copy; `_newest_anywhere` raises if none has
     if stored is not None:
         check_against_stored(options, stored)
     elif not options.has_past:
@@ -399,8 +404,13 @@ def _newest_anywhere(
             f"warning: {len(tasks) - len(answers)} of {len(tasks)} other Ray nodes did not report what they "
             f"have in {directory}; if they hold a newer state of this cluster, it is not used"
         )
-    found = [spec for spec in (stored, *answers) if spec is not None]
-    return max(found, key=lambda spec: spec.age, default=None)
+    found: list[ClusterSpec] = [spec for spec in (stored, *answers) if spec is not None]
+    if not found:
+        state_file.read(directory)  # a damaged file is not the absence of a cluster
+        return None
+    if kept := state_file.keep_damaged(directory):
+        tell(f"warning: {state_file.FILE_NAME} is damaged: using a member's copy, and keeping {kept}")
+    return max(found, key=lambda spec: spec.age)
 
 
 def _other_machines(nodes: list[dict[str, Any]]) -> list[str]:

@@ -3,8 +3,8 @@
 The file is the cluster's birth certificate: its token, its founders, its members of today and where each
 of them lives. It is written before the first member starts, atomically (write, sync, rename, sync the
 directory), and again by the supervisor with each change of the membership. Every member's directory has
-a copy: on a node where only members are, or where the file was lost, the newest copy serves in its place.
-Without either a directory holds no cluster.
+a copy: on a node where only members are, or where the file was lost or damaged, the newest copy serves in its
+place. Without either a directory holds no cluster.
 
 Paths are not believed: a data directory may have been moved, so the members' directories are derived
 from where the file was found.
@@ -35,6 +35,10 @@ ASIDE: Final = ".removed-"
 """In the name of a directory whose member was removed."""
 
 
+class DamagedFileError(DataDirectoryError):
+    """A cluster file cannot be decoded."""
+
+
 class _Version(msgspec.Struct):
     """The one field that every format has."""
 
@@ -50,7 +54,12 @@ def load(directory: Path, name: str) -> ClusterSpec | None:
     """The cluster that is stored in `directory` (the cluster's own, not the data directory above
     it), or None. Raises DataDirectoryError if what is there cannot be used as cluster `name`."""
     copies = [spec for path in _copies(directory) if (spec := _read_copy(path)) is not None]
-    own = read(directory)
+    try:
+        own = read(directory)
+    except DamagedFileError:
+        if not copies:
+            raise
+        own = None
     if own is None and not copies:
         _refuse_orphans(directory)
         return None
@@ -87,9 +96,26 @@ def read(directory: Path) -> ClusterSpec | None:
         fields = with_old_defaults(msgspec.json.decode(raw, type=_Content).cluster)
         return msgspec.json.decode(msgspec.json.encode(fields), type=ClusterSpec)
     except msgspec.DecodeError as error:
-        raise DataDirectoryError(
-            f"{path} is not a cluster file ({error}). Restore it from a copy, or use another --data-dir"
+        raise DamagedFileError(
+            f"{path} is not a cluster file ({error}). Restore it from the copy in any member's directory, or "
+            "use another --data-dir"
         ) from error
+
+
+def keep_damaged(directory: Path) -> Path | None:
+    """Before the file is replaced: if it is damaged, as by an edit, where a copy of it is kept now. Raises
+    DataDirectoryError."""
+    try:
+        read(directory)
+    except DamagedFileError:
+        kept = directory / f"{FILE_NAME}.damaged"
+        try:
+            with open(kept, "wb", opener=for_owner) as file:
+                file.write((directory / FILE_NAME).read_bytes())
+        except OSError as error:
+            raise DataDirectoryError(f"cannot write {kept}: {error.strerror}") from error
+        return kept
+    return None
 
 
 def _copies(directory: Path) -> list[Path]:
