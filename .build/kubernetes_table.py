@@ -21,8 +21,19 @@ from typing import Final
 from etcray_storage.kubernetes import object_json
 from etcray_storage.kubernetes.table import BUILT_IN_TYPES, OBJECT_META, TABLE_FILE
 
-VERSIONS: Final = ("v0.30.0", "v0.34.3", "v0.38.0")
-"""Oldest first. A later one overrides; kinds and fields that it has removed stay, as histories hold them."""
+VERSIONS: Final = (
+    "v0.30.0",
+    "v0.31.0",
+    "v0.32.0",
+    "v0.33.0",
+    "v0.34.3",
+    "v0.35.0",
+    "v0.36.0",
+    "v0.37.0",
+    "v0.38.0",
+)
+"""Every minor version, oldest first, because some fields exist in only one. A later one overrides; kinds and
+fields that it has removed stay, as histories hold them."""
 
 _PACKAGE_PREFIX: Final = re.compile(r"^\.?k8s\.io\.(api\.|apimachinery\.pkg\.(apis\.|api\.|util\.)?)")
 _PROTO_MESSAGE: Final = re.compile(r"^message (\w+) \{$(.*?)^\}", re.M | re.S)

@@ -8,7 +8,8 @@ import random
 import pytest
 
 from etcray_storage.kubernetes import identity_json, object_json
-from tests.kubernetes.samples import CASES, NOT_OBJECTS, nested
+from etcray_storage.kubernetes.table import TABLE_FILE
+from tests.kubernetes.samples import CASES, NOT_OBJECTS, field, nested, stored
 from tests.kubernetes.scenario import recorded, stored_part
 
 PROTOBUF = [record for record in recorded() if record.value and record.value.startswith(b"k8s\0")]
@@ -48,3 +49,9 @@ def test_damaged_values_give_json_or_nothing():
         for text in (object_json(cut, 1), identity_json(cut)):
             decoded += text is not None and "kind" in json.loads(text)
     assert 2_000 < decoded < 6_000
+
+
+def test_fields_that_only_a_middle_version_has_are_named():
+    pod = stored("v1", "Pod", field(2, field(42, field(1, b"training"))))
+    assert json.loads(object_json(pod))["spec"]["workloadRef"]["name"] == "training"
+    assert all(f"v0.{minor}." in json.loads(TABLE_FILE.read_text())["origin"] for minor in range(30, 39))

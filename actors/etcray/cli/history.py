@@ -99,7 +99,7 @@ def _rows(query: str, parameters: list[Any], at: At, stale: bool) -> tuple[list[
 
 def _kubernetes_notes(rows: list[dict[str, Any]], at: At, stale: bool) -> dict[int, str]:
     """By revision, who changed what in one Kubernetes object: its versions all begin alike."""
-    if not any((row["value"] or b"").startswith(MAGIC) and "lease_expired" in row for row in rows):
+    if not any("lease_expired" in row and _kubernetes_object(row["value"], 0) for row in rows):
         return {}
     notes = {}
     for row in _rows(_MANAGERS, [rows[-1]["key"], rows[-1]["mod_revision"]], at, stale)[0]:
@@ -111,11 +111,18 @@ def _kubernetes_notes(rows: list[dict[str, Any]], at: At, stale: bool) -> dict[i
 
 
 def _kubernetes_object(value: bytes | None, revision: int | None) -> dict[str, Any] | None:
-    text = object_json(value, revision or 0) if value else None
-    try:
-        return None if text is None else dict(json.loads(text))
-    except (RecursionError, ValueError):  # embedded JSON beyond the limits of Python's parser
+    """Built-in kinds are stored as protobuf, and custom resources as JSON. A manifest that somebody stored
+    lacks the fields that the API server adds, and is shown as it is."""
+    if not value or not (value.startswith(MAGIC) or b'"apiVersion"' in value):
         return None
+    try:
+        found = json.loads(object_json(value, revision or 0) or value)
+    except (RecursionError, ValueError):  # not JSON, or beyond the limits of Python's parser
+        return None
+    match found:
+        case {"apiVersion": str(), "kind": str(), "metadata": {"managedFields": _} | {"uid": _}}:
+            return dict(found)
+    return dict(found) if value.startswith(MAGIC) else None
 
 
 def _as_kubectl_shows(value: bytes | None, revision: int | None, indent: int | None = None) -> bytes | None:
