@@ -64,7 +64,7 @@ def test_a_statement_is_described_before_it_has_parameters_and_executed_in_piece
         WHERE key_text = ANY($1) AND version < $2::int AND op <> $3 ORDER BY 1"""
     with Raw(port) as raw:
         assert raw.ask(parse(sql, "s"), message(b"D", b"Ss\0"), SYNC) == "1tTZ"
-        assert struct.unpack(">hIII", raw.bodies["t"]) == (3, 1009, 23, 0)
+        assert struct.unpack(">hIII", raw.bodies["t"]) == (3, 1009, 23, 25)
         assert (
             raw.ask(bind(b"{/a,/b}", b"9", b"delete", name="s", binary=True), execute(2), execute(2), SYNC)
             == "2DDsDCZ"

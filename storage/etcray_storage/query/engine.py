@@ -145,10 +145,12 @@ class QueryEngine:
         timeout_ms: int,
         time_zone: str = "UTC",
         functions: Mapping[str, PythonFunction] | None = None,
+        without_rows: bool = False,
     ) -> None:
         """Make `relations` known as views of the schema `store`, run the trusted `statements`, which may
         read the files `paths` and call the `functions`, then lock. Raises QueryFailedError for an unknown
-        `time_zone`, in which times without one are understood."""
+        `time_zone`, in which times without one are understood. `without_rows` makes empty tables of the
+        relations."""
         self._connection = duckdb.connect(
             ":memory:", config={"threads": 1, "async_threads": 0, "memory_limit": f"{memory_limit_mib}MiB"}
         )
@@ -169,7 +171,8 @@ class QueryEngine:
         run(f"CREATE SCHEMA {SCHEMA}")
         for name, table in relations.items():
             self._connection.register(f"arrow_{name}", table)
-            run(f"CREATE VIEW {SCHEMA}.{name} AS SELECT * FROM arrow_{name}")
+            kind, limit = ("TABLE", "LIMIT 0") if without_rows else ("VIEW", "")
+            run(f"CREATE {kind} {SCHEMA}.{name} AS SELECT * FROM arrow_{name} {limit}")
         for name, (function, types) in (functions or {}).items():
             if any(name in statement for statement in statements):
                 self._create_function(name, function, types)
@@ -210,6 +213,16 @@ class QueryEngine:
         columns = zip(reader.schema, names, kinds, strict=True)
         schema = pa.schema([marked(field.with_name(name), kind) for field, name, kind in columns])
         return pa.RecordBatchReader.from_batches(schema, (relabelled(batch, schema) for batch in reader))
+
+    def plan(self, sql: str) -> str:
+        """The bound plan of a checked statement as JSON, or JSON that says why there is none.
+
+        A scan of an Arrow table has no such plan: see `without_rows`."""
+        try:
+            found = self._connection.execute("SELECT json_serialize_plan($1, optimize := false)", [sql])
+            return str(found.fetchall()[0][0])
+        except duckdb.Error as e:
+            raise failed(e) from e
 
     def create_enum(self, name: str, values: Sequence[str]) -> None:
         """`name` is trusted."""

@@ -36,18 +36,23 @@ _EMPTY: Final = {
     "pg_extension": "#oid extname #extowner #extnamespace extversion",
     "pg_index": (
         "#indexrelid #indrelid #indnatts #indnkeyatts ?indisunique ?indisprimary ?indisclustered ?indisvalid "
-        "?indisreplident #indkey[] #indoption[] indexprs indpred"
+        "?indisreplident #indkey[] #indoption[] #indclass[] indexprs indpred"
     ),
     "pg_inherits": "#inhrelid #inhparent #inhseqno ?inhdetachpending",
+    "pg_opclass": "#oid opcname ?opcdefault",
     "pg_policy": "#oid polname #polrelid polcmd ?polpermissive #polroles[] polqual polwithcheck",
     "pg_publication": "#oid pubname ?puballtables",
     "pg_publication_rel": "#oid #prpubid #prrelid",
     "pg_range": "#rngtypid #rngsubtype #rngmultitypid",
+    "pg_sequence": "#seqrelid #seqstart #seqincrement #seqmax #seqmin #seqcache ?seqcycle",
     "pg_statistic_ext": "#oid #stxrelid stxname #stxnamespace stxkind[] #stxstattarget",
     "pg_tablespace": "#oid spcname",
     "pg_views": "schemaname viewname viewowner definition",
 }
 """Of what the history has none. A column is text, or with # a number, with ? a boolean, with [] an array."""
+
+_UNDERSCORED: Final = ("json", "jsonb", "numeric", "uuid")
+"""As with times, the names of their functions have an underscore. ADBC knows types by these names."""
 
 _VIEWS: Final = {
     "pg_namespace": f"""SELECT *, {_OWNER} AS nspowner, NULL::VARCHAR[] AS nspacl
@@ -74,7 +79,10 @@ _VIEWS: Final = {
     "pg_type": f"""SELECT * EXCLUDE (sql_name), {_CATALOG} AS typnamespace, {_OWNER} AS typowner,
         'b' AS typtype, ',' AS typdelim, 0 AS typrelid, false AS typnotnull, 0 AS typbasetype,
         -1 AS typtypmod, 0 AS typndims, 0 AS typcollation, NULL::VARCHAR AS typdefault,
-        CASE WHEN typelem <> 0 THEN 'pg_catalog.array_in' ELSE typname || 'in' END AS typinput
+        CASE WHEN typelem <> 0 THEN 'pg_catalog.array_in' ELSE typname || 'in' END AS typinput,
+        CASE WHEN typelem <> 0 THEN 'array_' WHEN typcategory IN ('D', 'T') OR typname IN {_UNDERSCORED}
+            THEN typname || '_' ELSE typname END || 'recv' AS typreceive,
+        replace(typreceive, 'recv', 'send') AS typsend
         FROM {{types}}""",
     "pg_proc": f"""SELECT oid, name AS proname, {_PUBLIC} AS pronamespace, {_OWNER} AS proowner,
         'f' AS prokind, true AS proretset, 2249 AS prorettype FROM {{functions}}""",
@@ -102,8 +110,14 @@ _MACROS: Final = {
         CASE WHEN NOT b THEN {_UNKNOWN_SETTING} END)""",
     "version": "() AS 'PostgreSQL ' || {setting_map}['server_version'] || ', DuckDB ' || version()",
     "pg_backend_pid": "() AS {setting_map}['etcray.process_id']::INTEGER",
+    "set_config": """(a, b, c) AS CASE WHEN {setting_map}[lower(a)] = b THEN b
+        ELSE error('set_config cannot change a setting: use SET') END""",
+    "pg_advisory_unlock_all": "() AS ''",
     "pg_is_in_recovery": "() AS false",
-    **dict.fromkeys(("pg_table_is_visible", "pg_function_is_visible", "pg_type_is_visible"), "(a) AS true"),
+    **dict.fromkeys(
+        ("pg_table_is_visible", "pg_function_is_visible", "pg_type_is_visible", "pg_collation_is_visible"),
+        "(a) AS true",
+    ),
     **dict.fromkeys(
         ("has_table_privilege", "has_schema_privilege", "has_database_privilege"),
         "(a, b, c := NULL) AS lower(coalesce(c, b)::VARCHAR) IN ('select', 'usage', 'connect')",
@@ -115,7 +129,7 @@ _MACROS: Final = {
     **dict.fromkeys(
         (
             "pg_get_expr", "pg_get_indexdef", "pg_get_constraintdef", "pg_get_statisticsobjdef_columns",
-            "col_description", "shobj_description",
+            "col_description", "shobj_description", "pg_get_serial_sequence",
         ),
         "(a, b := NULL, c := NULL) AS NULL::VARCHAR",
     ),
@@ -131,6 +145,7 @@ _MACROS: Final = {
         ELSE '"' || replace(a, '"', '""') || '"' END""",
     "parse_ident": """(a) AS list_transform(string_split(a, '.'),
         lambda part: CASE WHEN part[1] = '"' THEN part[2:-2] ELSE lower(part) END)""",
+    "generate_subscripts": "(a, b) AS unnest(generate_series(1, array_length(a, b)))",
     "array_lower": "(a, b) AS CASE WHEN len(a) > 0 THEN 1 END",
     "array_upper": "(a, b) AS nullif(len(a), 0)",
     f"{INFORMATION_SCHEMA}_pg_expandarray": "(a) AS {{'x': a[1], 'n': 1}}",

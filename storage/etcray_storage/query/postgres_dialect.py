@@ -31,6 +31,8 @@ from etcray_storage.query.sql_tokens import (
 _CASTS: Final = {
     "oid": "BIGINT",
     "jsonb": "JSON",
+    "float": "DOUBLE",
+    **dict.fromkeys(("numeric", "decimal"), "DECIMAL(38, 10)"),  # DuckDB would keep three decimal places
     **dict.fromkeys(("name", "regclass", "regtype", "regproc", "regnamespace", "regrole"), "VARCHAR"),
 }
 _WITHOUT_BRACKETS: Final = frozenset(
@@ -39,10 +41,18 @@ _WITHOUT_BRACKETS: Final = frozenset(
 _CLAUSES: Final = frozenset({"select", "from", "join", "on", "where", "by", "having"})
 _SET_RETURNING: Final = frozenset({"unnest", "generate_series"})
 _HEX: Final = re.compile(r"\\x((?:[0-9a-fA-F]{2})*)")
+_ASYNCPG_TYPES: Final = "WITH RECURSIVE typeinfo_tree("
+_ASYNCPG_COLUMNS: Final = (
+    "encode(kind) AS kind, encode(elemdelim) AS elemdelim, NULL::VARCHAR[] AS attrtypoids"
+)
+"""asyncpg looks up array types with this query. It expects "char" as bytes, and would look up the type of an
+array of numbers in the result, without end. That column is NULL, because there are no composite types."""
 _END: Final = Token("", "", 0, 0)
 
 
 def to_duckdb(sql: str) -> str:
+    if sql.startswith(_ASYNCPG_TYPES):
+        sql = f"SELECT * REPLACE ({_ASYNCPG_COLUMNS}) FROM ({sql}\n) ORDER BY depth DESC"
     sql = edited(sql, _without_schemas(tokenize(sql)))
     tokens = tokenize(sql)
     reads_catalog = any(token.value in TABLES for token in tokens if token.kind != STRING)
@@ -80,7 +90,18 @@ def _literals(tokens: Sequence[Token], reads_catalog: bool) -> Iterator[Edit]:
         is_array = (cast and _at(tokens, index + 3).text == "[") or (
             _at(tokens, index - 1).text == "(" and _at(tokens, index - 2).word in ("any", "all")
         )
-        if cast in ("regclass", "regtype"):
+        if (
+            _at(tokens, index + 1).word == "as"
+            and _is_in_cast(tokens, index)
+            and _at(tokens, index - 1).text == "("
+        ):
+            if (name := _at(tokens, index + 2).word) in ("regclass", "regtype"):
+                yield (
+                    token.start,
+                    tokens[index + 2].end,
+                    f"{POSTGRES_FUNCTION}to_{name}({token.text}) AS BIGINT",
+                )
+        elif cast in ("regclass", "regtype"):
             yield token.start, tokens[index + 2].end, f" {POSTGRES_FUNCTION}to_{cast}({token.text}) "
         elif cast == "bytea" and (digits := _HEX.fullmatch(token.value)):
             yield token.start, token.end, f" unhex('{digits[1]}')"
@@ -102,14 +123,28 @@ def _names(tokens: Sequence[Token]) -> Iterator[Edit]:
     aliases = {one.word for before, one in pairwise(tokens) if before.word == "as"}
     for index, token in enumerate(tokens):
         before, after = _at(tokens, index - 1), _at(tokens, index + 1)
+        if token.word in ("typreceive", "typsend") and _texts(tokens[index + 1 : index + 4]) == "!=0":
+            yield after.start, tokens[index + 3].end, " IS NOT NULL "  # a regproc is both a name and a number
         if token.kind != WORD or before.text == ".":
             continue
-        if before.text == "::" and token.word in _CASTS:
+        is_type = before.text == "::" or (before.word == "as" and _is_in_cast(tokens, index))
+        if is_type and token.word in _CASTS and after.text != "(":
             yield token.start, token.end, _CASTS[token.word]
+        elif after.text == "(" and token.word == "json_build_object":
+            yield token.start, token.end, "json_object"
         elif after.text == "(" and token.word in FUNCTIONS:
             yield token.start, token.end, POSTGRES_FUNCTION + token.word
         elif token.word in _WITHOUT_BRACKETS - aliases and after.text not in ("(", "."):
             yield token.start, token.end, f"{POSTGRES_FUNCTION}{token.word}()"
+
+
+def _texts(tokens: Sequence[Token]) -> str:
+    return "".join(token.text for token in tokens)
+
+
+def _is_in_cast(tokens: Sequence[Token], index: int) -> bool:
+    opening = next((place for place in range(index, -1, -1) if tokens[place].depth < tokens[index].depth), 0)
+    return _at(tokens, opening - 1).word in ("cast", "try_cast")
 
 
 def _functions_as_tables(tokens: Sequence[Token]) -> Iterator[Edit]:

@@ -65,6 +65,7 @@ DIMENSIONS_MAX: Final = 6
 _NESTED: Final = frozenset({"STRUCT", "MAP", "UNION", "TUPLE"})
 _LIST: Final = re.compile(r"(.*)\[\d*\]", re.DOTALL)
 _ARRAY_ITEM: Final = re.compile(r'\s*+(?:([{},])|"((?:[^"\\]++|\\.)*+)"|((?:[^{},"\\]++|\\.)++))', re.DOTALL)
+_ESCAPED_BYTE: Final = re.compile(rb"\\(\\|[0-3][0-7]{2})")
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 
 
@@ -102,3 +103,12 @@ def parse_array(text: str) -> list[Any]:
         raise ValueError(f"malformed array literal: {text[:100]!r}")
     found: list[Any] = outer[0]
     return found
+
+
+def parse_bytea(text: bytes) -> bytes:
+    """From PostgreSQL's hex or escape format. Raises ValueError."""
+    if text.startswith(b"\\x"):
+        return bytes.fromhex(text[2:].decode())
+    if b"\\" in _ESCAPED_BYTE.sub(b"", text):
+        raise ValueError("a backslash must be doubled, or begin three octal digits")
+    return _ESCAPED_BYTE.sub(lambda found: b"\\" if found[1] == b"\\" else bytes([int(found[1], 8)]), text)

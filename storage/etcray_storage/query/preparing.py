@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 import msgspec
@@ -21,11 +22,14 @@ from etcray_storage.query.engine import (
 from etcray_storage.query.messages import Query
 from etcray_storage.query.pivots import PIVOT_VALUES_MAX, value_queries, with_enums
 from etcray_storage.query.postgres_dialect import to_duckdb
+from etcray_storage.query.postgres_inference import Inferred, infer
+from etcray_storage.query.postgres_operators import with_postgres_operators
 from etcray_storage.query.references import Reference, references
 from etcray_storage.query.schema import OF_REVISIONS, ROOT_ONLY
 from etcray_storage.query.sql_tokens import PARAMETER, tokenize
 
 _ROWS_PER_BATCH: Final = 2_048
+_HAS_OPERATOR: Final = re.compile("/|like", re.IGNORECASE)
 
 
 class Prepared(NamedTuple):
@@ -42,8 +46,8 @@ class Prepared(NamedTuple):
     references: list[Reference]
     """To the tables of changes."""
 
-    def make_enums(self, engine: QueryEngine, parameters: QueryParameters) -> QueryParameters:
-        """Returns the parameters of the statement itself. Raises RefusedError, and what a query raises."""
+    def make_enums(self, engine: QueryEngine, parameters: QueryParameters) -> None:
+        """Raises RefusedError, and what a query raises."""
         for name, sql in self.enums.items():
             values: dict[str, None] = {}
             with engine.run(sql, used_parameters(sql, parameters), _ROWS_PER_BATCH) as reader:
@@ -55,7 +59,6 @@ class Prepared(NamedTuple):
                             "list the values with IN (...)"
                         )
             engine.create_enum(name, list(values))
-        return used_parameters(self.sql, parameters) if self.enums else parameters
 
 
 def prepare(parser: Parser, query: Query) -> Prepared:
@@ -68,6 +71,10 @@ def prepare(parser: Parser, query: Query) -> Prepared:
         sql, catalog = to_duckdb(sql), postgres_catalog.NAMES
     prefix, rest = without_explain(sql)
     rest, wanted = with_enums(rest)
+    if query.postgres is not None and _HAS_OPERATOR.search(rest):
+        _require_one(parser, prefix + rest)
+        check(tree := parser.tree(rest), catalog)
+        rest = with_postgres_operators(rest, msgspec.json.decode(tree), query.parameters)
     _require_one(parser, prefix + rest)
     tree = parser.tree(rest)
     allowed = check(tree, catalog)
@@ -91,7 +98,18 @@ def prepare(parser: Parser, query: Query) -> Prepared:
         if allowed.names & OF_REVISIONS
         else []
     )
+    if query.postgres is not None:
+        definitions.append("SET integer_division = true")
     return Prepared(prefix + rest, allowed, tables, definitions, enums, found)
+
+
+def with_types(planner: Callable[[], QueryEngine], parser: Parser, sql: str, query: Query) -> Inferred:
+    """A prepared statement of the PostgreSQL port, and its parameters, with the types that they lacked."""
+    prefix, rest = without_explain(sql)
+    inferred = infer(planner, parser, rest, list(query.parameters), describes=query.only_columns)
+    if inferred.sql != rest:
+        check(parser.tree(inferred.sql), postgres_catalog.NAMES)
+    return inferred._replace(sql=prefix + inferred.sql)
 
 
 def _require_one(parser: Parser, sql: str) -> None:

@@ -92,14 +92,19 @@ def column_of(node: Node, select: Node) -> str:
     return str(name) if qualifier in ([], [table["alias"].lower() or _table_name(table)]) else ""
 
 
+def parameter_value(node: Node, parameters: QueryParameters) -> Any:
+    """None if the node is no parameter, or has no value."""
+    given = parameters.items() if isinstance(parameters, Mapping) else enumerate(parameters, 1)
+    return next((value for name, value in given if str(name) == node.get("identifier")), None)
+
+
 def integer_of(node: Node | None, parameters: QueryParameters) -> int | None:
     """The value of an integer literal or parameter."""
     match node:
         case {"class": "CONSTANT", "literal": {"kind": "INTEGER", "text": str(text)}}:
             return _number(text)
-        case {"class": "PARAMETER", "identifier": str(wanted)}:
-            given = parameters.items() if isinstance(parameters, Mapping) else enumerate(parameters, 1)
-            value = next((value for name, value in given if str(name) == wanted), None)
+        case {"class": "PARAMETER"} as parameter:
+            value = parameter_value(dict(parameter), parameters)
             if isinstance(value, dict) and value.get("type") in ("SMALLINT", "INTEGER", "BIGINT"):
                 return _number(value["value"])
             return value if type(value) is int else None

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 import pyarrow as pa
@@ -48,13 +48,14 @@ from etcray_storage.query.messages import (
     QueryAnswer,
     Run,
 )
-from etcray_storage.query.preparing import Prepared, prepare, used_parameters
+from etcray_storage.query.preparing import Prepared, prepare, used_parameters, with_types
 from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
 from etcray_storage.query.readable import readable_parts, readable_rows
 from etcray_storage.query.references import Node, Reference
 from etcray_storage.query.result_types import (
     LINEAGE,
     LOCAL_TIMES,
+    PARAMETER_TYPES,
     PERMISSIONS,
     REVISION,
     SQL_TYPE,
@@ -198,8 +199,15 @@ class Sandbox:
                     "requests are not kept: `etcray up --audit 1G` enables an audit log of that size"
                 )
             metadata = _metadata(run, notes, _local_times(engine, allowed.texts, query.parameters))
-            parameters = prepared.make_enums(engine, query.parameters)
-            reader = engine.run(prepared.sql, parameters, 0 if query.only_columns else ROWS_PER_BATCH)
+            prepared.make_enums(engine, query.parameters)
+            sql, parameters = prepared.sql, cast(QueryParameters, query.parameters)
+            if query.postgres is not None:
+                planner = partial(_planner, run, relations, prepared.tables, more)
+                sql, parameters, types = with_types(planner, self._parser, sql, query)
+                metadata[PARAMETER_TYPES] = msgspec.json.encode(types)
+            if prepared.enums:
+                parameters = used_parameters(sql, parameters)
+            reader = engine.run(sql, parameters, 0 if query.only_columns else ROWS_PER_BATCH)
             return _collect(reader, query, metadata, begun + query.timeout_ms / 1000)
         except (_TooMuchError, QueryFailedError, RefusedError):
             raise
@@ -252,14 +260,9 @@ class Sandbox:
         made: Sequence[str],
         paths: Sequence[str],
     ) -> QueryEngine:
-        """An instance that `interrupt` reaches, with those of the relations that it needs: each takes a
-        while to make known."""
+        """An instance that `interrupt` reaches, with those of the relations that it needs."""
         query = run.query
-        needed = {
-            name: table
-            for name, table in relations.items()
-            if any(f"{SCHEMA}.{name}" in statement for statement in made)
-        }
+        needed = _needed(relations, made)
         engine = QueryEngine(
             needed, made, paths, run.memory_mib, query.timeout_ms, query.time_zone, PYTHON_FUNCTIONS
         )
@@ -330,6 +333,31 @@ class Sandbox:
         if RETENTION_MARK in message:
             return RETENTION, message.partition(RETENTION_MARK)[2]
         return INVALID, message
+
+
+def _needed(
+    relations: Mapping[str, pa.Table | Dataset], made: Sequence[str]
+) -> dict[str, pa.Table | Dataset]:
+    """Each takes a while to make known."""
+    return {
+        name: table for name, table in relations.items() if any(f"{SCHEMA}.{name}" in one for one in made)
+    }
+
+
+def _planner(
+    run: Run, relations: Mapping[str, pa.Table], tables: Set[str], more: Sequence[str]
+) -> QueryEngine:
+    made, query = [*statements(tables, (), run.position, ()), *more], run.query
+    return QueryEngine(
+        _needed(relations, made),
+        made,
+        (),
+        run.memory_mib,
+        query.timeout_ms,
+        query.time_zone,
+        PYTHON_FUNCTIONS,
+        without_rows=True,
+    )
 
 
 def _local_times(engine: QueryEngine, texts: Set[str], parameters: QueryParameters) -> dict[str, str]:

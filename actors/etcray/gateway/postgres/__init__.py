@@ -9,7 +9,8 @@ this package decides nothing about them. The catalog that clients query is in th
 Modules
 -------
 `server` accepts connections, starts TLS, logs users in and serves cancel requests. `session` then handles the
-messages, which `stream` reads and `messages` encodes. `commands` recognizes SET, BEGIN, DECLARE and the like,
+messages, which `stream` reads and `messages` encodes. `copying` has the formats of COPY.
+`commands` recognizes SET, BEGIN, DECLARE and the like,
 and `settings` holds what SET changes. `queries` passes the others on; `parameters` and `results` convert
 values to and from PostgreSQL's formats.
 

@@ -9,6 +9,7 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from etcray.gateway.postgres.copying import CopyFormat, parse_copy
 from etcray.gateway.postgres.messages import (
     FEATURE_NOT_SUPPORTED,
     PROGRAM_LIMIT_EXCEEDED,
@@ -35,6 +36,7 @@ class Command(NamedTuple):
     """How many to fetch."""
     is_held: bool = False
     """The cursor outlasts its transaction."""
+    copy_format: CopyFormat | None = None
 
 
 EMPTY: Final = Command("empty")
@@ -112,6 +114,9 @@ def _command(sql: str, tokens: Sequence[Token]) -> Command:
         name = _setting(tokens[1:])
         if first == "reset" or name == "all" or name in SETTINGS:
             return Command(first, None if name == "all" else name)
+    if first == "copy":
+        query, copy_format = parse_copy(sql, tokens)
+        return Command(first, text=query, copy_format=copy_format)
     if first == "declare":
         return _declare(sql, tokens)
     if first in ("fetch", "move"):

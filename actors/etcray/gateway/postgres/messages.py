@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -65,6 +65,10 @@ class Column(NamedTuple):
     name: str
     oid: int
     size: int = -1
+
+
+RowWriter = Callable[[Sequence[bytes | None]], bytes]
+"""Makes the message for the encoded values of one row."""
 
 
 class Fields:
@@ -144,9 +148,8 @@ def sized(value: bytes | None) -> bytes:
     return b"\xff\xff\xff\xff" if value is None else INT32.pack(len(value)) + value
 
 
-def data_row(values: Sequence[bytes]) -> bytes:
-    """Of `sized` values."""
-    return message(b"D", UINT16.pack(len(values)) + b"".join(values))
+def data_row(values: Sequence[bytes | None]) -> bytes:
+    return message(b"D", UINT16.pack(len(values)) + b"".join(map(sized, values)))
 
 
 def binary_flags(formats: Sequence[int], count: int) -> list[bool]:

@@ -7,7 +7,7 @@ import math
 import re
 import struct
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
@@ -44,7 +44,6 @@ _BY_CAST: Final = {
     "real": types.FLOAT4,
     "float": types.FLOAT8,
 }
-_ESCAPED_BYTE: Final = re.compile(rb"\\(\\|[0-3][0-7]{2})")
 _SPECIAL_NUMBERS: Final = {0xC000: "NaN", 0xD000: "Infinity", 0xF000: "-Infinity"}
 _INTEGERS: Final = (types.INT2, types.INT4, types.INT8, types.OID)
 _EXAMPLES: Final = {
@@ -58,7 +57,7 @@ _EXAMPLES: Final = {
 
 def parameter_types(sql: str, declared: Sequence[int]) -> list[int]:
     """The oid of each $n: as the client declared it, else by a cast that follows it. It is an array of text
-    in ANY(...), and otherwise unknown: text that DuckDB converts as it would a literal."""
+    in ANY(...), and otherwise unknown. The query worker infers both from the statement."""
     oids = [oid or types.UNKNOWN.oid for oid in declared]
     tokens = tokenize(sql) if "$" in sql else []
     words = [token.word for token in tokens]
@@ -80,6 +79,17 @@ def parameter_types(sql: str, declared: Sequence[int]) -> list[int]:
         elif before[-1:] == ["in"] or before in (["any", "("], ["all", "("], ["unnest", "("]):
             oids[place] = types.TEXT.array_oid
     return oids
+
+
+def with_inferred(oids: Sequence[int], inferred: Mapping[str, str], declared: Sequence[int]) -> list[int]:
+    """`inferred` has DuckDB's types by the numbers of the parameters. Any other unknown one is text."""
+    found = [types.TEXT.oid if oid == types.UNKNOWN.oid else oid for oid in oids]
+    for place in range(len(found)):
+        is_declared = place < len(declared) and declared[place] not in (0, types.UNKNOWN.oid)
+        if (name := inferred.get(str(place + 1))) and not is_declared:
+            kind, is_array = types.postgres_type(name)
+            found[place] = kind.array_oid if is_array else kind.oid
+    return found
 
 
 def example(oid: int) -> Any:
@@ -119,11 +129,7 @@ def _integer(kind: PostgresType, number: int) -> Any:
 
 def _from_text(kind: PostgresType, data: bytes) -> Any:
     if kind is types.BYTEA:
-        if data.startswith(b"\\x"):
-            return bytes.fromhex(data[2:].decode())
-        return _ESCAPED_BYTE.sub(
-            lambda found: b"\\" if found[1] == b"\\" else bytes([int(found[1], 8)]), data
-        )
+        return types.parse_bytea(data)
     text = decoded(data)
     if kind in _INTEGERS:
         return _integer(kind, int(text))

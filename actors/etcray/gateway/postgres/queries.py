@@ -13,7 +13,7 @@ import msgspec
 
 from etcray.gateway.audit import Answered, Listener
 from etcray.gateway.postgres import messages
-from etcray.gateway.postgres.messages import Column, PostgresError, data_row, sized
+from etcray.gateway.postgres.messages import Column, PostgresError, RowWriter
 from etcray.gateway.postgres.settings import time_zone
 from etcray.gateway.sql import SqlApi
 from etcray.protocol.history import QueryReply, QueryRequest
@@ -54,10 +54,13 @@ class Rows(Protocol):
     columns: list[Column]
     remaining: int
     warning: str
+    parameter_types: dict[str, str]
 
     def skip(self, count: int) -> None: ...
 
-    def encode(self, count: int, described: Sequence[Column], are_binary: Sequence[bool]) -> bytes:
+    def encode(
+        self, count: int, described: Sequence[Column], are_binary: Sequence[bool], write: RowWriter
+    ) -> bytes:
         """The next rows: at least one, and at most `count`."""
 
 
@@ -68,15 +71,18 @@ class TextRows:
         self.columns = list(columns)
         self.remaining = len(rows)
         self.warning = ""
+        self.parameter_types: dict[str, str] = {}
         self._rows = rows
 
     def skip(self, count: int) -> None:
         self.remaining -= count
 
-    def encode(self, count: int, described: Sequence[Column], are_binary: Sequence[bool]) -> bytes:
+    def encode(
+        self, count: int, described: Sequence[Column], are_binary: Sequence[bool], write: RowWriter
+    ) -> bytes:
         rows = self._rows[len(self._rows) - self.remaining :][:count]
         self.remaining -= len(rows)
-        return b"".join(data_row([sized(value.encode()) for value in row]) for row in rows)
+        return b"".join(write([value.encode() for value in row]) for row in rows)
 
 
 def text_columns(*names: str) -> list[Column]:

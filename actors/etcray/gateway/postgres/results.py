@@ -20,7 +20,7 @@ from etcray.gateway.postgres.messages import (
     PROGRAM_LIMIT_EXCEEDED,
     Column,
     PostgresError,
-    data_row,
+    RowWriter,
     sized,
 )
 from etcray.sql.json_answers import plain
@@ -28,7 +28,7 @@ from etcray.sql.values import exact_values, sql_type, text_of
 from etcray_storage.limits import KIB
 from etcray_storage.query import postgres_types as types
 from etcray_storage.query.postgres_types import PostgresType, postgres_type
-from etcray_storage.query.result_types import POSTGRES_FUNCTION, WARNING
+from etcray_storage.query.result_types import PARAMETER_TYPES, POSTGRES_FUNCTION, WARNING
 
 PIECE_ROWS: Final = 2_048
 PIECE_BYTES: Final = 256 * KIB
@@ -46,6 +46,9 @@ _INFINITY: Final = 2**63 - 1
 _PER_SECOND: Final = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 _FUNCTION_CALL: Final = re.compile(rf'"?{POSTGRES_FUNCTION}(\w+)"?\(.*\)', re.DOTALL)
 _NEEDS_QUOTES: Final = re.compile(rb'\A\Z|\ANULL\Z|[{},"\\\s]', re.IGNORECASE)
+_LENIENT_JSON: Final = re.compile(
+    r'("(?:[^"\\]++|\\.)*+")|(-?(?:nan|inf(?:inity)?))|,(?=\s*+[\]}])', re.IGNORECASE
+)
 _NOT_FINITE: Final = {"nan": b"NaN", "inf": b"Infinity", "-inf": b"-Infinity"}
 
 
@@ -58,6 +61,8 @@ class ArrowRows:
             raise PostgresError(PROGRAM_LIMIT_EXCEEDED, f"a result may have at most {COLUMNS_MAX} columns")
         self._zone = zone
         self.warning: str = self._table.schema.metadata[WARNING].decode()
+        inferred = self._table.schema.metadata.get(PARAMETER_TYPES, b"{}")
+        self.parameter_types = msgspec.json.decode(inferred, type=dict[str, str])
         self.remaining: int = self._table.num_rows
         self._types = [postgres_type(sql_type(field)) for field in self._table.schema]
         self.columns = [
@@ -68,7 +73,9 @@ class ArrowRows:
     def skip(self, count: int) -> None:
         self.remaining -= count
 
-    def encode(self, count: int, described: Sequence[Column], are_binary: Sequence[bool]) -> bytes:
+    def encode(
+        self, count: int, described: Sequence[Column], are_binary: Sequence[bool], write: RowWriter
+    ) -> bytes:
         """The next rows: at least one, and at most `count`."""
         piece = self._table.slice(self._table.num_rows - self.remaining, min(count, PIECE_ROWS))
         while piece.num_rows > 1 and piece.nbytes > PIECE_BYTES:
@@ -86,9 +93,9 @@ class ArrowRows:
                 )
             chunks = piece.column(place).chunks
             values = [value for chunk in chunks for value in _values(chunk, field, kind, is_array)]
-            columns.append([sized(None if value is None else encode(value)) for value in values])
+            columns.append([None if value is None else encode(value) for value in values])
         self.remaining -= piece.num_rows
-        return b"".join(map(data_row, zip(*columns, strict=True)))
+        return b"".join(map(write, zip(*columns, strict=True)))
 
 
 def _name(name: str) -> str:
@@ -124,6 +131,27 @@ def _json(value: Any) -> str:
 
 
 # --- text -----------------------------------------------------------------------------------------
+
+
+def _strict_json(text: str) -> bytes:
+    """DuckDB's JSON may have trailing commas, and numbers that are not finite. Those become strings, as in
+    PostgreSQL's to_json. Whatever else is not JSON is sent as one string."""
+
+    def repaired(found: re.Match[str]) -> str:
+        name = (found[2] or "").lower().removesuffix("inity")
+        return found[1] or (name and f'"{_NOT_FINITE.get(name, b"NaN").decode()}"')
+
+    if not _is_json(text) and not _is_json(text := _LENIENT_JSON.sub(repaired, text)):
+        return msgspec.json.encode(text)
+    return text.encode()
+
+
+def _is_json(text: str) -> bool:
+    try:
+        msgspec.json.decode(text, type=msgspec.Raw)
+    except (msgspec.DecodeError, RecursionError):
+        return False
+    return True
 
 
 def _float(value: float) -> bytes:
@@ -233,7 +261,8 @@ _MICROSECOND: Final = datetime.timedelta(microseconds=1)
 _FLOAT4: Final = struct.Struct(">f").pack
 
 _TEXT: Final[dict[PostgresType, Encoder]] = {
-    **dict.fromkeys((types.TEXT, types.JSON, types.UUID), str.encode),
+    **dict.fromkeys((types.TEXT, types.UUID), str.encode),
+    types.JSON: _strict_json,
     **dict.fromkeys((types.INT2, types.INT4, types.INT8), b"%d".__mod__),
     types.BOOL: lambda value: b"t" if value else b"f",
     types.BYTEA: lambda value: b"\\x" + value.hex().encode(),

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 
 from etcray.gateway.postgres import messages
 from etcray.gateway.postgres.commands import ALL_ROWS, EMPTY, Command, checked_name, commands
+from etcray.gateway.postgres.copying import CopyFormat, CopyWriter
 from etcray.gateway.postgres.messages import (
     INT16,
     INT32,
@@ -23,13 +24,13 @@ from etcray.gateway.postgres.messages import (
     PostgresError,
     message,
 )
-from etcray.gateway.postgres.parameters import example, parameter, parameter_types
+from etcray.gateway.postgres.parameters import example, parameter, parameter_types, with_inferred
 from etcray.gateway.postgres.queries import Queries, Rows, TextRows, text_columns
 from etcray.gateway.postgres.settings import SETTINGS, Settings
 from etcray.gateway.postgres.stream import Stream
 from etcray.gateway.sql import SQL_BODY_BYTES_MAX
 from etcray_storage.limits import KIB
-from etcray_storage.query.postgres_types import TEXT, UNKNOWN
+from etcray_storage.query.postgres_types import TEXT
 
 STATEMENTS_MAX: Final = 1_024
 PORTALS_MAX: Final = 64
@@ -58,6 +59,8 @@ class Statement:
     oids: list[int] = field(default_factory=list)
     """Of its parameters."""
     size: int = 0
+    declared: list[int] = field(default_factory=list)
+    """The oids that the client gave."""
     columns: list[Column] | None = None
     """As the client was last told. It may execute the statement again without asking."""
 
@@ -160,9 +163,9 @@ class Session:
                 messages.SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement"
             )
         oids = await _sized_call(size, parameter_types, sql, declared)
-        size += 8 * len(oids)
+        size += 8 * (len(oids) + len(declared))
         self._queries.hold(size)
-        self._statements[name] = Statement(command, oids, size)
+        self._statements[name] = Statement(command, oids, size, declared)
         self._stream.write(message(b"1"))
 
     async def _bind(self, fields: Fields, size: int) -> None:
@@ -177,17 +180,17 @@ class Session:
             portal = self._portal(name)
         else:
             portal = Portal(statement := self._statement(name))
-            if statement.command.kind == "query":
+            if statement.command.kind == "query" or (statement.oids and statement.command.text):
                 self._check_status(statement.command)
                 examples: list[Any] = await _sized_call(
                     8 * len(statement.oids), list, map(example, statement.oids)
                 )
-                portal.rows, _ = await self._queries.run(
+                described, _ = await self._queries.run(
                     statement.command.text or "", examples, self._settings.values, only_columns=True
                 )
-            # pgx sends any value as text for the oid 0, but only strings for `unknown`.
-            oids = [0 if oid == UNKNOWN.oid else oid for oid in statement.oids]
-            self._stream.write(messages.parameter_description(oids))
+                statement.oids = with_inferred(statement.oids, described.parameter_types, statement.declared)
+                portal.rows = described if statement.command.kind == "query" else None
+            self._stream.write(messages.parameter_description(statement.oids))
         if (rows := await self._rows_of(portal)) is None:
             self._stream.write(message(b"n"))
         else:
@@ -255,12 +258,22 @@ class Session:
         ):
             text = "cached plan must not change result type"  # JDBC prepares it again, by the routine's name
             raise PostgresError(messages.FEATURE_NOT_SUPPORTED, text, routine="RevalidateCachedQuery")
+        return await self._write(rows, limit, described, are_binary, messages.data_row)
+
+    async def _write(
+        self,
+        rows: Rows,
+        limit: int,
+        described: list[Column],
+        are_binary: list[bool],
+        write: messages.RowWriter,
+    ) -> int:
         count = min(limit, rows.remaining)
         end = rows.remaining - count
         while rows.remaining > end:
             self._queries.check_cancelled()
             self._stream.write(
-                await asyncio.to_thread(rows.encode, rows.remaining - end, described, are_binary)
+                await asyncio.to_thread(rows.encode, rows.remaining - end, described, are_binary, write)
             )
             await self._stream.pace()
         return count
@@ -297,11 +310,26 @@ class Session:
                 )
             case "declare":
                 await self._declare(command, portal.parameters)
+            case "copy" if command.copy_format is not None:
+                return f"COPY {await self._copy(command, command.copy_format, portal)}"
             case "move":
                 rows = self._cursor(name)
                 rows.skip(count := min(command.rows, rows.remaining))
                 return f"MOVE {count}"
         return _TAGS.get(kind, kind.upper())
+
+    async def _copy(self, command: Command, form: CopyFormat, portal: Portal) -> int:
+        query = Portal(Statement(Command("query", text=command.text)), portal.parameters)
+        try:
+            rows = await self._rows_of(query)
+            assert rows is not None, "a query has rows"
+            writer, columns = CopyWriter(form), rows.columns
+            self._stream.write(writer.begin(columns))
+            count = await self._write(rows, ALL_ROWS, columns, [writer.is_binary] * len(columns), writer.row)
+            self._stream.write(writer.end())
+            return count
+        finally:
+            self._queries.hold(-query.size)
 
     async def _declare(self, command: Command, parameters: list[Any]) -> None:
         name = command.name or ""

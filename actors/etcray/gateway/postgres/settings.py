@@ -90,6 +90,7 @@ _LEVELS: Final = {name: name for name in ("debug", "log", "notice", "warning", "
 SETTINGS: Final = {
     setting.name.lower(): setting
     for setting in (
+        Setting("jit", "off"),
         Setting("TimeZone", "UTC", _zone, is_reported=True),
         Setting("statement_timeout", str(HISTORY_QUERY_MILLISECONDS), _timeout),
         Setting("etcray.rows_max", str(HISTORY_RESULT_ROWS), _rows),
