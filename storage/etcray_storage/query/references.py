@@ -103,8 +103,8 @@ def integer_of(node: Node | None, parameters: QueryParameters) -> int | None:
     match node:
         case {"class": "CONSTANT", "literal": {"kind": "INTEGER", "text": str(text)}}:
             return _number(text)
-        case {"class": "PARAMETER"} as parameter:
-            value = parameter_value(dict(parameter), parameters)
+        case {"class": "PARAMETER"} if node is not None:
+            value = parameter_value(node, parameters)
             if isinstance(value, dict) and value.get("type") in ("SMALLINT", "INTEGER", "BIGINT"):
                 return _number(value["value"])
             return value if type(value) is int else None
