@@ -30,6 +30,7 @@ TIMING_SENSITIVE: Final = (
     "tests/cluster/test_watch_guarantees.py",
     "tests/cluster/test_written.py",
     "tests/consistency/test_campaign.py",
+    "tests/stress/",
     "tests/upgrade/test_rolling_upgrade.py",
 )
 """Files whose real clusters have to elect leaders or notice lost nodes in time, under load. By name, because
