@@ -32,6 +32,7 @@ what three machines would achieve.
     etcd           a real etcd on this machine
     log_cost       CPU time of the log per entry
     kubernetes_decoding   Kubernetes objects decoded per second in SQL
+    query_cost            how the time of a query grows with the history
     postgres_latency      what the PostgreSQL port adds to a query
     processes      CPU time and memory
     systems        etcray and etcd clusters for experiments, behind one interface

@@ -11,6 +11,7 @@ Layers, from the disk up
 - `history`: the revisions that outlive compaction. `extents` compares the revisions of its copies, and
   `lineage` says which clusters they come from.
 - `query`: users' SQL over the history, in sandboxed processes whose entry point is `query_worker`.
+  `query_limits` has what a query may use.
 - `backup`: copies of the history's files, and restoring a cluster from them.
 - `bbolt`: etcd's snapshot format. `kubernetes`: the objects that Kubernetes stores, decoded to JSON.
 - `commands`, `types`, `errors`, `file_errors`, `limits`, `wire`, `proto`: shared definitions. `progress`

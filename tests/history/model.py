@@ -138,6 +138,7 @@ def ask(
             [],
             memory_mib,
             snapshot.forgets,
+            part_ranges=[(part.first_revision, part.last_revision) for part in snapshot.sealed],
             imports=snapshot.imports,
             lineage=snapshot.lineage,
         )

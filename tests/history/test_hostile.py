@@ -13,6 +13,7 @@ from etcray_storage.history.rows import empty_sides
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.query.messages import Query, QueryAnswer
 from etcray_storage.query.pool import QueryPool
+from etcray_storage.query_limits import QueryLimits
 from tests import rings
 from tests.history.hostile import Hostile, corpus
 from tests.history.model import Model, open_store, rows_of
@@ -47,7 +48,11 @@ class Target:
         self.store.append(model.batch(1, 200))
         self.store.seal()
         self.store.append(model.batch(200, 401))
-        self.pool = QueryPool(self.store.directory, workers=2, memory_mib=MEMORY_MIB)
+        self.pool = QueryPool(
+            self.store.directory,
+            workers=2,
+            limits=QueryLimits(memory_bytes=MEMORY_MIB << 20, spill_bytes=16 << 20),
+        )
         self._number = 0
 
     def ask(self, sql: str, milliseconds: int = MILLISECONDS_OF_OTHERS) -> QueryAnswer:

@@ -29,7 +29,6 @@ from etcray_storage.history.erasing import (
     set_redacted,
 )
 from etcray_storage.history.erasures import NO_LIMIT, Erasure
-from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 
@@ -98,7 +97,7 @@ def finish_erasures(
         problem=_wait_until_removed(store, following, is_closed),
         host=os.uname().nodename,
         set_aside=_set_aside(store.directory),
-        files_in_use=[str(store.directory / PARTS / name) for name in store.replaced_parts],
+        files_in_use=store.files_in_use,
     )
 
 
@@ -106,7 +105,7 @@ def _wait_until_removed(store: HistoryStore, following: Following, is_closed: Ca
     problem = following.wait_until_erased()
     following.tell_position()  # or a defragmentation would keep these rows for the history
     readers_by = time.monotonic() + READERS_SECONDS
-    while not problem and store.replaced_parts and time.monotonic() < readers_by and not is_closed():
+    while not problem and store.files_in_use and time.monotonic() < readers_by and not is_closed():
         time.sleep(LOOK_SECONDS)
     return problem
 
@@ -173,5 +172,5 @@ def _reply(store: HistoryStore, erasure: Erasure) -> EraseReply:
         revision=erasure.revision,
         host=os.uname().nodename,
         set_aside=_set_aside(directory),
-        files_in_use=[str(directory / PARTS / name) for name in store.replaced_parts],
+        files_in_use=store.files_in_use,
     )

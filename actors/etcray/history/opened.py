@@ -65,7 +65,7 @@ class Opened:
                 self.requests = RequestLog(directory, spec.audit_bytes or sys.maxsize)
             make_reserve(self.store)
             follow_spec(self.store, cluster)
-            self.pool = QueryPool(directory)
+            self.pool = QueryPool(directory, limits=cluster.query_limits)
         except BaseException:
             self.store.close()
             raise

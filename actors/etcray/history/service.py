@@ -59,7 +59,6 @@ from etcray_storage.history.retention import Retention
 from etcray_storage.limits import (
     HISTORY_QUERIES_WAITING_MAX,
     HISTORY_QUERY_MILLISECONDS,
-    HISTORY_QUERY_MILLISECONDS_MAX,
     HISTORY_QUERY_WORKERS,
     HISTORY_RESULT_ROWS,
     HISTORY_RESULT_ROWS_MAX,
@@ -252,8 +251,10 @@ class HistoryService:
             readable, readable_through = [EVERYTHING], opened.following.open_through
             if not readable_through:
                 return QueryAnswer(UNAVAILABLE, _NOBODY_KNOWS, 0)
-        timeout_ms = request.timeout_ms or HISTORY_QUERY_MILLISECONDS
-        deadline = started + min(timeout_ms, HISTORY_QUERY_MILLISECONDS_MAX) / 1000
+        timeout_ms = min(
+            request.timeout_ms or HISTORY_QUERY_MILLISECONDS, self._cluster.query_limits.seconds * 1000
+        )
+        deadline = started + timeout_ms / 1000
         ready_by = min(deadline, started + HISTORY_FRESH_SECONDS)
         try:
             present = self._reads.present(

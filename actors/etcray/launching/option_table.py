@@ -33,6 +33,7 @@ from etcray.protocol.tuning import KNOBS
 from etcray.support.quantities import OFF, Limit, show_bytes, show_seconds
 from etcray_storage import versions
 from etcray_storage.limits import HISTORY_UNREAD_BYTES_MAX, HISTORY_UNREAD_SECONDS_MAX, KIB, MIB
+from etcray_storage.query_limits import SECONDS_MAX
 from etcray_storage.types import ClusterId
 
 if TYPE_CHECKING:
@@ -365,6 +366,27 @@ class LaunchOptions:
         "still have the current values. PREFIX=off stops redacting one prefix, and off all.",
         unset=(),
         changeable=True,
+    )
+    sql_memory_bytes: int | str | None = option(
+        types.SIZE,
+        "Memory for one SQL query, such as 2G. Three queries run at once.",
+        setting="query_limits.memory_bytes",
+        within=(64 * MIB, MIB * MIB),
+    )
+    sql_spill_bytes: int | str | None = option(
+        types.SIZE,
+        "Temporary files for one SQL query that exceeds its memory; 0 for none.",
+        setting="query_limits.spill_bytes",
+        within=(0, MIB * MIB),
+    )
+    sql_threads: int | None = option(
+        integer(), "Threads for one SQL query.", setting="query_limits.threads", within=(1, 64)
+    )
+    sql_time_limit: int | str | None = option(
+        types.INTERVAL,
+        "The longest timeout that a SQL query may have, such as 1h.",
+        setting="query_limits.seconds",
+        within=(1, SECONDS_MAX),
     )
     audit: Limit = option(
         types.SIZE_LIMIT,

@@ -19,6 +19,7 @@ from etcray.protocol.tuning import Tuning
 from etcray_storage import versions
 from etcray_storage.limits import CACHE_BYTES, MIB, REQUEST_BYTES_MAX
 from etcray_storage.lineage import Ancestor
+from etcray_storage.query_limits import QueryLimits
 from etcray_storage.types import ClusterId, MemberId
 
 RAY_NAMESPACE: Final = "etcray"
@@ -391,6 +392,7 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     tuning: Tuning = Tuning()
     """Durability and sizes, as the newest launch chose them."""
     cache_bytes: int = CACHE_BYTES
+    query_limits: QueryLimits = QueryLimits()
     upkeep: Upkeep = DEFAULT_UPKEEP
     client_tls: ClientTls | None = None
     """None: clients speak without. Stays until a launch says something else, as a closed door should."""

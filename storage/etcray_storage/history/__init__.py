@@ -17,6 +17,7 @@ On disk
     parts/00000003-2-131073.parquet      rows of revisions 2 to 131073, sorted by key, mode 0400
     parts/00000006-base-90000.parquet    a base, left by retention: the state at revision 90000
     parts/00000007-0.keys                temporary, while a base is being built
+    spill/0/                             temporary files of a running query: see `spill`
     requests/                            the audit log, if enabled: see `requests`
 
 New rows go to the tail. When it is large enough it becomes a part, atomically: 1. The part is written,

@@ -11,6 +11,7 @@ from etcray_storage.engine import translated
 from etcray_storage.history.manifest import FORMAT, NAME, PARTS, Manifest
 from etcray_storage.history.parts import remove_unlisted
 from etcray_storage.history.pruning import PRUNINGS
+from etcray_storage.history.spill import SPILL, remove_spill_files
 from etcray_storage.history.store import LOCK
 
 
@@ -22,6 +23,7 @@ def remove_store(directory: Path, other_names: Iterable[str]) -> None:
             remove_unlisted(directory, Manifest(FORMAT, "", sequence=0))
         for name in (NAME, PRUNINGS, f"{PRUNINGS}.new", BALLAST, LOCK, *other_names):
             (directory / name).unlink(missing_ok=True)
-    for path in (directory / PARTS, directory):
+        remove_spill_files(directory)
+    for path in (*(directory / SPILL).glob("[0-9]*"), directory / SPILL, directory / PARTS, directory):
         with suppress(OSError):
             path.rmdir()

@@ -30,6 +30,7 @@ from etcray_storage.history.merge import in_groups_by_key, newest_rows, side_by_
 from etcray_storage.history.parts import remove_unlisted, why_damaged, write_part
 from etcray_storage.history.retention import Retention, gaps_after_cut, parts_to_drop
 from etcray_storage.history.rows import ROWS_SCHEMA, Compaction, Gap, HistoryBatch
+from etcray_storage.history.spill import SPILL, remove_spill_files
 from etcray_storage.history.tail import Tail, above
 from etcray_storage.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
 from etcray_storage.lineage import Ancestor, Lineage
@@ -80,12 +81,14 @@ class Snapshot:
         self.compactions: Final = [*manifest.compactions, *tail.compactions]
         self.erasures: Final = manifest.erasures
         self.is_erasing: Final = manifest.is_erasing
+        self.may_spill = False
+        """Its reader may copy values to temporary files."""
 
     def release(self) -> None:
         """Let the files go. Idempotent."""
         store, self._store = self._store, None
         if store is not None:
-            store.unpin(self.names)
+            store.unpin(self)
 
 
 class HistoryStore:
@@ -113,7 +116,8 @@ class HistoryStore:
         self.changing = threading.RLock()
         """Held by whoever writes the tail or the manifest, for as long as that takes."""
         self._mutex = threading.Lock()
-        """Held to publish a change of manifest or tail, to copy both, and for the two fields below."""
+        """Held to publish a change of manifest or tail, to copy both, and for the three fields below."""
+        self._snapshots: set[Snapshot] = set()
         self._pins: Counter[str] = Counter()
         """Snapshots that use a part."""
         self._doomed: set[str] = set()
@@ -153,6 +157,8 @@ class HistoryStore:
 
     @classmethod
     def _open_locked(cls, directory: Path, cluster_id: str, lock: int) -> HistoryStore:
+        with translated(f"clean {directory / SPILL}"):
+            remove_spill_files(directory)
         damage: list[str] = []
         try:
             manifest = read_manifest(directory, cluster_id)
@@ -310,6 +316,14 @@ class HistoryStore:
         with self._mutex:
             return sorted(self._doomed)
 
+    @property
+    def files_in_use(self) -> list[str]:
+        """Paths that may hold erased values until the queries and backups end that began before."""
+        with self._mutex:
+            spills = any(one.may_spill and one.erasures != self._manifest.erasures for one in self._snapshots)
+        parts = [str(self.directory / PARTS / name) for name in self.replaced_parts]
+        return parts + [str(self.directory / SPILL)] * spills
+
     def _replace(self, manifest: Manifest, tail: Tail) -> None:
         parts, known = self.directory / PARTS, self._marks
         marks = {
@@ -401,6 +415,7 @@ class HistoryStore:
             marks = [mark for of_part in self._marks.values() for mark in of_part]
             snapshot = Snapshot(self, self._manifest, self._tail, marks)
             self._pins.update(snapshot.names)
+            self._snapshots.add(snapshot)
             return snapshot
 
     def snapshot_to_copy(self) -> Snapshot:
@@ -415,10 +430,11 @@ class HistoryStore:
                 self.seal()
             return self.snapshot()
 
-    def unpin(self, names: tuple[str, ...]) -> None:
+    def unpin(self, snapshot: Snapshot) -> None:
         """A snapshot has ended."""
         with self._mutex:
-            self._pins.subtract(names)
+            self._pins.subtract(snapshot.names)
+            self._snapshots.discard(snapshot)
         self._remove_doomed()
 
     def status(self) -> StoreStatus:

@@ -12,7 +12,8 @@ defence:
    a DELETE or a COPY.
 2. The DuckDB instance is locked (`engine`): no files but the parts, no extensions, no settings, limited
    memory and time.
-3. The kernel confines the process (`confinement`): it cannot write, execute, connect or exceed its memory.
+3. The kernel confines the process (`confinement`): it cannot execute, connect, exceed its memory, or write
+   outside its spill directory.
 4. The process is disposable: its parent kills it after the timeout, and does not trust its output.
 
 `preparing` rewrites a statement before it is checked, with the lexer `sql_tokens`: `pivots` finds the columns
@@ -22,7 +23,7 @@ PostgreSQL's meaning, and `postgres_types` maps types.
  `json_paths` and `kubernetes_view` are parts of `schema`.
 `raft_log` defines the table function over the members' logs. `exported` defines the tables in a stock DuckDB,
 over an export. `references` finds the revisions that a statement asks for, and `completeness` warns if the
-history lacks some of them.
+history lacks some of them. `narrowing` leaves out the parts that it does not need.
 
 This file imports nothing, because gateways use the lexer and the types without loading DuckDB or Arrow.
 """

@@ -6,8 +6,9 @@ Each piece holds on its own, whatever happens inside DuckDB or Python:
   tells in /proc and /sys, because DuckDB looks for its memory there whenever an instance begins. (Of other
   processes, Landlock hides what is more than their names.) No other file, no program to execute, no TCP
   connection (6.7), no signal to a process outside (6.12).
-- *Limits*: no file can grow (so a pipe is the only thing to write to), few files are open at once, no core
-  dumps, and a bound on the address space, which also catches what DuckDB does not count as its memory.
+  The one exception is the worker's own spill directory, in which it can make and remove plain files.
+- *Limits*: no file can grow beyond the spill limit, few files are open at once, no core dumps, and a bound on
+  the address space, which also catches what DuckDB does not count as its memory.
 - *No privileges*: no capabilities, so that a file's mode holds for root as well, and none can be gained.
 - *Its life*: the worker is killed with its parent, and is the first that the kernel takes when memory runs
   out.
@@ -43,6 +44,8 @@ _LANDLOCK_CREATE_RULESET_VERSION: Final = 1
 _LANDLOCK_RULE_PATH_BENEATH: Final = 1
 _READ_FILE: Final = 1 << 2
 _READ_DIR: Final = 1 << 3
+_SPILL_RIGHTS: Final = 1 << 1 | _READ_FILE | _READ_DIR | 1 << 5 | 1 << 8 | 1 << 14
+"""Also write, remove, create and truncate a plain file."""
 _FILE_RIGHTS_BY_VERSION: Final = {1: 13, 2: 14, 3: 15, 4: 15, 5: 16}
 """How many rights there are; later versions have as many as the last."""
 _TCP_RIGHTS: Final = 0b11
@@ -70,7 +73,9 @@ class _CapabilityData(ctypes.Structure):
     _fields_ = (("effective", c_uint32), ("permitted", c_uint32), ("inheritable", c_uint32))
 
 
-def confine(readable: Path, address_space_mib: int, *also: Path) -> None:
+def confine(
+    readable: Path, address_space_mib: int, *also: Path, spill: Path | None = None, spill_bytes: int = 0
+) -> None:
     """Give all of it up, for good. `readable` is the only directory whose files can still be opened, with
     those of `also` that there are.
 
@@ -83,9 +88,9 @@ def confine(readable: Path, address_space_mib: int, *also: Path) -> None:
     with suppress(OSError):  # may be forbidden in a container, and is only a preference
         Path("/proc/self/oom_score_adj").write_text("1000")
     end_with_parent()
-    limit_resources(address_space_mib)
+    limit_resources(address_space_mib, spill_bytes)
     _check(libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "prctl(PR_SET_NO_NEW_PRIVS)")
-    restrict_files(libc, readable, *(path for path in also if path.is_dir()))
+    restrict_files(libc, readable, *(path for path in also if path.is_dir()), spill=spill)
     drop_capabilities(libc)
 
 
@@ -95,11 +100,11 @@ def end_with_parent() -> None:
     _check(libc.prctl(_PR_SET_PDEATHSIG, _SIGKILL, 0, 0, 0), "prctl(PR_SET_PDEATHSIG)")
 
 
-def limit_resources(address_space_mib: int) -> None:
+def limit_resources(address_space_mib: int, file_bytes: int = 0) -> None:
     """The address space is bounded relative to what is mapped now, which is mostly libraries."""
     mapped = int(Path("/proc/self/statm").read_text().split()[0]) * os.sysconf("SC_PAGE_SIZE")
     limits = {
-        resource.RLIMIT_FSIZE: 0,
+        resource.RLIMIT_FSIZE: file_bytes,
         resource.RLIMIT_CORE: 0,
         resource.RLIMIT_NOFILE: HISTORY_QUERY_FILES_MAX,
         resource.RLIMIT_AS: mapped + address_space_mib * MIB,
@@ -108,7 +113,7 @@ def limit_resources(address_space_mib: int) -> None:
         resource.setrlimit(kind, (limit, limit))
 
 
-def restrict_files(libc: ctypes.CDLL, *readable: Path) -> bool:
+def restrict_files(libc: ctypes.CDLL, *readable: Path, spill: Path | None = None) -> bool:
     """Landlock: False where the kernel has none."""
     syscall = libc.syscall
     syscall.restype = c_long
@@ -125,6 +130,8 @@ def restrict_files(libc: ctypes.CDLL, *readable: Path) -> bool:
     try:
         for path in readable:
             _allow(libc, rules, path, _READ_FILE | _READ_DIR)
+        if spill is not None:
+            _allow(libc, rules, spill, _SPILL_RIGHTS & files)
         for path in _KERNEL:
             _allow(libc, rules, path, _READ_FILE)
         _check(

@@ -6,7 +6,7 @@ process may be killed.
 
 What the lock consists of, and what each piece stops, in the order in which they are set:
 
-- memory, threads and no place to spill to: a query's own appetite;
+- memory, threads, and a bounded directory to spill to, or none;
 - no Python variables by name (`python_enable_replacements`), no extensions, no secrets;
 - `allowed_paths`: exactly the part files, and only then no other file at all (the other order is refused);
 - a limit on the execution time, for every connection of the instance;
@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import Enum
 from types import ModuleType, SimpleNamespace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import duckdb
 import msgspec
@@ -44,6 +44,17 @@ _PARAMETER_TYPE: Final = re.compile(
     r"|VARCHAR|BLOB|JSON|UUID|DATE|INTERVAL|TIME(STAMP)?(TZ| WITH TIME ZONE)?|TIMESTAMP_(S|MS|NS)",
     re.IGNORECASE,
 )
+
+
+class Resources(NamedTuple):
+    """What an instance may use beside its memory."""
+
+    threads: int = 1
+    spill_directory: str = ""
+    spill_bytes: int = 0
+
+
+_MINIMAL: Final = Resources()
 
 
 class Failure(Enum):
@@ -146,13 +157,19 @@ class QueryEngine:
         time_zone: str = "UTC",
         functions: Mapping[str, PythonFunction] | None = None,
         without_rows: bool = False,
+        resources: Resources = _MINIMAL,
     ) -> None:
         """Make `relations` known as views of the schema `store`, run the trusted `statements`, which may
         read the files `paths` and call the `functions`, then lock. Raises QueryFailedError for an unknown
         `time_zone`, in which times without one are understood. `without_rows` makes empty tables of the
         relations."""
         self._connection = duckdb.connect(
-            ":memory:", config={"threads": 1, "async_threads": 0, "memory_limit": f"{memory_limit_mib}MiB"}
+            ":memory:",
+            config={
+                "threads": resources.threads,
+                "async_threads": 0,
+                "memory_limit": f"{memory_limit_mib}MiB",
+            },
         )
         run = self._connection.execute
         try:
@@ -161,8 +178,8 @@ class QueryEngine:
             self._connection.close()
             unknown = f"unknown time zone {time_zone!r}: use a name such as UTC or Europe/Berlin"
             raise QueryFailedError(Failure.INVALID, unknown) from e
-        run("SET temp_directory = ''")
-        run("SET max_temp_directory_size = '0GB'")
+        run("SET temp_directory = $1", [resources.spill_directory if resources.spill_bytes else ""])
+        run(f"SET max_temp_directory_size = '{resources.spill_bytes:d}B'")
         run("SET python_enable_replacements = false")
         run("SET autoinstall_known_extensions = false")
         run("SET autoload_known_extensions = false")
@@ -266,7 +283,7 @@ def failed(error: BaseException) -> QueryFailedError:
     if isinstance(error, (duckdb.InterruptException, KeyboardInterrupt)) or "INTERRUPT Error" in text:
         return QueryFailedError(Failure.INTERRUPTED, text)
     if isinstance(error, (duckdb.OutOfMemoryException, MemoryError, pa.ArrowMemoryError)) or (
-        "Out of Memory Error" in text or "bad_alloc" in text
+        "Out of Memory Error" in text or "bad_alloc" in text or "max_temp_directory_size" in text
     ):
         return QueryFailedError(Failure.OUT_OF_MEMORY, text)
     if isinstance(error, duckdb.PermissionException):

@@ -115,6 +115,11 @@ class Run(msgspec.Struct, frozen=True):
     """Those that the user may see, if the statement may name their table."""
     imports: list[Gap] = []
     lineage: Lineage = Lineage()
+    part_ranges: list[tuple[int, int]] = []
+    """The first and the last revision of each part."""
+    threads: int = 1
+    spill_directory: str = ""
+    spill_bytes: int = 0
 
     @property
     def unknown(self) -> list[Gap]:

@@ -22,7 +22,6 @@ from etcray_storage.history.rows import SideTables
 from etcray_storage.history.store import Snapshot
 from etcray_storage.limits import (
     HISTORY_QUERIES_WAITING_MAX,
-    HISTORY_QUERY_MILLISECONDS_MAX,
     HISTORY_QUERY_WORKERS,
     HISTORY_RESULT_BYTES_MAX,
     HISTORY_RESULT_ROWS_MAX,
@@ -40,9 +39,9 @@ from etcray_storage.query.messages import (
     QueryAnswer,
 )
 from etcray_storage.query.worker_process import NotBegunError, WorkerProcess
+from etcray_storage.query_limits import QueryLimits
 
-HISTORY_QUERY_MEMORY_MIB: Final = 512
-"""DuckDB's memory for one query."""
+_DEFAULT_LIMITS: Final = QueryLimits()
 
 HISTORY_CANCEL_SECONDS: Final = 1.0
 """A cancelled query that has not ended by then loses its process."""
@@ -92,12 +91,13 @@ class QueryPool:
         self,
         directory: Path,
         workers: int = HISTORY_QUERY_WORKERS,
-        memory_mib: int = HISTORY_QUERY_MEMORY_MIB,
+        limits: QueryLimits = _DEFAULT_LIMITS,
     ) -> None:
         """Start one, and the others with the first query: each takes 0.1 GB, and many are never asked.
         Queries may come at once, and wait until a worker is ready."""
         self._directory = directory
-        self._memory_mib = memory_mib
+        self._limits = limits
+        self._workers = workers
         self._mutex = threading.Lock()
         """Guards the next four."""
         self._jobs: dict[str, _Job] = {}
@@ -183,7 +183,7 @@ class QueryPool:
     def _admit(self, job: _Job) -> QueryAnswer | None:
         query = job.query
         limits = (
-            ("timeout_ms", query.timeout_ms, HISTORY_QUERY_MILLISECONDS_MAX),
+            ("timeout_ms", query.timeout_ms, self._limits.seconds * 1000),
             ("rows_max", query.rows_max, HISTORY_RESULT_ROWS_MAX),
             ("bytes_max", query.bytes_max, HISTORY_RESULT_BYTES_MAX),
         )
@@ -253,7 +253,9 @@ class QueryPool:
             self._asked.wait()
         while not self._stopped.is_set():
             try:
-                problem = self._run_worker(slot, WorkerProcess(self._directory, self._memory_mib))
+                problem = self._run_worker(
+                    slot, WorkerProcess(self._directory, self._limits, slot, self._workers)
+                )
             except OSError as error:
                 problem = str(error)
             if problem and not self._stopped.is_set():
@@ -311,7 +313,7 @@ class QueryPool:
                     continue
                 job.process = process
             try:
-                answer = process.ask(job.query, job.snapshot, job.sides, self._memory_mib)
+                answer = process.ask(job.query, job.snapshot, job.sides)
             except NotBegunError:
                 with job.changed:
                     job.process = None

@@ -25,10 +25,11 @@ from etcray_storage.query.postgres_dialect import to_duckdb
 from etcray_storage.query.postgres_inference import Inferred, infer
 from etcray_storage.query.postgres_operators import with_postgres_operators
 from etcray_storage.query.references import Reference, references
-from etcray_storage.query.schema import OF_REVISIONS, ROOT_ONLY
+from etcray_storage.query.schema import OF_REVISIONS, OF_STATES, ROOT_ONLY
 from etcray_storage.query.sql_tokens import PARAMETER, tokenize
 
 _ROWS_PER_BATCH: Final = 2_048
+_NARROWED: Final = frozenset({"history", "history_with_previous", "history_of", "changes"})
 _HAS_OPERATOR: Final = re.compile("/|like", re.IGNORECASE)
 
 
@@ -45,6 +46,8 @@ class Prepared(NamedTuple):
     """By name, the checked query for the values of each enum type that its PIVOTs need."""
     references: list[Reference]
     """To the tables of changes."""
+    only_reader: Reference | None
+    """The only reference that reads the history's rows, if it is one that `narrowing` knows."""
 
     def make_enums(self, engine: QueryEngine, parameters: QueryParameters) -> None:
         """Raises RefusedError, and what a query raises."""
@@ -93,14 +96,13 @@ def prepare(parser: Parser, query: Query) -> Prepared:
     sees_all = query.readable is None
     tables = allowed.names.union(postgres_catalog.described_tables(allowed.names, sees_all=sees_all))
     definitions = postgres_catalog.definitions(allowed.names, query.postgres or {}, sees_all=sees_all)
-    found = (
-        references(msgspec.json.decode(tree), OF_REVISIONS, query.parameters)
-        if allowed.names & OF_REVISIONS
-        else []
-    )
+    of_rows = allowed.names & (OF_REVISIONS | OF_STATES)
+    readers = references(msgspec.json.decode(tree), of_rows, query.parameters) if of_rows else []
+    found = [one for one in readers if one.table in OF_REVISIONS]
+    only = readers[0] if len(readers) == 1 and readers[0].select and of_rows <= _NARROWED else None
     if query.postgres is not None:
         definitions.append("SET integer_division = true")
-    return Prepared(prefix + rest, allowed, tables, definitions, enums, found)
+    return Prepared(prefix + rest, allowed, tables, definitions, enums, found, only if not enums else None)
 
 
 def with_types(planner: Callable[[], QueryEngine], parser: Parser, sql: str, query: Query) -> Inferred:

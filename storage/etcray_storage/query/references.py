@@ -124,7 +124,7 @@ def _table_name(node: Node) -> str:
 def _bounded(reference: Reference, parameters: QueryParameters) -> Reference:
     select = reference.select
     assert select is not None, "bounds come from a SELECT"
-    if reference.table in ("prefixes", "lifetimes"):  # they have neither column: it is an outer query's
+    if reference.table in ("prefixes", "lifetimes", "changes"):  # such a column is an outer query's
         return reference
     for left, operator, right in _comparisons(select["where_clause"]):
         column, is_lower, is_upper = column_of(left, select), operator[0] != "<", operator[0] != ">"

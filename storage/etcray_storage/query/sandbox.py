@@ -32,6 +32,7 @@ from etcray_storage.query.engine import (
     QueryEngine,
     QueryFailedError,
     QueryParameters,
+    Resources,
     failed,
 )
 from etcray_storage.query.messages import (
@@ -48,6 +49,7 @@ from etcray_storage.query.messages import (
     QueryAnswer,
     Run,
 )
+from etcray_storage.query.narrowing import Narrowed, Narrowing
 from etcray_storage.query.preparing import Prepared, prepare, used_parameters, with_types
 from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
 from etcray_storage.query.readable import readable_parts, readable_rows
@@ -139,7 +141,7 @@ class Sandbox:
         except _TooMuchError as e:
             code, message = TOO_MANY_ROWS, str(e)
         except QueryFailedError as e:
-            code, message = self._explained(e, query, run.memory_mib)
+            code, message = self._explained(e, run)
             wants_logs = PAYLOAD_MARK in message
         self._interrupted = False
         elapsed_ms = (time.monotonic() - begun) * 1000
@@ -189,10 +191,15 @@ class Sandbox:
         if allowed.log_calls:
             more.append(macro(run.has_payloads))
             relations = {"log_rows": LOG_ROWS_SCHEMA.empty_table(), **relations}
+        references = prepared.references
+        if (narrowed := self._narrowed(run, relations, prepared)) is not None:
+            run = msgspec.structs.replace(run, parts=narrowed.parts)
+            references = [narrowed.reference] if references else []
+            relations = relations if narrowed.pairs is None else {**relations, "pairs": narrowed.pairs}
         engine = self._with_tables(run, relations, prepared.tables, more, gap_times, unknown_times)
         reader = None
         try:
-            asked = [self._asked(engine, run, one) for one in prepared.references]
+            asked = [self._asked(engine, run, one) for one in references]
             notes = [*notes, *warnings(run, asked, gap_times)]
             if "requests" in allowed.names and not run.keeps_requests:
                 notes.append(
@@ -219,6 +226,42 @@ class Sandbox:
                 reader.close()
             engine.close()
 
+    def _narrowed(self, run: Run, relations: Mapping[str, pa.Table], prepared: Prepared) -> Narrowed | None:
+        """None if the statement has to run over all parts. It reports its own errors then."""
+        if prepared.only_reader is None or run.query.only_columns or len(run.part_ranges) != len(run.parts):
+            return None
+
+        def ask(
+            parts: Sequence[str], sql: str, *, with_tail: bool, wanted: pa.Table | None = None
+        ) -> pa.Table:
+            given = {**relations, "tail": relations["tail"].slice(0, None if with_tail else 0)}
+            more = [one for one in prepared.definitions if one.startswith("SET ")]
+            if wanted is not None:
+                given["wanted"] = wanted
+                more.append("CREATE VIEW wanted AS FROM store.wanted")
+            names = {"history", *(prepared.tables - {"history_with_previous", "changes"})}
+            engine = self._with_tables(msgspec.structs.replace(run, parts=list(parts)), given, names, more)
+            try:
+                parameters: QueryParameters = run.query.parameters
+                if run.query.postgres is not None:
+                    planner = partial(_planner, run, given, names, more)
+                    sql, parameters, _ = with_types(planner, self._parser, sql, run.query)
+                return engine.run(sql, used_parameters(sql, parameters), ROWS_PER_BATCH).read_all()
+            except (pa.ArrowException, OSError) as error:
+                raise failed(error) from error
+            finally:
+                self._engine = None
+                engine.close()
+
+        try:
+            return Narrowing(run, self._parser, ask, prepared.only_reader).narrowed()
+        except RefusedError:
+            return None
+        except QueryFailedError as error:
+            if error.failure is Failure.INTERRUPTED:
+                raise
+            return None
+
     def _with_tables(
         self,
         run: Run,
@@ -230,7 +273,12 @@ class Sandbox:
     ) -> QueryEngine:
         """An instance with these tables as the user may see them, and `more` statements."""
         define = partial(
-            statements, tables, position=run.position, gaps=run.unknown, unknown_times=unknown_times
+            statements,
+            tables,
+            position=run.position,
+            gaps=run.unknown,
+            has_pairs="pairs" in relations,
+            unknown_times=unknown_times,
         )
         if run.query.readable is None:
             made = define(run.parts, request_files=run.request_files)
@@ -264,7 +312,14 @@ class Sandbox:
         query = run.query
         needed = _needed(relations, made)
         engine = QueryEngine(
-            needed, made, paths, run.memory_mib, query.timeout_ms, query.time_zone, PYTHON_FUNCTIONS
+            needed,
+            made,
+            paths,
+            run.memory_mib,
+            query.timeout_ms,
+            query.time_zone,
+            PYTHON_FUNCTIONS,
+            resources=Resources(run.threads, run.spill_directory, run.spill_bytes),
         )
         self._engine = engine
         if self._interrupted:
@@ -313,8 +368,8 @@ class Sandbox:
             self._engine = None
             engine.close()
 
-    def _explained(self, error: QueryFailedError, query: Query, memory_mib: int) -> tuple[str, str]:
-        message = str(error)
+    def _explained(self, error: QueryFailedError, run: Run) -> tuple[str, str]:
+        message, query = str(error), run.query
         if error.failure is Failure.INTERRUPTED and self._interrupted:
             return CANCELLED, "the query was cancelled"
         if error.failure is Failure.INTERRUPTED:
@@ -325,8 +380,9 @@ class Sandbox:
         if error.failure is Failure.OUT_OF_MEMORY:
             first_line = message.partition("\n")[0]  # then comes advice about settings, which are locked here
             return OUT_OF_MEMORY, (
-                f"the query exceeded its memory limit of {memory_mib} MiB: select fewer keys, revisions "
-                f"or values ({first_line})"
+                f"the query exceeded its memory limit of {run.memory_mib} MiB, with "
+                f"{run.spill_bytes // MIB} MiB to spill to: select fewer keys, revisions or values, or raise "
+                f"--sql-memory-bytes or --sql-spill-bytes ({first_line})"
             )
         if error.failure is Failure.DENIED:
             return REFUSED, f"queries may only read the history tables: {message}"

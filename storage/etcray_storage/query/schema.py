@@ -82,6 +82,9 @@ OF_REVISIONS: Final = frozenset(
 )
 """Tables that a gap makes incomplete. States are complete outside a gap, and refused inside."""
 
+OF_STATES: Final = frozenset({"kv", "kv_at", "kv_as_of", "changes", "leases"})
+"""The other tables that read the history's rows."""
+
 OF_TIMES: Final = frozenset({"kv_as_of", "changes"})
 """Table functions that take a time, and so need `GapTime`."""
 
@@ -151,6 +154,7 @@ def statements(
     request_files: Sequence[str] = (),
     exported: str = "",
     unknown_times: Sequence[UnknownTime] = (),
+    has_pairs: bool = False,
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
@@ -158,11 +162,13 @@ def statements(
 
     `gap_times` is given for a user who may not read all rows: then `store.sealed` replaces the files.
     `exported` is a FROM clause with `EXPORT_COLUMNS`: it replaces files and tail, and needs no Python.
-    A state in one of the `unknown_times` raises an error with its text."""
+    A state in one of the `unknown_times` raises an error with its text. With `has_pairs`,
+    `history_with_previous` has only the changes that the relation `store.pairs` lists: see `narrowing`."""
     identity = "decoded" if exported else "identify_kubernetes(value)"
+    with_previous = _LISTED_WITH_PREVIOUS if has_pairs else _with_previous()
     made = {
         "history": f"CREATE VIEW history AS SELECT {_HISTORY_COLUMNS} FROM store.rows",
-        "history_with_previous": f"CREATE VIEW history_with_previous AS {_with_previous()}",
+        "history_with_previous": f"CREATE VIEW history_with_previous AS {with_previous}",
         **_states(position),
         "changes": _CHANGES,
         "history_of": _HISTORY_OF,
@@ -300,6 +306,18 @@ def _states(position: int) -> dict[str, str]:
     }
 
 
+_PREVIOUS_COLUMNS: Final = f"""{_CHANGE_COLUMNS}, before_value AS previous_value,
+    {_text("before_value")} AS previous_value_text, before_main AS previous_mod_revision,
+    store.value_json(before_value, before_main, before_decoded) AS previous_value_json,
+    {_LEASE_EXPIRED} AS lease_expired"""
+
+_LISTED_WITH_PREVIOUS: Final = f"""SELECT {_PREVIOUS_COLUMNS}
+    FROM (FROM store.rows SEMI JOIN store.pairs USING (key, main)) JOIN store.pairs USING (key, main)
+    LEFT JOIN (SELECT key, main AS before_main, value AS before_value, decoded AS before_decoded
+               FROM store.rows SEMI JOIN (SELECT key, before_main AS main FROM store.pairs) USING (key, main))
+        USING (key, before_main)"""
+
+
 def _with_previous(keys: str = "") -> str:
     """With `keys`, only the changes of the keys that it selects, and its columns too. They are joined before
     the values are, because a join holds one of its sides in memory. So would the window, which therefore
@@ -308,10 +326,7 @@ def _with_previous(keys: str = "") -> str:
     If a put's version does not follow that of the row before it, its previous value is in a gap."""
     join = f"JOIN ({keys}) AS keys USING (key, key_text)" if keys else ""
     more = ", keys.* EXCLUDE (key, key_text)" if keys else ""
-    return f"""SELECT {_CHANGE_COLUMNS}, before_value AS previous_value,
-        {_text("before_value")} AS previous_value_text, before_main AS previous_mod_revision,
-        store.value_json(before_value, before_main, before_decoded) AS previous_value_json,
-        {_LEASE_EXPIRED} AS lease_expired{more}
+    return f"""SELECT {_PREVIOUS_COLUMNS}{more}
     FROM (SELECT key, key_text, main, CASE WHEN known THEN previous END AS before_main
           FROM (SELECT key, key_text, main, lag(main) OVER before AS previous,
                     NOT lag(tombstone) OVER before

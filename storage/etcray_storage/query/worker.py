@@ -1,4 +1,7 @@
-"""The child process that runs users' SQL: `python -m etcray_storage.query_worker DIRECTORY MEMORY_MIB`.
+"""The child process that runs users' SQL: `python -m etcray_storage.query_worker ARGUMENTS`.
+
+The arguments are the directory of the parts and the memory in MiB; then, unless an earlier version starts it,
+the threads, the spill directory and its limit in bytes.
 
 It reads frames from its standard input and writes frames to its standard output. One thread reads, so that
 a cancellation reaches a query that runs; the other answers. The tail's rows stay here between queries,
@@ -25,10 +28,11 @@ from etcray_storage.query.confinement import confine
 from etcray_storage.query.messages import Kind, Query, QueryAnswer, Run, read_frame, write_frame
 from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.query.sandbox import Sandbox
+from etcray_storage.query_limits import THREAD_ADDRESS_SPACE_MIB
 
 HISTORY_QUERY_ADDRESS_SPACE_MIB: Final = 1_536
 """What a worker may map on top of what it has mapped when it is ready. DuckDB does not count everything
-against its own limit; this is what stops the rest."""
+against its own limit; this is what stops the rest. With more memory it is three times that."""
 
 
 RELATIONS: Final = ("tail", "lease_rows", "member_rows", "compaction_rows", "request_rows", "log_rows")
@@ -134,5 +138,16 @@ def main() -> None:
     os.set_blocking(2, False)  # a pipe that is read only after this process has ended
     os.dup2(2, 1)  # whatever prints must not break the framing
     warm_up(memory_mib)
-    confine(directory, HISTORY_QUERY_ADDRESS_SPACE_MIB, directory.with_name(REQUESTS))
+    threads, spill, spill_bytes = sys.argv[3:] or ("1", "", "0")
+    address_space = (
+        max(HISTORY_QUERY_ADDRESS_SPACE_MIB, 3 * memory_mib) + (int(threads) - 1) * THREAD_ADDRESS_SPACE_MIB
+    )
+    os.umask(0o077)
+    confine(
+        directory,
+        address_space,
+        directory.with_name(REQUESTS),
+        spill=Path(spill) if spill else None,
+        spill_bytes=int(spill_bytes),
+    )
     Worker(source, sink).serve()

@@ -17,6 +17,7 @@ from etcray_storage.child_environment import child_environment
 from etcray_storage.history.erasures import visible
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, SideTables
+from etcray_storage.history.spill import make_spill_directory, remove_spill_files, spill_allowance
 from etcray_storage.history.store import Snapshot
 from etcray_storage.history.tail import above
 from etcray_storage.limits import (
@@ -32,6 +33,7 @@ from etcray_storage.query.messages import (
     write_frame,
 )
 from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA
+from etcray_storage.query_limits import THREAD_ADDRESS_SPACE_MIB, QueryLimits
 
 HISTORY_QUERY_LEFTOVER_MIB: Final = 512
 """A worker that keeps more address space than this after a query is replaced. Allocators keep what they
@@ -48,8 +50,18 @@ class NotBegunError(Exception):
 class WorkerProcess:
     """One worker process, and what it has been sent."""
 
-    def __init__(self, directory: Path, memory_mib: int) -> None:
-        arguments = [str(directory / PARTS), str(memory_mib)]
+    def __init__(self, directory: Path, limits: QueryLimits, slot: int, workers: int) -> None:
+        """Raises OSError."""
+        self._directory, self._limits, self._slot, self._workers = directory, limits, slot, workers
+        self._spill = ""
+        if limits.spill_bytes:
+            with suppress(
+                OSError
+            ):  # on a full disk; a query that then runs out of memory says that it had none
+                self._spill = str(make_spill_directory(directory, slot))
+        spill_bytes = limits.spill_bytes if self._spill else 0
+        given = directory / PARTS, limits.memory_bytes // MIB, limits.threads, self._spill, spill_bytes
+        arguments = list(map(str, given))
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-m", "etcray_storage.query_worker", *arguments],
             stdin=subprocess.PIPE,
@@ -87,7 +99,7 @@ class WorkerProcess:
             raise FrameError(f"a {kind.name} frame at the start")
         self._mapped_bytes = mapped_bytes(self.process_id)
 
-    def ask(self, query: Query, snapshot: Snapshot, sides: SideTables, memory_mib: int) -> QueryAnswer:
+    def ask(self, query: Query, snapshot: Snapshot, sides: SideTables) -> QueryAnswer:
         """Send a query and wait for its answer. Raises NotBegunError, EOFError, FrameError or OSError
         if there is none."""
         known = self._tail_through if snapshot.epoch == self._tail_epoch else 0
@@ -104,12 +116,20 @@ class WorkerProcess:
         )
         bodies = [_encoded(table) for table in tables]
         sizes = [len(body) for body in bodies]
+        limits = self._limits
+        spill_bytes = (
+            spill_allowance(self._directory, limits.spill_bytes, self._workers) if self._spill else 0
+        )
+        snapshot.may_spill = spill_bytes > 0
         run = Run(
-            query, snapshot.position, snapshot.parts, snapshot.gaps, snapshot.epoch, sizes, memory_mib,
+            query, snapshot.position, snapshot.parts, snapshot.gaps, snapshot.epoch, sizes,
+            limits.memory_bytes // MIB,
             snapshot.forgets, sides.requests.files, sides.requests.are_kept, sides.are_known,
             sides.logs is not None, sides.logs is not None and sides.logs.has_payloads,
             visible(snapshot.erasures, query.readable) if "erasures" in query.sql.lower() else [],
             snapshot.imports, snapshot.lineage,
+            [(part.first_revision, part.last_revision) for part in snapshot.sealed],
+            limits.threads, self._spill, spill_bytes,
         )  # fmt: skip
         try:
             with self._write_lock:
@@ -144,12 +164,17 @@ class WorkerProcess:
     def is_worn(self) -> bool:
         """Whether its queries left so little address space that the next ones would miss it."""
         leftover = mapped_bytes(self.process_id) - self._mapped_bytes
-        return leftover > HISTORY_QUERY_LEFTOVER_MIB * MIB
+        return (
+            leftover
+            > (HISTORY_QUERY_LEFTOVER_MIB + (self._limits.threads - 1) * THREAD_ADDRESS_SPACE_MIB) * MIB
+        )
 
     def end(self) -> int:
         """Make sure that it is gone, and say how it went: an exit status, or a signal's number negated."""
         self._process.kill()
         status = self._process.wait()
+        with suppress(OSError):  # whoever opens the store next reports it
+            remove_spill_files(self._directory, self._slot)
         errors = cast(BinaryIO, self._process.stderr)
         self.errors = self.errors if errors.closed else errors.read().decode(errors="replace").strip()
         for pipe in (self._source, self._sink, errors):

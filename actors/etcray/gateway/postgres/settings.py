@@ -15,6 +15,7 @@ from etcray_storage.limits import (
     HISTORY_RESULT_ROWS,
     HISTORY_RESULT_ROWS_MAX,
 )
+from etcray_storage.query_limits import SECONDS_MAX
 
 VALUE_CHARACTERS_MAX: Final = 256
 
@@ -51,8 +52,8 @@ def _zone(value: str) -> str:
 def _timeout(value: str) -> str:
     found = _DURATION.fullmatch(value)
     milliseconds = int(found[1]) * _MILLISECONDS[found[2]] if found else -1
-    if not 0 <= milliseconds <= HISTORY_QUERY_MILLISECONDS_MAX:
-        raise ValueError(f"use a duration of at most {HISTORY_QUERY_MILLISECONDS_MAX // 1000}s")
+    if not 0 <= milliseconds <= SECONDS_MAX * 1000:
+        raise ValueError(f"use a duration of at most {SECONDS_MAX}s")
     return str(milliseconds or HISTORY_QUERY_MILLISECONDS_MAX)
 
 

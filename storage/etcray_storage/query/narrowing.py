@@ -1,0 +1,198 @@
+"""Makes a query about a few revisions cost the same, however long the history is.
+
+DuckDB opens every part, and pushes neither a LIMIT nor a range of revisions through the window and the joins
+that find previous values. So small queries run first, over the newest parts and then over more and more:
+
+1. For `ORDER BY mod_revision DESC LIMIT n`: the oldest revision among those n rows.
+2. For `history_with_previous` and `changes()`: the row before each wanted change.
+
+The statement itself then runs unchanged, over only the parts that hold these rows. The search reads as far
+back as the oldest previous value, and sees only what the user may read. Whatever does not fit these forms
+runs over all parts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple, Protocol
+
+import pyarrow as pa
+import pyarrow.compute as compute
+
+from etcray_storage.query.engine import Parser
+from etcray_storage.query.messages import Run
+from etcray_storage.query.references import Node, Reference, column_of, integer_of, nodes_in
+
+WANTED_ROWS_MAX: Final = 10_000
+"""Previous values are looked up for at most so many changes."""
+FEW_PARTS: Final = 4
+"""Reading so many costs less than finding out which of them are needed."""
+_GROWTH: Final = 4
+
+_VARYING: Final = (
+    "random", "uuid", "gen_random", "now", "today", "current_", "get_current", "localtime", "transaction_",
+    "age", "stats",
+)  # fmt: skip
+"""The beginnings of the names of functions that may give another result in a second query."""
+
+_WANTED: Final = """SELECT key, mod_revision AS main, version, op = 'delete' AS tombstone FROM {source}
+    AND mod_revision BETWEEN {first} AND {last} LIMIT {rows}"""
+_BEFORE: Final = """SELECT w.*, b.mod_revision AS found,
+        CASE WHEN b.op = 'put' AND (w.tombstone OR b.version = w.version - 1) THEN found END AS before_main
+    FROM wanted w
+    ASOF LEFT JOIN (SELECT key, mod_revision, version, op FROM history SEMI JOIN wanted USING (key)) b
+        ON w.key = b.key AND w.main > b.mod_revision"""
+PAIR_COLUMNS: Final = ("key", "main", "before_main")
+
+
+class Ask(Protocol):
+    def __call__(
+        self, parts: Sequence[str], sql: str, *, with_tail: bool, wanted: pa.Table | None = None
+    ) -> pa.Table:
+        """A query of `history` over these parts, and of the table `wanted`. Raises QueryFailedError."""
+
+
+class Narrowed(NamedTuple):
+    reference: Reference
+    """With the lower bound that a LIMIT implies."""
+    parts: list[str]
+    pairs: pa.Table | None = None
+    """All rows of `history_with_previous` that the statement can select, with `PAIR_COLUMNS`."""
+
+
+class Narrowing:
+    """For a statement that reads the history's rows through one reference only."""
+
+    def __init__(self, run: Run, parser: Parser, ask: Ask, reference: Reference) -> None:
+        assert reference.select is not None, "a reference without a SELECT"
+        self._run, self._parser, self._ask = run, parser, ask
+        self._reference, self._select = reference, reference.select
+
+    def narrowed(self) -> Narrowed:
+        reference, run = self._reference, self._run
+        if reference.table == "changes":
+            return Narrowed(reference, self._parts_of_changes())
+        has_previous = reference.table == "history_with_previous"
+        is_repeatable = self._is_repeatable()
+        if is_repeatable and (has_previous or run.unknown or len(run.parts) > FEW_PARTS):
+            reference = reference._replace(first=max(reference.first, self._oldest_within_limit()))
+        start, end = self._covering(reference.first, reference.last)
+        if not has_previous:
+            return Narrowed(reference, run.parts[start:end])
+        source = self._source() if is_repeatable else "history WHERE true"
+        found = self._previous(source, reference.first, reference.last) if reference.first else None
+        if found is None:
+            return Narrowed(reference, run.parts[:end])
+        return Narrowed(reference, run.parts[found[0] : end], found[1].select(PAIR_COLUMNS))
+
+    def _parts_of_changes(self) -> list[str]:
+        """After a gap, a key's first change may hide that it was deleted."""
+        run, arguments = self._run, self._select["from_table"]["function"]["arguments"]
+        bounds = [integer_of(one["expression"], run.query.parameters) for one in arguments if not one["name"]]
+        known = sorted(one for one in bounds if one is not None)
+        if len(known) != 2 or len(run.parts) <= FEW_PARTS:
+            return run.parts
+        first, last = known[0] + 1, known[1]
+        has_gap = any(gap.first <= last and first <= gap.last + 1 for gap in run.unknown)
+        found = None if has_gap else self._previous("history WHERE true", first, last)
+        return run.parts if found is None else run.parts[found[0] : self._covering(first, last)[1]]
+
+    def _covering(self, first: int, last: int) -> tuple[int, int]:
+        """The slice of the parts that may have rows of these revisions."""
+        ranges = self._run.part_ranges
+        start = sum(through < first for _, through in ranges)
+        return start, max(start, sum(begin <= last for begin, _ in ranges))
+
+    def _oldest_within_limit(self) -> int:
+        """0 if the statement may need all rows."""
+        rows = _newest_rows_wanted(self._select, self._run)
+        if not rows or rows > WANTED_ROWS_MAX:
+            return 0
+        start, end = self._covering(self._reference.first, self._reference.last)
+        with_tail = True
+        for begin, through in _backwards(start, end):
+            sql = f"SELECT mod_revision FROM {self._source()} ORDER BY 1 DESC LIMIT {rows}"
+            found = self._ask(self._run.parts[begin:through], sql, with_tail=with_tail)
+            if found.num_rows == rows:
+                return int(found[0][-1].as_py())
+            rows, with_tail = rows - found.num_rows, False
+        return 0
+
+    def _previous(self, source: str, first: int, last: int) -> tuple[int, pa.Table] | None:
+        """The oldest part that is needed, and the wanted changes with their `before_main`. None if they are
+        too many."""
+        parts, (start, end) = self._run.parts, self._covering(first, last)
+        sql = _WANTED.format(source=source, first=first, last=last, rows=WANTED_ROWS_MAX + 1)
+        wanted = self._ask(parts[start:end], sql, with_tail=True)
+        if wanted.num_rows > WANTED_ROWS_MAX:
+            return None
+        columns, done = wanted.column_names, []
+        for begin, through in ((start, end), *(_backwards(0, start) if start else ())):
+            found = self._ask(parts[begin:through], _BEFORE, with_tail=not done, wanted=wanted)
+            is_open = compute.and_(found["found"].is_null(), compute.not_equal(found["version"], 1))
+            done.append(found.filter(compute.invert(is_open)))
+            wanted = found.filter(is_open).select(columns)
+            if not wanted.num_rows:
+                break
+        return begin, pa.concat_tables([*done, found.filter(is_open)])
+
+    def _source(self) -> str:
+        """FROM and WHERE of the statement, without previous values. A condition on those fails to bind."""
+        table, condition = self._select["from_table"], self._select["where_clause"]
+        name = self._parser.expression(table["function"]) if "function" in table else "history"
+        alias = (table["alias"] or self._reference.table).replace('"', '""')
+        return f'{name} AS "{alias}" WHERE ({self._parser.expression(condition) if condition else "true"})'
+
+    def _is_repeatable(self) -> bool:
+        """Whether `_source` selects the same rows as the statement. A bound in time may move a little."""
+        table, reference = self._select["from_table"], self._reference
+        bounds = {id(node) for one in (*reference.earliest, *reference.latest) for node in nodes_in(one)}
+        whole_row = [(table["alias"] or reference.table).lower()]
+        for node in nodes_in([self._select["where_clause"], table.get("function")]):
+            names = [name.lower() for name in node.get("column_names", [node.get("function_name", "")])]
+            if node.get("class") in ("SUBQUERY", "STAR", "POSITIONAL_REFERENCE"):
+                return False
+            if "column_names" in node and names == whole_row:
+                return False
+            if names[-1].startswith(_VARYING) and id(node) not in bounds:
+                return False
+        return True
+
+
+def _backwards(start: int, end: int) -> Iterator[tuple[int, int]]:
+    """Growing slices of this range, from its end; at least one."""
+    size = 1
+    while True:
+        yield (begin := max(start, end - size)), end
+        if begin == start:
+            return
+        end, size = begin, size * _GROWTH
+
+
+def _newest_rows_wanted(select: Node, run: Run) -> int | None:
+    """LIMIT plus OFFSET, if each row of the table gives one row, and the newest come first."""
+    if [one["type"] for one in select["modifiers"]] != ["ORDER_MODIFIER", "LIMIT_MODIFIER"]:
+        return None
+    (order, *_), limit = select["modifiers"][0]["orders"], select["modifiers"][1]
+    if order["type"] != "DESCENDING" or column_of(order["expression"], select) != "mod_revision":
+        return None
+    is_grouped = select["group_expressions"] or select["aggregate_handling"] != "STANDARD_HANDLING"
+    if is_grouped or select["having"] or select["qualify"] or limit["limit_type"] != "ROW_COUNT":
+        return None
+    for node in nodes_in([select["select_list"], select["modifiers"]]):
+        is_renamed = (
+            node.get("alias", "").lower() == "mod_revision"
+            or node.get("replace_list")
+            or node.get("rename_list")
+        )
+        is_expanded = node.get("function_name", "").endswith(("unnest", "unlist", "_to_table", "subscripts"))
+        if (
+            is_renamed
+            or is_expanded
+            or node.get("class") == "WINDOW"
+            or (node.get("columns") is True and node["alias"])
+        ):
+            return None
+    count = integer_of(limit["limit"], run.query.parameters)
+    offset = integer_of(limit["offset"], run.query.parameters) if limit["offset"] else 0
+    return None if count is None or offset is None or min(count, offset) < 0 else count + offset
