@@ -11,6 +11,7 @@ from pyarrow import parquet
 
 from etcray.history import following
 from etcray.launching.restoring import BackupMoment, RestoreOptions
+from etcray.member import row_feed
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.history import merge, parts
 from etcray_storage.history.retention import Retention
@@ -20,6 +21,7 @@ from tests.backup.test_backups import back_up
 from tests.backup.test_restoring import restore
 from tests.history import local_history
 from tests.history.model import ask, open_store, rows_of
+from tests.history.served import serving
 from tests.member.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.slow
@@ -91,3 +93,13 @@ def test_rows_that_take_longer_than_the_timeout_arrive_all_the_same(tmp_path, mo
         local_history.Workload(cluster, 1).run(5)
         with local_history.following(cluster, tmp_path / "history") as (store, thread):
             assert local_history.catch_up(cluster, thread) == store.position > 1
+
+
+def test_a_revision_that_exceeds_one_record_batch_reaches_the_history(tmp_path, monkeypatch):
+    monkeypatch.setattr(row_feed, "ONE_BATCH_BYTES_MAX", 2 * MIB)
+    with serving(tmp_path) as served:
+        for number in range(12):
+            served.kv.put(b"%02d" % number * (MIB // 2), b"")
+        served.kv.delete("", prefix=True)
+        sql = "SELECT count(DISTINCT key[:2]), min(octet_length(key)) FROM history GROUP BY op"
+        assert served.kv.sql(sql).fetchall() == [(12, MIB)] * 2

@@ -390,7 +390,7 @@ class Following:
 
 def _table(rows: bytes) -> pa.Table:
     """There are several record batches if one cannot hold a revision."""
-    messages = pa.ipc.MessageReader.open_stream(rows)
+    messages = (one for one in pa.ipc.MessageReader.open_stream(rows) if one.type != "schema")
     return pa.Table.from_batches(
         [pa.ipc.read_record_batch(one, REVISIONS_ARROW) for one in messages], REVISIONS_ARROW
     )

@@ -35,6 +35,10 @@ from etcray_storage.types import NOBODY, MemberId
 HISTORY_FEEDS_MAX: Final = 8
 """Requests for rows that one member serves at once: of the copies, and of their processes that just ended."""
 
+ONE_BATCH_BYTES_MAX: Final = 2**31 - 1
+"""What an Arrow array holds. A larger revision is sent as a stream, on whose schema a history of an earlier
+version fails instead of losing rows."""
+
 COPY_LIVE_SECONDS: Final = 30.0
 """A copy that is silent for this long while another one is heard no longer holds rows back."""
 
@@ -139,6 +143,11 @@ class RowFeed:
 def _encode(rows: pa.Table) -> bytes:
     if not rows.num_rows:
         return b""
+    if rows.nbytes > ONE_BATCH_BYTES_MAX:
+        sink = pa.BufferOutputStream()
+        with pa.ipc.new_stream(sink, rows.schema) as stream:
+            stream.write_table(rows)
+        return bytes(sink.getvalue())
     (batch,) = rows.combine_chunks().to_batches()
     encoded: bytes = batch.serialize().to_pybytes()
     return encoded
