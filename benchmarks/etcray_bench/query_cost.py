@@ -1,6 +1,6 @@
 """How the time of a query grows with the history: `python -m etcray_bench.query_cost CHANGES VALUE_BYTES`.
 
-It fills a history in a temporary directory, and runs each query in a sandboxed worker with the default limits.
+It fills a history in a temporary directory, and runs each query in a worker with the default limits.
 Keys are drawn evenly, so a previous value is as many changes back as there are keys, on average.
 """
 

@@ -5,8 +5,11 @@ from __future__ import annotations
 import random
 import threading
 
+import msgspec
 import pytest
 
+from etcray.launching.option_table import options_from
+from etcray.launching.options import in_force
 from etcray_storage.history import erasing
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.limits import MIB
@@ -14,9 +17,10 @@ from etcray_storage.query import sandbox
 from etcray_storage.query.messages import Query
 from etcray_storage.query.pool import QueryPool
 from etcray_storage.query_limits import QueryLimits
+from tests.history.local_history import ask_sql, serving_history
 from tests.history.model import Model, ask, open_store, rows_of
 from tests.history.test_store import warning_of
-from tests.member.local_cluster import wait_for
+from tests.member.local_cluster import LocalCluster, wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -55,6 +59,7 @@ def store(tmp_path_factory):
         (f"FROM history_with_previous h WHERE h.key_text LIKE '/a%' {NEWEST} 20", 4),
         (f"FROM history_with_previous {NEWEST} 40", 13),
         ("FROM history_with_previous WHERE mod_revision BETWEEN 38 AND 55", 5),
+        ("FROM history_with_previous WHERE op = 'delete' OR key_text = 'cold'", 13),
         ("FROM changes(199, 201)", 7),
         ("FROM changes(251, 245)", 13),
         ("FROM changes(30, 70)", 13),
@@ -127,3 +132,14 @@ def test_an_erasure_knows_of_spill_files_and_none_outlasts_its_worker(tmp_path):
         path.write_text("")
     open_store(tmp_path).close()
     assert [path.name for path in tmp_path.glob("spill/*/*")] == ["mine"]
+
+
+def test_the_options_reach_the_queries(tmp_path):
+    options = options_from({"sql_memory_bytes": "64M", "sql_spill_bytes": 0, "sql_time_limit": "2h"})
+    with LocalCluster(tmp_path / "members", nodes=1) as cluster:
+        limits = in_force(cluster.spec, options, tmp_path).query_limits
+        assert limits == QueryLimits(memory_bytes=64 * MIB, spill_bytes=0, seconds=7_200)
+        cluster.spec = msgspec.structs.replace(cluster.spec, query_limits=limits)
+        with serving_history(cluster, tmp_path / "history") as service:
+            reply = ask_sql(service, SORT.format(10**8), timeout_ms=10**9)
+    assert "limit of 64 MiB, with 0 MiB to spill to" in reply.error_message

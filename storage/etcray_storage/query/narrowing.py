@@ -80,7 +80,8 @@ class Narrowing:
         if not has_previous:
             return Narrowed(reference, run.parts[start:end])
         source = self._source() if is_repeatable else "history WHERE true"
-        found = self._previous(source, reference.first, reference.last) if reference.first else None
+        may_be_few = reference.first or (is_repeatable and self._select["where_clause"] and end > FEW_PARTS)
+        found = self._previous(source, reference.first, reference.last) if may_be_few else None
         if found is None:
             return Narrowed(reference, run.parts[:end])
         return Narrowed(reference, run.parts[found[0] : end], found[1].select(PAIR_COLUMNS))
@@ -126,7 +127,8 @@ class Narrowing:
         wanted = self._ask(parts[start:end], sql, with_tail=True)
         if wanted.num_rows > WANTED_ROWS_MAX:
             return None
-        columns, done = wanted.column_names, []
+        columns = wanted.column_names
+        done: list[pa.Table] = []
         for begin, through in ((start, end), *(_backwards(0, start) if start else ())):
             found = self._ask(parts[begin:through], _BEFORE, with_tail=not done, wanted=wanted)
             is_open = compute.and_(found["found"].is_null(), compute.not_equal(found["version"], 1))

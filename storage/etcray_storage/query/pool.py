@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 
 from etcray_storage.history.rows import SideTables
+from etcray_storage.history.spill import make_spill_directory
 from etcray_storage.history.store import Snapshot
 from etcray_storage.limits import (
     HISTORY_QUERIES_WAITING_MAX,
@@ -98,6 +99,10 @@ class QueryPool:
         self._directory = directory
         self._limits = limits
         self._workers = workers
+        self._spill = [""] * workers
+        if limits.spill_bytes:
+            with suppress(OSError):  # on a full disk; a query that runs out of memory says that it had none
+                self._spill = [str(make_spill_directory(directory, slot)) for slot in range(workers)]
         self._mutex = threading.Lock()
         """Guards the next four."""
         self._jobs: dict[str, _Job] = {}
@@ -254,7 +259,7 @@ class QueryPool:
         while not self._stopped.is_set():
             try:
                 problem = self._run_worker(
-                    slot, WorkerProcess(self._directory, self._limits, slot, self._workers)
+                    slot, WorkerProcess(self._directory, self._limits, slot, self._workers, self._spill[slot])
                 )
             except OSError as error:
                 problem = str(error)

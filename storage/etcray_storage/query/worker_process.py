@@ -17,7 +17,7 @@ from etcray_storage.child_environment import child_environment
 from etcray_storage.history.erasures import visible
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, SideTables
-from etcray_storage.history.spill import make_spill_directory, remove_spill_files, spill_allowance
+from etcray_storage.history.spill import remove_spill_files, spill_allowance
 from etcray_storage.history.store import Snapshot
 from etcray_storage.history.tail import above
 from etcray_storage.limits import (
@@ -50,15 +50,10 @@ class NotBegunError(Exception):
 class WorkerProcess:
     """One worker process, and what it has been sent."""
 
-    def __init__(self, directory: Path, limits: QueryLimits, slot: int, workers: int) -> None:
-        """Raises OSError."""
+    def __init__(self, directory: Path, limits: QueryLimits, slot: int, workers: int, spill: str) -> None:
+        """`spill` is its directory for temporary files, or empty. Raises OSError."""
         self._directory, self._limits, self._slot, self._workers = directory, limits, slot, workers
-        self._spill = ""
-        if limits.spill_bytes:
-            with suppress(
-                OSError
-            ):  # on a full disk; a query that then runs out of memory says that it had none
-                self._spill = str(make_spill_directory(directory, slot))
+        self._spill = spill
         spill_bytes = limits.spill_bytes if self._spill else 0
         given = directory / PARTS, limits.memory_bytes // MIB, limits.threads, self._spill, spill_bytes
         arguments = list(map(str, given))
