@@ -54,6 +54,9 @@ WATCH_POLL_SECONDS: Final = 1.0
 that its member
 still has a leader."""
 
+WATCH_POLLS_MAX: Final = 64
+"""Gateways that wait at one member for its next event: all that a cluster may have."""
+
 WATCH_STREAM_RESPONSES_MAX: Final = 128
 WATCH_STREAM_BYTES_MAX: Final = 1 * MIB
 """Responses of one watch stream that its client has not read. Above it the stream's watchers stop, and are

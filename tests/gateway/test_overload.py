@@ -42,6 +42,34 @@ def test_a_call_is_sent_again_only_once_its_member_no_longer_works_on_it(lane):
     assert len(delivery.sends(now)) == 1
 
 
+def polls_during(delivery, begin, seconds):
+    return [now for step in range(int(seconds * 100)) if delivery.should_probe(now := begin + step / 100)]
+
+
+def test_a_cluster_that_answers_slowly_is_not_polled_and_a_quick_one_soon_again():
+    delivery = Delivery(MEMBERS)
+    delivery.heard(LEADER, LEADER, Term(1))
+    now, polls = 0.0, []
+    for seconds in [0.6] * 5 + [0.01] * 5 + [0.6]:
+        number = delivery.add(Lane.PROPOSE, b"")
+        delivery.sends(now)
+        polls.append(bool(polls_during(delivery, now, seconds)))
+        now += seconds
+        delivery.measure_round(now, number)
+        delivery.answered(number, LEADER, LEADER, Term(1))
+    assert polls == [True, *[False] * 9, True]
+
+
+def test_polls_become_rare_while_there_is_no_leader_and_are_quick_the_next_time():
+    delivery = Delivery(MEMBERS)
+    for begin in (0.0, 100.0):
+        number = delivery.add(Lane.PROPOSE, b"")
+        polls = polls_during(delivery, begin, 10)
+        assert sum(at < begin + 0.2 for at in polls) == 4
+        assert len(polls) < 45
+        delivery.remove(number)
+
+
 def test_reads_wait_while_the_cluster_works_and_time_out_when_it_stops():
     delivery = Delivery(MEMBERS)
     delivery.heard(LEADER, LEADER, Term(1))

@@ -17,11 +17,14 @@ from etcray.gateway.watch.hub import WatchHub
 from etcray.gateway.watch.stream import WatchStream
 from etcray.member.member import Member
 from etcray.protocol import member as api
+from etcray.supervisor.gateway_plan import GATEWAYS_MAX
+from etcray.supervisor.watched import MEMBER_THREADS
+from etcray.support.waiters import run
 from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.proto.kv_pb2 import Event
 from etcray_storage.proto.rpc_pb2 import CompactionRequest, WatchCreateRequest, WatchResponse
 from etcray_storage.types import MemberId
-from tests.member.local_cluster import LocalCluster, put_batch, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, put_batch, wait_for
 from tests.watch.validators import Recording, validate
 
 SESSION = 77
@@ -257,7 +260,7 @@ def test_too_many_waiting_polls_are_turned_away(
     cluster.wait_until_equal()
     opened = member._opened
     assert opened is not None
-    monkeypatch.setattr(opened.watching, "_polls", threading.BoundedSemaphore(1))
+    monkeypatch.setattr(opened.watching, "_leader_polls", threading.BoundedSemaphore(1))
 
     def wait_for_an_event() -> None:
         """It is turned away itself if the test's own poll has the place at that moment."""
@@ -272,3 +275,21 @@ def test_too_many_waiting_polls_are_turned_away(
     waiting.join(10)
     assert not waiting.is_alive()
     assert member.watch(poll).revisions == [2]
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_as_many_gateways_as_a_cluster_may_have_wait_at_one_member(tmp_path: Path, nodes: int) -> None:
+    with LocalCluster(tmp_path, nodes, STEADY) as cluster:
+        cluster.open_session(SESSION)
+        members = cluster.board.members.values()
+        member = next((one for one in members if one is not cluster.leader()), cluster.leader())
+        wait_for(lambda: member.status().leader or None, "word of the leader")
+        polls = [
+            member.watch_later(api.encode(api.WatchPoll(1, False, 1000, 5.0))) for _ in range(GATEWAYS_MAX)
+        ]
+        waits = [next(poll) for poll in polls]
+        cluster.put(SESSION, 1, b"k", b"v")
+        for poll, wait in zip(polls, waits, strict=True):
+            assert wait.waiter.wait(30)
+            assert run(poll).revisions == [2]
+    assert MEMBER_THREADS["requests"] >= 2 * GATEWAYS_MAX  # on `ray`, a poll holds a thread

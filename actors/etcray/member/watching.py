@@ -24,11 +24,11 @@ from etcray.protocol.member import (
     decode_watch_poll,
 )
 from etcray.support.waiters import Steps
-from etcray_storage.limits import WATCH_POLL_SECONDS
+from etcray_storage.limits import WATCH_POLL_SECONDS, WATCH_POLLS_MAX
 from etcray_storage.types import NOBODY, MemberId
 
-WATCH_POLLS_MAX: Final = 16
-"""Gateways that wait at one member for its next event. One more is told to go to another member."""
+LEADER_WATCH_POLLS_MAX: Final = 16
+"""Gateways that wait for events at a leader with followers. One more is told to go to another member."""
 
 HISTORY_READS_MAX: Final = 4
 """Reads of the past that one member runs at once."""
@@ -51,12 +51,16 @@ class WatchServer:
         self._owner = owner
         self._driver = driver
         self._polls = threading.BoundedSemaphore(WATCH_POLLS_MAX)
+        self._leader_polls = threading.BoundedSemaphore(LEADER_WATCH_POLLS_MAX)
         self._reads = threading.BoundedSemaphore(HISTORY_READS_MAX)
 
     def watch(self, encoded_poll: bytes) -> Steps[WatchEvents]:
         """Wait for events above a position. Raises msgspec.DecodeError for bytes that are no poll."""
         poll = decode_watch_poll(encoded_poll)
-        if not self._polls.acquire(blocking=False):
+        has_followers = len(self._owner.applier.machine.membership.voters) > 1
+        is_leader = self._driver.soft_state.leader == self._member
+        polls = self._leader_polls if is_leader and has_followers else self._polls
+        if not polls.acquire(blocking=False):
             return self._no_events(Outcome.BUSY)
         try:
             if self._driver.soft_state.leader == NOBODY:
@@ -68,7 +72,7 @@ class WatchServer:
                 poll.with_previous,
             )
         finally:
-            self._polls.release()
+            polls.release()
         state = self._driver.soft_state
         if answer is None or state.leader == NOBODY:
             return self._no_events(Outcome.NOT_LEADER)

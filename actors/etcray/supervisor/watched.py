@@ -39,13 +39,14 @@ from etcray.supervisor.disks import Copy, DiskSearch
 from etcray.supervisor.placement import check_directory
 from etcray.transport.link import Address
 from etcray.transport.ray import RayAddress
+from etcray_storage.limits import WATCH_POLLS_MAX
 from etcray_storage.progress import Progress
 from etcray_storage.types import NOBODY, MemberId, Term
 
 MEMBER_CONCURRENCY: Final = 16
 """Threads for the supervisor's calls, some of which wait, and for gateways that ask for the status."""
 
-MEMBER_THREADS: Final = {"peers": 8, "requests": 64}
+MEMBER_THREADS: Final = {"peers": 8, "requests": 64 + WATCH_POLLS_MAX}
 """Of the transport `ray`: for Raft messages, and for calls of gateways and the history. A call holds its
 thread until it is answered; further calls wait in Ray.
 """

@@ -14,6 +14,8 @@ applies a batch once. So the rules are simple:
 - NOT_LEADER, or a call that failed: the batch goes to the leader that is known next;
 - no reply for `SILENCE_SECONDS`: the caller looks around with status polls (`should_probe`), and when
   another member leads in a higher term, the batch goes there without waiting for the old call;
+- polls cost the members as much as batches do, so a slow cluster must not get more of them: the silence that
+  is allowed follows the time that answers took lately, and polls become rarer the longer nothing moves;
 - a status names the calls that its member is working on. That counts as a sign of life for them, so a slow
   call is never sent again;
 - no sign of life for `RESEND_SECONDS` although the addressee leads: the call is lost, and is sent again.
@@ -40,7 +42,12 @@ REQUEST_SECONDS: Final = 7.0
 timeout."""
 SILENCE_SECONDS: Final = 0.25
 """A healthy round takes some milliseconds; after this much silence something is wrong or stuck."""
+SILENCE_SECONDS_MAX: Final = 1.0
+"""Where rounds are slow, twice their time is allowed, up to this. A poll has to precede `RESEND_SECONDS`."""
 PROBE_INTERVAL_SECONDS: Final = 0.05
+PROBE_INTERVAL_SECONDS_MAX: Final = 0.5
+PROBE_DELAY_SHARE: Final = 0.125
+"""The next poll comes after this share of the time for which there have been polls without a break."""
 RESEND_SECONDS: Final = 2.0
 SENT_BYTES_PER_SECOND_MIN: Final = 2 * 1024 * 1024
 """A large call gets as much more time to arrive as it needs at this rate."""
@@ -120,6 +127,8 @@ class Delivery:
         self._suspected: dict[MemberId, Term] = {}
         """Leaders whose call failed, and in which term: no longer believed to lead it by hearsay."""
         self._probe_not_before = 0.0
+        self._probing_since: float | None = None
+        self._silence_seconds = SILENCE_SECONDS
         self.resend_count = 0
         self.beside: frozenset[MemberId] = frozenset()
         """The members on this gateway's own host."""
@@ -226,6 +235,13 @@ class Delivery:
         self.heard(member, leader, term)
         self.remove(number)
 
+    def measure_round(self, now: float, number: int) -> None:
+        """Before `answered`. A batch that was sent again says nothing of how long an answer takes."""
+        batch = self._batches.get(number)
+        if batch is not None and batch.attempt == 1:
+            allowed = max(SILENCE_SECONDS, 2 * (now - batch.sent_at), 0.75 * self._silence_seconds)
+            self._silence_seconds = min(allowed, SILENCE_SECONDS_MAX)
+
     def refused(self, now: float, send: Send, leader: MemberId, term: Term) -> None:
         """The member does not lead (any more): on to the one that it names, or to whoever turns up."""
         if self.leader == send.member and term >= self.term:
@@ -331,11 +347,15 @@ class Delivery:
 
     def should_probe(self, now: float) -> bool:
         """Whether the caller should ask all members for their status now. Counts as done."""
-        if now < self._probe_not_before or not self._batches:
+        if now < self._probe_not_before:
             return False
         if not any(self._is_stuck(batch, now) for batch in self._batches.values()):
+            self._probing_since = None
             return False
-        self._probe_not_before = now + PROBE_INTERVAL_SECONDS
+        if self._probing_since is None or now > self._probe_not_before + PROBE_INTERVAL_SECONDS_MAX:
+            self._probing_since = now
+        interval = max(PROBE_INTERVAL_SECONDS, PROBE_DELAY_SHARE * (now - self._probing_since))
+        self._probe_not_before = now + min(interval, PROBE_INTERVAL_SECONDS_MAX)
         return True
 
     def _is_stuck(self, batch: _Batch, now: float) -> bool:
@@ -343,8 +363,9 @@ class Delivery:
             is_retried_read = batch.lane is Lane.READ_SERIALIZABLE and batch.attempt > 0
             return is_retried_read or self._addressee(batch.lane) == NOBODY
         if batch.lane is Lane.READ_SERIALIZABLE and batch.worked_at < batch.sent_at:
-            return batch.silence(now) >= SILENCE_SECONDS / 3  # the status has to be back before `tick` acts
-        return batch.silence(now) >= SILENCE_SECONDS
+            # The status has to be back before `tick` acts.
+            return batch.silence(now) >= self._silence_seconds / 3
+        return batch.silence(now) >= self._silence_seconds
 
     def tick(self, now: float) -> None:
         """Time passed: give up on silent calls."""
@@ -352,7 +373,7 @@ class Delivery:
             if batch.member == NOBODY:
                 continue
             silence = batch.silence(now) - len(batch.data) // SENT_BYTES_PER_SECOND_MIN
-            patience = SILENCE_SECONDS if batch.worked_at < batch.sent_at else RESEND_SECONDS
+            patience = self._silence_seconds if batch.worked_at < batch.sent_at else RESEND_SECONDS
             if batch.lane is Lane.READ_SERIALIZABLE and silence >= patience:
                 self._suspect(batch.member)
                 if batch.member == self._near:

@@ -18,7 +18,7 @@ import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final
 
-from etcray.gateway.dispatch.delivery import REQUEST_SECONDS, Delivery, Lane, Send
+from etcray.gateway.dispatch.delivery import REQUEST_SECONDS, RESEND_SECONDS, Delivery, Lane, Send
 from etcray.gateway.dispatch.keep_alives import KeepAlives
 from etcray.gateway.dispatch.large_answers import LargeAnswers
 from etcray.gateway.dispatch.proposals import Proposals, Reply, Settled
@@ -191,6 +191,7 @@ class Dispatcher:
         """The members changed, or restarted: what is in flight to a former process goes on by the rules
         for a silent member."""
         self._links = dict(links)
+        self._probed.clear()
         self.delivery.set_members(list(links))
         self._schedule_advance()
 
@@ -408,7 +409,8 @@ class Dispatcher:
                 self.start(self._probe(member))
 
     async def _probe(self, member: MemberId) -> None:
-        await self.status_of(member)
+        """A slow member gets no second poll before it has answered the first."""
+        await self.status_of(member, RESEND_SECONDS)
         self._probed.discard(member)
         self._schedule_advance()
 

@@ -279,6 +279,7 @@ class Proposals:
         assert len(answer.errors) == len(flight.commands), (
             f"{len(answer.errors)} answers for {len(flight.commands)} commands"
         )
+        self._delivery.measure_round(now, batch_id)
         self._delivery.answered(batch_id, member, leader, term)
         del self._in_flight[batch_id]
         self._unanswered -= len(flight.commands) - flight.expired

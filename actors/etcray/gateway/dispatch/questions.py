@@ -127,6 +127,7 @@ class Questions(Generic[Asked]):
         batch: list[Asked] = flight.batch
         assert 0 < answers <= len(batch), f"{answers} answers for {len(batch)} requests"
         self._served_at = now
+        self._delivery.measure_round(now, batch_id)
         if answers < len(batch):
             self._pending.extendleft(reversed(batch[answers:]))
             self._unanswered -= len(batch) - answers
