@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import grpc
 
+from etcray.gateway.dispatch.dispatcher import PROBE_SECONDS_MAX
 from etcray.gateway.services.cluster import new_member_id
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.types import ClusterId, Index, MemberId
 from tests.gateway import json_calls
 from tests.gateway.grpc_calls import call, refusal, unary
-from tests.gateway.local_member import CLUSTER_ID, MEMBER_ID
+from tests.gateway.local_member import CLUSTER_ID, MEMBER_ID, LocalMember
 from tests.gateway.serving import ServingGateway
 from tests.recorded import answers_of_etcd
 
@@ -86,6 +88,17 @@ def test_alarms_are_told_in_the_status_as_go_prints_them(gateway: ServingGateway
         call(gateway, MAINTENANCE + "Alarm", request.SerializeToString())
     status = rpc.StatusResponse.FromString(call(gateway, MAINTENANCE + "Status", b""))
     assert list(status.errors) == ["alarm:CORRUPT ", "memberID:5 alarm:NOSPACE "]
+
+
+def test_a_busy_member_is_waited_for(gateway: ServingGateway, monkeypatch) -> None:
+    status = LocalMember.status
+
+    async def slowly(member: LocalMember) -> bytes:
+        await asyncio.sleep(PROBE_SECONDS_MAX + 0.1)
+        return await status(member)
+
+    monkeypatch.setattr(LocalMember, "status", slowly)
+    assert rpc.HashKVResponse.FromString(call(gateway, MAINTENANCE + "HashKV", b"")).hash_revision == 1
 
 
 def test_hash_follows_everything_hash_kv_only_keys(gateway: ServingGateway) -> None:

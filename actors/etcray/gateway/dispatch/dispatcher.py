@@ -180,9 +180,9 @@ class Dispatcher:
             return any(status.leader != NOBODY for status in await self.statuses())
         return True
 
-    async def statuses(self) -> list[api.MemberStatus]:
+    async def statuses(self, seconds: float = PROBE_SECONDS_MAX) -> list[api.MemberStatus]:
         """The status of every member that answers in time, the leader's first."""
-        answers = await asyncio.gather(*map(self.status_of, self._links))
+        answers = await asyncio.gather(*[self.status_of(member, seconds) for member in self._links])
         statuses = [status for status in answers if status is not None]
         statuses.sort(key=lambda status: (-status.term, status.role != "leader", status.member))
         return statuses

@@ -19,6 +19,7 @@ from contextlib import aclosing
 from typing import Final
 
 from etcray.gateway.dispatch.delivery import CATCH_UP_SECONDS
+from etcray.gateway.dispatch.dispatcher import PROBE_SECONDS_MAX
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
@@ -45,6 +46,8 @@ from etcray_storage.types import NOBODY, MemberId
 RETRY_SECONDS: Final = 0.05
 """Before the leader is looked for again."""
 
+BUSY_MEMBER_SECONDS: Final = 2.0
+"""For a second try at the status of a member that is needed: a large entry delays its answer."""
 LONG_CALL_SECONDS_MAX: Final = 3_600.0
 """One member's hash over all rows, or its defragmentation."""
 
@@ -233,9 +236,9 @@ class MaintenanceService:
             raise error_by_number(reply.error)
         return reply.outcome is api.Outcome.ANSWERED and reply.leader == target
 
-    async def _statuses(self) -> list[api.MemberStatus]:
+    async def _statuses(self, seconds: float = PROBE_SECONDS_MAX) -> list[api.MemberStatus]:
         """The leader's first; at least one. Raises UNHEALTHY."""
-        statuses = await self._context.dispatcher.statuses()
+        statuses = await self._context.dispatcher.statuses(seconds)
         if not statuses:
             raise error_by_number(UNHEALTHY.number)
         return statuses
@@ -243,7 +246,13 @@ class MaintenanceService:
     async def asked(self, *, with_sharers: bool = False) -> list[api.MemberStatus]:
         """As `_statuses`, of the member whose URL this port is, or of all who share it. Nobody stands in for
         a member that is silent, but at an only gateway, which is there for all."""
-        statuses = await self._statuses()
+        try:
+            return await self._asked(with_sharers, PROBE_SECONDS_MAX)
+        except EtcdError:
+            return await self._asked(with_sharers, BUSY_MEMBER_SECONDS)
+
+    async def _asked(self, with_sharers: bool, seconds: float) -> list[api.MemberStatus]:
+        statuses = await self._statuses(seconds)
         context = self._context
         if self._member != NOBODY:
             asked = [self._member]
