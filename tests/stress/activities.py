@@ -31,6 +31,7 @@ SMALL, MEDIUM, LARGE = (WRITTEN + name for name in (b"small/", b"medium/", b"lar
 SMALL_KEY_BYTES = 100
 MEDIUM_BYTES = 10 * KIB
 LISTS_AT_ONCE = 8
+WRITES_AT_ONCE = 4
 WATCHED_REVISIONS = 300
 KEPT_REVISIONS = 1_000
 UNLIMITED_RESPONSE_BYTES = 100 * MIB
@@ -151,12 +152,15 @@ def long_keys(user: User) -> None:
     """A burst of them, listed, and deleted in one revision."""
     rng, prefix = user.rng, b"/long/%d/" % next(user.world.numbers)
     length = size_up_to(rng, 20 * KIB, user.plan.request_bytes - ENVELOPE_BYTES - 16)
-    at_once = max(1, min(100, user.plan.request_bytes // length // 2))
+    at_once = max(1, min(100, user.plan.request_bytes // (length + ENVELOPE_BYTES)))
     written = 0
-    while written * length < user.plan.long_keys_bytes and not user.world.is_over.is_set():
-        keys = [prefix + rng.randbytes(length - len(prefix)) for _ in range(at_once)]
-        patiently(user.kv.txn().then(*[Put(key, value_for(key, 12, rng)) for key in keys]).commit)
-        written += at_once
+    with ThreadPoolExecutor(WRITES_AT_ONCE) as pool:
+        while written * length < user.plan.long_keys_bytes and not user.world.is_over.is_set():
+            keys = [prefix + rng.randbytes(length - len(prefix)) for _ in range(at_once * WRITES_AT_ONCE)]
+            puts = [Put(key, value_for(key, 12, rng)) for key in keys]
+            commits = [user.kv.txn().then(*puts[at::WRITES_AT_ONCE]).commit for at in range(WRITES_AT_ONCE)]
+            list(pool.map(patiently, commits))
+            written += len(keys)
     listed = patiently(lambda: user.kv.range(prefix, prefix=True))
     assert listed.count == written, f"{listed.count} of {written} long keys are listed"
     check_list(listed.kvs)

@@ -30,7 +30,7 @@ class Plan:
 
 
 def draw(seed: str, is_brief: bool = False) -> Plan:
-    """`is_brief`: small enough to be loaded within seconds."""
+    """`is_brief`: small enough to be loaded within seconds, and patient enough to share two cores."""
     rng = random.Random(seed)
     cache_bytes = rng.choice([0, 1 * MIB, 8 * MIB] + ([] if is_brief else [32 * MIB, 128 * MIB]))
     request_bytes = rng.choice([REQUEST_BYTES_MAX] * 3 + [256 * KIB, 10 * MIB])
@@ -46,6 +46,7 @@ def draw(seed: str, is_brief: bool = False) -> Plan:
         "quota-backend-bytes": "16G",
         "history-retention-bytes": rng.choice(["off", "1G"]),
         "audit": rng.choice(["off", "16M"]),
+        "election-timeout": 3_000 if is_brief else rng.choice([600, 600, 3_000]),
     }
     if rng.random() < 0.25:  # an upgraded cluster
         options["cluster-version"] = rng.choice([3, 4])

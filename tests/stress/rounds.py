@@ -12,7 +12,7 @@ from pathlib import Path
 
 from etcray_bench import failures
 from etcray_storage.proto import rpc_pb2 as rpc
-from tests.stress.activities import ACTIVITIES, WRITTEN, Activity, User, World, initial_writes
+from tests.stress.activities import ACTIVITIES, WRITES_AT_ONCE, WRITTEN, Activity, User, World, initial_writes
 from tests.stress.data import check_list
 from tests.stress.plan import Plan
 from tests.stress.served import OWN_PROGRAM, CommandError, Served
@@ -50,7 +50,7 @@ class Round:
                 served.check_members()
 
     def _load(self, world: World) -> None:
-        with closing(User(world, "load")) as user, ThreadPoolExecutor(4) as pool:
+        with closing(User(world, "load")) as user, ThreadPoolExecutor(WRITES_AT_ONCE) as pool:
             list(pool.map(lambda sizes: patiently(lambda: user.write(sizes)), initial_writes(self._plan)))
 
     def _run_activities(self, world: World, seconds: float, watch: failures.Watch) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from etcray.client import UnavailableError
 from etcray_storage.errors import Code
-from tests.rings import sample_choice
+from etcray_storage.limits import REQUEST_BYTES_MAX
 from tests.stress.data import Ledger, check_list, value_for
 from tests.stress.plan import draw
 from tests.stress.rounds import Round
@@ -18,8 +18,9 @@ from tests.stress.rounds import Round
 @pytest.mark.cluster
 @pytest.mark.timeout(900)
 def test_a_minute_of_everything_at_once(tmp_path):
-    plan = draw(f"{sample_choice()}", is_brief=True)
-    print(plan)
+    """With the default transport and request size. `.ci/long stress` takes another seed for each commit."""
+    plan = draw("2", is_brief=True)
+    assert (plan.options["transport"], plan.request_bytes) == ("ray", REQUEST_BYTES_MAX)
     one = Round(plan)
     try:
         one.run(tmp_path, 60)

@@ -27,6 +27,16 @@ interleave with the first. Besides those that deliver messages there are the log
 work not done inline), the Raft timer, the lease keeper, the flusher (short periodic jobs: free space, alarms,
 logs, table flushes), and the maintainer (checkpoints, snapshots, scrubbing).
 
+What the threads share, and what guards it:
+
+    the core                     the driver's mutex
+    the state machine            `Applier.state`; a few properties say that they need no lock. What a read
+                                 sets in it for itself ends with that read, under the same lock
+    which machine, which tables  replaced together by the maintainer, under `flushing` and `Applier.state`
+    the tables, the log          their own locks (`mvcc.tables`, `log.log`); any thread may flush or read
+    held answers, events, peers  a lock each, or replaced as a whole
+    counters for metrics         nothing: an update may be lost
+
 Timeouts use `etcray.support.tick_clock`, which counts a pause of the whole machine as one tick, so a pause
 causes no election. Safety never depends on it. `leader_log` records leader changes, and `event_notes` other
 events.
