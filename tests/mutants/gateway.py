@@ -274,17 +274,7 @@ MUTANTS = (
     Mutant(
         "health is green without a read",
         "G19",
-        (
-            Edit(
-                "HealthChecks.overall",
-                "        try:\n"
-                "            await self._read(serializable=serializable)\n"
-                "        except EtcdError as error:\n"
-                '            raise IllError(f"RANGE ERROR',
-                "        try:\n            pass\n        except EtcdError as error:\n"
-                '            raise IllError(f"RANGE ERROR',
-            ),
-        ),
+        (Edit("HealthChecks.overall", "await self._read(serializable=serializable)", "pass"),),
         ("tests/gateway/test_http.py::test_health_is_red_while_linearizable_reads_hang",),
     ),
     Mutant(
