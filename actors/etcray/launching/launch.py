@@ -75,7 +75,7 @@ from etcray.runtime import ray_runtime, run_file, state_file
 from etcray.runtime.run_file import RunRecord
 from etcray.supervisor.placement import pin_of, place_members, suited
 from etcray.support.job_paths import lasting
-from etcray.support.processes import boot_id, process_started
+from etcray.support.processes import boot_id, process_started, wait_until_gone
 
 SUPERVISOR_CONCURRENCY: Final = 16
 COPIES_SECONDS: Final = 30.0
@@ -83,6 +83,9 @@ COPIES_SECONDS: Final = 30.0
 RECORD_SECONDS: Final = 2.0
 """A deleted run record is back within this time."""
 
+
+ORPHAN_SECONDS_MAX: Final = 15.0
+"""For the processes of a launcher that was killed to end."""
 
 _launching: Final = threading.Lock()
 """Serializes launches, so that two threads do not both find a port or a name free."""
@@ -461,5 +464,7 @@ def check_run_record(name: str, directory: Path | None, tell: Callable[[str], No
     before = Path(record.data_directory)
     if directory not in (before, None) and os.path.exists(before / state_file.FILE_NAME):
         tell(f"warning: {name!r} last ran with its data in {before}; to serve that, use {record.options}")
+    if is_in_own_ray:  # its workers outlive it by a moment, with their ports and directories
+        wait_until_gone(ray_directory.processes_of(record.ray_directory), ORPHAN_SECONDS_MAX)
     ray_directory.remove(record.ray_directory)
     return record
