@@ -205,6 +205,11 @@ _was_forked = False
 os.register_at_fork(after_in_child=_after_fork)
 
 
+def hides_logs() -> bool:
+    """Whether the connection was made here, and so without the workers' output."""
+    return _connection is not None and _connection.ray.is_connected
+
+
 def connected_address() -> str:
     """HOST:PORT of the Ray that this process is connected to; with Ray Client, `ray://` and its server's."""
     return ray_runtime.connection()[0]
