@@ -8,11 +8,11 @@ import os
 import threading
 import time
 import warnings
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import msgspec
 
@@ -28,6 +28,7 @@ from etcray.launching.ray_connection import RaySession
 from etcray.launching.readiness import Waiting
 from etcray.launching.reconfiguring import reconfigure
 from etcray.launching.restarting import restart
+from etcray.maps.calls import Programs
 from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
 from etcray.runtime import ray_runtime, run_file
 from etcray.runtime.ray_runtime import STATUS_SECONDS
@@ -39,15 +40,10 @@ from etcray_storage.types import MemberId
 if TYPE_CHECKING:
     from etcray.client import AsyncClient, Client
     from etcray.client.sql import Parameters, SqlResult
+    from etcray.maps.pool import RayAccess
     from etcray.protocol.history import BackupReply
 
 __all__ = ["Cluster", "Teller", "free_name"]
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
-
-MAP_TIMEOUT_SECONDS: Final = 10.0
-"""Of the client that `map` creates; it outlasts an outage of six times as long."""
 
 CONFIGURE_SECONDS: Final = 30.0
 
@@ -74,7 +70,7 @@ def _warn_also_of_history(step: str) -> None:
     _warn(step)
 
 
-class Cluster(Membership):
+class Cluster(Membership, Programs):
     """A handle on a cluster, from `launch` or `connect`. Thread-safe.
 
     As a context manager, it stops a cluster that this program launched, and only disconnects from one that it
@@ -291,47 +287,14 @@ class Cluster(Membership):
                 query, parameters, stale=stale, timeout=timeout, rows_max=rows_max, time_zone=time_zone
             )
 
-    def map(
-        self,
-        function: Callable[[Item], Result],
-        items: Iterable[Item],
-        *,
-        name: str,
-        codec: Literal["json", "pickle"] = "json",
-        on_change: Literal["error", "restart", "keep"] = "error",
-        retries: int = 3,
-        max_tasks: int | None = None,
-        ray_options: Mapping[str, Any] | None = None,
-        progress: bool = True,
-        client: Client | None = None,
-    ) -> list[Result]:
-        """Run `function` on each item in Ray tasks, and return the results in order. After any crash, the
-        same call computes only what is missing. Each result is committed exactly once, but the function, and
-        so its side effects, may run more than once for an item.
+    def _ray_access(self, ray_options: Mapping[str, Any]) -> RayAccess:
+        from etcray.maps.pool import RayAccess
 
-        Results are stored with `codec`, until `delete_map`. If the job `name` was started with another
-        function or other items, `on_change` decides: raise MapChangedError, "restart" from nothing, or "keep"
-        the old function's results. An exception in the function raises MapError (see `etcray.maps`), and so
-        does an item whose worker crashes more than `retries` times.
-
-        At most `max_tasks` tasks are submitted at once (default: two per CPU); `ray_options` are theirs, such
-        as `{"num_gpus": 1}`. `client` stores the results as another user, or in another store.
-        """
-        from etcray.maps.driver import Options, run_map
-
-        ray_options = dict(ray_options or {})
         if environment := self._task_environment(ray_options.get("runtime_env")):
-            ray_options["runtime_env"] = environment
-        options = Options(codec, on_change, retries, max_tasks, ray_options, progress)
-        with nullcontext(client) if client else self.client(MAP_TIMEOUT_SECONDS) as store:
-            return run_map(lambda: ray_connection.calls(self._session), store, function, items, name, options)
-
-    def delete_map(self, name: str, *, client: Client | None = None) -> None:
-        """Delete the results of a job of `map`. A run that is under way fails."""
-        from etcray.maps.driver import delete_map
-
-        with nullcontext(client) if client else self.client(MAP_TIMEOUT_SECONDS) as store:
-            delete_map(store, name)
+            ray_options = {**ray_options, "runtime_env": environment}
+        return RayAccess(
+            lambda: ray_connection.calls(self._session), ray_options, ray_connection.hides_logs()
+        )
 
     def backup(self, directory: str | PathLike[str], *, keep: int | None = None) -> BackupReply:
         """Back up the history into a directory on its machine. With `keep`, remove all but so many of the

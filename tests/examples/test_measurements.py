@@ -15,6 +15,7 @@ SMALLER = {
     "etcray experiment": "--quick --repetitions 1 --seconds 0.5 --warmup-seconds 0.2",
     "programs kills": "--items 2400 --kills 4",
     "programs waiters": "--waiters 30",
+    "programs maps": "--items 100 --turns 1 --streamed 1000",
     "programs queues": "--items 100 --turns 1",
 }
 sizes = pytest.mark.parametrize("size", ["smaller", "printed"])

@@ -7,14 +7,20 @@ import os
 import subprocess
 import sys
 
-from etcray.maps.fingerprints import fingerprint
+import numpy
+import pytest
+import ray
+
+from etcray.maps import fingerprints as hashing
 
 SCRIPT = """
 import enum, functools, logging, re, sys, threading
 from dataclasses import dataclass, field
-import numpy, helpers
+from random import uniform
+from numpy.random import rand
+import contextlib, numpy, helpers, ray, space.inner
 from etcray import Client
-from etcray.maps.fingerprints import fingerprint
+from etcray.maps.fingerprints import of_code
 
 LIMIT, WORDS, PATTERN = 10, {"a", "b", "c", "d"}, re.compile("x+")
 WEIGHTS, lock, log = numpy.arange(3), threading.Lock(), logging.getLogger("job")
@@ -27,7 +33,27 @@ class Mode(enum.Enum):
 class Model:
     rate: float = 0.5
     tags: list = field(default_factory=list)
+    _BIAS = 20
     def apply(self, x): return x * self.rate
+    @functools.cache
+    def cached(self): return 30
+    @functools.cached_property
+    def once(self): return 40
+    @contextlib.contextmanager
+    def managed(self): yield 50
+    partly = functools.partialmethod(apply, 60)
+
+@ray.remote
+def remote(): return 70
+
+@ray.remote
+class Actor:
+    def get(self): return 80
+
+@functools.singledispatch
+def generic(x): return 90
+
+bound = functools.partial(helpers.scale, 100)
 
 @functools.cache
 def depth(n): return 0 if n < 1 else 1 + depth(n - 1)
@@ -35,12 +61,15 @@ def depth(n): return 0 if n < 1 else 1 + depth(n - 1)
 def make(offset):
     def work(x, scale=2):
         log.info("%s", [queue, lock, Mode.FAST, PATTERN, x in {"p", "q", "r"}])
+        print(uniform, rand, remote, Actor, generic, bound, space.inner.deep())
         return [Model().apply(x) + offset + LIMIT + depth(x) + helpers.shift(w) for w in WORDS], WEIGHTS
     return work
 
-print(fingerprint(functools.partial(make(7), scale=3)))
+print(of_code(functools.partial(make(7), scale=3)).digest)
 """
-HELPERS = "def shift(w): return len(w)\ndef unused(): return 1\n"
+HELPERS = (
+    "def shift(w): return len(w)\ndef unused(): return 1\ndef scale(n): return 110\ndef deep(): return 120"
+)
 
 EDITS = [
     ("LIMIT, WORDS, PATTERN = 10", "LIMIT, WORDS, PATTERN = 11"),
@@ -57,15 +86,19 @@ EDITS = [
     ("make(7)", "make(8)"),
     ("+ offset", "- offset"),
     ("len(w)", "ord(w)"),
+    *((f" {number}", f" {number + 1}") for number in range(20, 130, 10)),
 ]
 
 RUNNER = """
 import json, sys, types
 for script, helpers in json.load(sys.stdin):
-    for name, text in (("helpers", helpers), ("job", script)):
+    space = sys.modules["space"] = types.ModuleType("space")
+    space.__path__ = ["/space"]  # a folder without __init__.py
+    for name, text in (("helpers", helpers), ("space.inner", helpers), ("job", script)):
         module = sys.modules[name] = types.ModuleType(name)
         module.__file__ = f"/{sys.argv[1]}/{name}.py"
         exec(compile(text, module.__file__, "exec"), vars(module))
+        space.inner = sys.modules.get("space.inner")
 """
 
 
@@ -81,18 +114,23 @@ def fingerprints(programs, seed):
     return done.stdout.split()
 
 
+@pytest.mark.slow
 def test_a_function_has_one_fingerprint_in_all_processes_until_it_is_edited():
     edited = [(SCRIPT.replace(*edit), HELPERS.replace(*edit)) for edit in EDITS]
     original, *others = fingerprints([(SCRIPT, HELPERS), *edited], seed=1)
     assert [edit for edit, other in zip(EDITS, others, strict=True) if other == original] == []
-    moved = ("# a comment\n\n" + SCRIPT, HELPERS.replace("return 1", "return 2"))
+    moved = ("# a comment\n\n" + SCRIPT, HELPERS.replace("unused(): return 1", "unused(): return 2"))
     assert fingerprints([moved], seed=2) == [original]
+
+
+def fingerprint(item):
+    return hashing.Items(is_stream=False).digest(item)
 
 
 def test_items_count_by_value_type_and_order():
     word = "ab" * 50
     assert fingerprint([word, word, {"a": 1, "b": 2}]) == fingerprint(
-        [word, word[:1] + word[1:], {"b": 2, "a": 1}]
+        [word, word[:1] + word[1:], {"a": 1, "b": 2}]
     )
     cyclic = []
     cyclic.append(cyclic)
@@ -107,5 +145,87 @@ def test_items_count_by_value_type_and_order():
         [(1,), 2],
         [10**5000],
         cyclic,
+        {"a": 1, "b": 2},
+        {"b": 2, "a": 1},
+        {1},
+        frozenset({1}),
+        bytearray(b"1"),
+        *(
+            numpy.zeros(shape, dtype)
+            for shape in (4, (2, 2), 0, ())
+            for dtype in ("i4", "f4", "M8[s]", object)
+        ),
+        *(numpy.ma.array([1], mask=[mask]) for mask in (0, 1)),
+        *(ray.util.scheduling_strategies.NodeAffinitySchedulingStrategy(n * 56, False) for n in "ab"),
     ]
     assert len({fingerprint(one) for one in inputs}) == len(inputs)
+
+
+class Tensor:
+    """Like PyTorch's, its pickle has an address."""
+
+    def __init__(self, *values):
+        array = numpy.array(values)
+        self.dtype, self.shape, self._array = array.dtype, array.shape, array
+
+    dtype = None
+
+    def __dlpack__(self, **options):
+        return self._array.__dlpack__(**options)
+
+    def __reduce__(self):
+        return Tensor, (id(self),)
+
+
+def test_arrays_count_by_their_values_alone():
+    padded = numpy.dtype([("a", "u1"), ("b", "f8")], align=True)  # as the nodes of a fitted tree
+    clean, dirty = numpy.zeros(2, padded), numpy.frombuffer(bytearray(b"\xff" * 32), padded)
+    dirty["a"] = dirty["b"] = 0
+    square, tensors = numpy.arange(4).reshape(2, 2), [Tensor(1, 2), Tensor(1, 2), Tensor(1, 3)]
+    assert fingerprint(clean) == fingerprint(dirty)
+    assert fingerprint(square) == fingerprint(numpy.asfortranarray(square)) != fingerprint(square.T)
+    assert fingerprint(tensors[0]) == fingerprint(tensors[1]) != fingerprint(tensors[2])
+
+
+class Node:
+    visits = 0
+
+    def __init__(self, parent, value):
+        self.parent, self.value = parent, value
+
+    def __getstate__(self):
+        Node.visits += 1
+        return vars(self)
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+@pytest.mark.parametrize("is_cyclic", [False, True])
+def test_a_shared_parent_is_hashed_once_and_counts_for_every_item(is_stream, is_cyclic):
+    def digests(last):
+        parent = Node(None, [Node(None, n) for n in (*range(100), last)])
+        items = [Node(parent, n) for n in range(300)]
+        parent.parent = items if is_cyclic else None
+        return set(map(hashing.Items(is_stream=is_stream).digest, items))
+
+    Node.visits = 0
+    first = digests(1)
+    assert (len(first), Node.visits) == (300, 402)
+    assert first == digests(1)
+    assert first.isdisjoint(digests(2))
+
+
+def test_a_module_that_is_imported_inside_the_function_counts_with_its_imports(tmp_path, monkeypatch):
+    def work():
+        from lazy_folder import first
+
+        return first
+
+    monkeypatch.syspath_prepend(tmp_path)
+    (folder := tmp_path / "lazy_folder").mkdir()
+    (folder / "first.py").write_text("from .second import X")
+    digests = []
+    for text in ("X = 1", "X = 1  # a comment", "X = 2"):
+        (folder / "second.py").write_text(text)
+        digests.append(hashing.of_code(work).digest)
+    assert digests[0] == digests[1] != digests[2]
+    assert "lazy_folder" not in sys.modules

@@ -6,6 +6,7 @@ from collections import Counter
 from contextlib import suppress
 
 import pytest
+from msgspec.structs import replace
 
 from etcray.client import BarrierBrokenError, FencedError, LeaseLostError, LockTimeoutError, Put
 from etcray.client.objects import permits, queue_calls, steps, updates
@@ -13,7 +14,7 @@ from etcray.client.objects.queue_consumer import Consumer
 from etcray.client.objects.queue_items import Layout, id_in, item_in, new_item, stamp, unpacked
 from etcray.client.objects.rounds import Participant
 from etcray.client.objects.steps import WAIT_SECONDS_MAX, Pause
-from etcray.maps import records
+from etcray.maps import MapError, records
 from tests.objects.interleaving import World
 
 TTL = 3_600
@@ -208,16 +209,30 @@ def test_each_item_of_a_queue_is_committed_once(kv, seed):
 
 
 def test_each_result_of_a_map_is_committed_once(kv, seed):
-    world, definition = World(kv, seed), records.Definition("f", "1", 30, "2", "json")
+    world, ids, begun = World(kv, seed), list(map(records.index_id, range(30))), []
+    definition = records.Definition(format=2, function="f", codec="json")
 
-    def drive(context, name):
-        job = yield from records.open_job(context, "m", definition, "restart")
-        while left := (yield from records.missing(context, job, range(30))):
-            chosen = context.random.sample(left, min(5, len(left)))
-            assert (yield from records.commit_results(context, job, [(index, name) for index in chosen]))
+    def work(context, job, name):
+        while left := sorted(set(ids) - set((yield from records.fetch(context, job, ids, has_keys=False)))):
+            chosen = [(one, name) for one in context.random.sample(left, min(5, len(left)))]
+            yield from records.commit_results(context, job, chosen, records.Timing(), {})
 
-    for name in (b"1", b"2", b"3"):
-        world.start(drive(world.context(), name))
+    def fenced(job):
+        with suppress(MapError):
+            yield from work(world.context(), job, b"zombie")
+
+    def drive(context):
+        earlier = yield from records.define(context, records.Job("m", 0), definition, discards=True)
+        world.start(fenced(earlier))
+        yield Pause(context.random.uniform(0, 0.2))
+        begun.append(
+            (yield from records.define(context, earlier, replace(definition, nonce="2"), discards=True))
+        )
+        for name in (b"1", b"2", b"3"):
+            world.start(work(world.context(), begun[0], name))
+
+    world.start(drive(world.context()))
     world.run()
-    results = [event for event in world.events if b"/results/" in event.key]
-    assert len(results) == len({event.key for event in results}) == 30
+    puts = [e for e in world.events if b"/results/" in e.key and e.revision > begun[0].revision]
+    assert len(puts) == len({event.key for event in puts}) == 30
+    assert b"zombie" not in {event.value for event in puts}

@@ -6,8 +6,11 @@ import asyncio
 import os
 import re
 import runpy
+import signal
 import subprocess
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -15,7 +18,8 @@ import pytest
 
 from etcray import Cluster
 from etcray.maps import MapChangedError, MapError
-from etcray_bench.programs import kills, queues, waiters
+from etcray.support.processes import wait_until_gone
+from etcray_bench.programs import kills, maps, queues, waiters
 from tests.examples.blocks import examples
 
 pytestmark = pytest.mark.cluster
@@ -58,9 +62,9 @@ def test_a_job_stops_at_a_failure_resumes_and_notices_changes(own, tmp_path, cap
     with pytest.raises(MapChangedError, match="the function of the job"):
         run(abs)
     with pytest.raises(MapChangedError, match=r"other items \(30 then, 31 now"):
-        run(items=range(31), on_change="keep")
+        run(items=range(31))
     with pytest.raises(MapChangedError, match='codec="json"'):
-        run(codec="pickle", on_change="keep")
+        run(codec="pickle")
     assert run(abs, on_change="keep")[1] == -1
     assert run(lambda n: {n}, [1, 2], codec="pickle", on_change="restart") == [{1}, {2}]
     with pytest.raises(MapError, match='not JSON serializable; convert it, or use codec="pickle"'):
@@ -79,6 +83,127 @@ def test_an_item_that_crashes_its_worker_uses_up_its_retries(own):
         own.map(lambda n: os._exit(1) if n == 2 else n, range(3), name="crash", retries=1, max_tasks=1)
 
 
+def test_a_model_is_loaded_once_for_each_worker(own):
+    script = {"__name__": "__main__", "os": os, "time": time, "model": None}
+    exec(
+        "def predict(_):\n global model\n model = model or time.time_ns()\n return os.getpid(), model", script
+    )
+
+    class Model:
+        def __init__(self):
+            self.loaded = time.time_ns()
+
+        def __call__(self, items):
+            return [(os.getpid(), self.loaded)] * len(items)
+
+    for name, function, size in (("global", script["predict"], None), ("class", Model, 2)):
+        loads = set(map(tuple, own.map(function, range(30), name=name, batch_size=size)))
+        assert len(loads) == len({pid for pid, _ in loads})
+    assert not wait_until_gone([pid for pid, _ in loads], 30)
+
+
+def test_output_arrives_while_an_item_runs_and_a_missing_resource_is_named(own, tmp_path, capsys):
+    def chatty(_):
+        print("to stdout")
+        print("to stderr", file=sys.stderr)
+        while not (tmp_path / "seen").exists():
+            time.sleep(0.05)
+        print("no newline", end="")
+
+    with ThreadPoolExecutor(1) as pool:
+        job, seen = pool.submit(own.map, chatty, [1], name="chatty", timeout=60, progress=False), ["", ""]
+        while not job.done():
+            seen = [old + new for old, new in zip(seen, capsys.readouterr(), strict=True)]
+            if "to stdout" in seen[0] and "to stderr" in seen[1]:
+                (tmp_path / "seen").touch()
+            time.sleep(0.05)
+    assert job.result() == [None]
+    printed = seen[0] + capsys.readouterr().out
+    assert re.fullmatch(r"(\(map:chatty pid=\d+\) )to stdout\n\1no newline\n", printed)
+    with pytest.raises(
+        RuntimeWarning, match=r"no Ray node has the resources .*'GPU': 99"
+    ):  # an error in tests
+        own.map(abs, [1], name="gpu", ray_options={"num_gpus": 99})
+
+
+def test_a_timeout_interrupts_a_call_or_else_ends_its_worker(own):
+    class Slow:
+        def __call__(self, kind):
+            if kind == "deaf":  # as a long call into C is
+                signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGALRM])
+            time.sleep(0 if kind == "quick" else 600)
+            return kind
+
+    options = {"timeout": 1, "retries": 0, "on_error": "collect", "max_tasks": 1}
+    slow, deaf, quick = own.map(Slow, ["slow", "deaf", "quick"], name="slow", **options)
+    assert "TimeoutError: the call took longer than 1 s" in str(slow)
+    assert "ended after its timeout" in str(deaf)
+    assert quick == "quick"
+
+
+EDITS_A_HELPER = """
+import importlib, pathlib, sys
+sys.dont_write_bytecode = True
+import pricing
+from etcray import Cluster
+from etcray.maps import MapError
+
+def edit(factor, operator):
+    pathlib.Path(pricing.__file__).write_text(f"FACTOR = {factor}\\ndef price(n): return n {operator} FACTOR")
+
+def run(name="prices", **options):
+    try:
+        print(cluster.map(pricing.price, range(1, 5), name=name, on_change="restart", **options))
+    except MapError as error:
+        print(error)
+
+with Cluster.connect(sys.argv[1]) as cluster:
+    run()
+    edit(100, "*")
+    importlib.reload(pricing)
+    run()
+    edit(100, " +")  # another size: Python would take its cached bytecode within the same second
+    run("not reloaded", version=1)
+    importlib.reload(pricing)
+    run("not reloaded", version=1)
+    pricing.FACTOR = 7
+    run()
+"""
+
+
+def test_workers_run_the_code_that_the_driver_has_or_the_job_stops(own, tmp_path):
+    (tmp_path / "pricing.py").write_text("FACTOR = 2\ndef price(n): return n * FACTOR")
+    (tmp_path / "job.py").write_text(EDITS_A_HELPER)
+    command = [sys.executable, tmp_path / "job.py", own.name]
+    lines = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines()
+    assert [lines[0], lines[1], lines[3]] == ["[2, 4, 6, 8]", "[100, 200, 300, 400]", "[101, 102, 103, 104]"]
+    assert "pricing, or one that it imports from, was edited after the driver had loaded it" in lines[2]
+    assert "workers import pricing.FACTOR" in lines[4]
+
+
+def test_map_equals_plain_ray_tasks_also_after_a_resume_in_a_new_process(own, tmp_path):
+    program = Path(__file__).with_name("differential_program.py")
+    for _ in range(2):
+        subprocess.run([sys.executable, "-P", program, own.name, tmp_path], check=True)
+
+
+def test_a_queue_is_drained_although_a_worker_dies(own):
+    def work(message):
+        if message.value == "kills once" and message.attempt == 1:
+            os._exit(1)
+        message.ack(lengths.prepare_set(message.value, len(message.value)))
+
+    with own.client() as kv:
+        queue, lengths = kv.queue("drained", ttl=5, max_attempts=2), kv.dict("/lengths/")
+        queue.put_many(["a", "kills once", 7])
+        queue.put("later", delay=1)
+        with pytest.warns(RuntimeWarning, match="1 dead letters"):
+            assert own.drain(work, queue, max_tasks=1).unfinished == 0
+        assert lengths == {"a": 1, "kills once": 10, "later": 5}
+        assert [letter.value for letter in queue.dead_letters()] == [7]
+        queue.delete()
+
+
 def test_the_manuals_page_runs_as_printed(own):
     names = {"__name__": "__main__"}
     for block in examples("ray-programs.md", "python"):
@@ -88,7 +213,9 @@ def test_the_manuals_page_runs_as_printed(own):
         queue.put(9, delay=60)
         held = queue.get_many(3)
         held[0].nack("bounced")
-        (query,) = examples("ray-programs.md", "sql")
+        timings, query = examples("ray-programs.md", "sql")
+        jobs = {job: (done, errors) for job, done, errors, *_ in kv.sql(timings).fetchall()}
+        assert jobs["inverses"] == (2, 1)
         rows = [(state, items, error) for _, state, items, _, error in kv.sql(query).fetchall()]
     assert rows == [("active", 2, None), ("dead", 1, "bounced"), ("ready", 6, None), ("scheduled", 1, None)]
 
@@ -118,9 +245,11 @@ def test_serve_replicas_share_a_limit(tmp_path):
     assert float(found[1]) <= 10
 
 
-def test_the_semaphore_and_the_queue_demonstrations_run(own):
+def test_the_demonstrations_run(own):
     report = asyncio.run(waiters.run(own.endpoints, waiters=30, permits=3, ttl=2))
     assert 1 <= report.most_holders <= 3
+    assert "ratio" in maps.compare(own, items=20, turns=1)
+    assert "250 items" in maps.stream(own, items=250)
     assert len(list(queues.run(own, items=100, turns=1))) == 2 + len(queues.CASES)
 
 

@@ -23,7 +23,7 @@ Modules
                  `client_options`: endpoints, TLS and credentials; `up_options`: those of `up`
     kv           get, put, del and txn; `txn_grammar` parses etcdctl's transaction syntax
     watch        one watch, or several interactively; runs a command per event
-    lease, lock  leases; locks and elections. `queue`: work queues
+    lease, lock  leases; locks and elections. `queue`: work queues; `maps`: resumable jobs
     users        users, roles and auth; `passwords` prompts for and hides passwords
     interrupts   signal handling for commands that run until stopped
     output       printing bytes, text and JSON

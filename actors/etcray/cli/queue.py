@@ -27,7 +27,7 @@ def _queue(client: Client, name: str) -> Queue[object]:
     return client.queue(name)
 
 
-def _client(at: At) -> Client:
+def client_of(at: At) -> Client:
     """One whose retries end with --command-timeout."""
     client = at.client()
     client._objects.retry_seconds = client.timeout / 2
@@ -56,7 +56,7 @@ def _table(queues: list[QueueStats]) -> list[str]:
 @queue_app.command(name="ls")
 def list_queues(*, at: At) -> None:
     """List all queues, with their numbers of ready, delayed, active and dead items."""
-    with _client(at) as client:
+    with client_of(at) as client:
         queues = [client.queue(name).stats() for name in client.queues()]
     at.answer({"queues": [asdict(one) for one in queues]}, _table(queues))
 
@@ -71,7 +71,7 @@ def stats(
     """Show one queue, and its oldest dead letters with their errors."""
     from etcray.cli.output import columns
 
-    with _client(at) as client:
+    with client_of(at) as client:
         queue = _queue(client, name)
         found, letters = queue.stats(), queue.dead_letters(limit)
     lines = _table([found])
@@ -93,7 +93,7 @@ def retry(
     at: At,
 ) -> None:
     """Return dead letters to the queue, with a new set of attempts."""
-    with _client(at) as client:
+    with client_of(at) as client:
         count = _queue(client, name).retry_dead(ids or None)
     if ids and count < len(set(ids)):
         raise CommandFailedError(

@@ -16,12 +16,13 @@ from etcray.client.asynchronous_lock import AsyncElection, AsyncLock
 from etcray.client.asynchronous_watch import AsyncWatch
 from etcray.client.keeping import LeaseOrId, OnLost, id_of
 from etcray.client.local_sql import Directory, LocalCopy
-from etcray.client.objects import queue_calls, steps
+from etcray.client.objects import steps
 from etcray.client.objects.asynchronous_base import run
 from etcray.client.objects.asynchronous_queue import AsyncQueue
 from etcray.client.objects.asynchronous_sync import AsyncBarrier, AsyncSemaphore
 from etcray.client.objects.asynchronous_values import AsyncCounter, AsyncDict, AsyncState
 from etcray.client.objects.codecs import Codec
+from etcray.client.objects.queue_items import QUEUES
 from etcray.client.requests import (
     DeleteOptions,
     FilterOptions,
@@ -214,7 +215,7 @@ class AsyncClient(AsyncCaller):
 
     async def queues(self) -> list[str]:
         """The names of all queues that have items or consumers, or were written to in the last minutes."""
-        return await run(self, queue_calls.names(self._objects))
+        return await run(self, steps.object_names(self._objects, QUEUES))
 
     async def sql(
         self,

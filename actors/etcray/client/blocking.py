@@ -17,12 +17,13 @@ from etcray.client.blocking_lock import Election, Lock
 from etcray.client.blocking_watch import Watch
 from etcray.client.keeping import LeaseOrId, OnLost, id_of
 from etcray.client.local_sql import Directory, LocalCopy
-from etcray.client.objects import queue_calls, steps
+from etcray.client.objects import steps
 from etcray.client.objects.blocking_base import run
 from etcray.client.objects.blocking_queue import Queue
 from etcray.client.objects.blocking_sync import Barrier, Semaphore
 from etcray.client.objects.blocking_values import Counter, Dict, State
 from etcray.client.objects.codecs import Codec
+from etcray.client.objects.queue_items import QUEUES
 from etcray.client.requests import (
     DeleteOptions,
     FilterOptions,
@@ -206,7 +207,7 @@ class Client(Caller):
 
     def queues(self) -> list[str]:
         """The names of all queues that have items or consumers, or were written to in the last minutes."""
-        return run(self, queue_calls.names(self._objects))
+        return run(self, steps.object_names(self._objects, QUEUES))
 
     def sql(
         self,

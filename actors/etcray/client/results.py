@@ -134,6 +134,8 @@ class StatusResult:
     db_size_in_use: int
     is_learner: bool
     errors: tuple[str, ...]
+    db_size_quota: int = 0
+    """The limit of `db_size_in_use`; 0 if there is none, or the server does not say."""
 
 
 def key_value(message: kv_pb2.KeyValue) -> KeyValue:
@@ -196,4 +198,5 @@ def status_result(message: rpc_pb2.StatusResponse) -> StatusResult:
         db_size_in_use=message.dbSizeInUse,
         is_learner=message.isLearner,
         errors=tuple(message.errors),
+        db_size_quota=message.dbSizeQuota,
     )

@@ -5,16 +5,24 @@ What it promises
 - Each item's result is committed exactly once, by the task that computed it, if its key does not exist yet.
 - The function runs at least once per item: a crash loses the results of about the last second of each task.
 - A run with another function or other items is refused, unless the caller says what to do. Tasks of an
-  earlier definition can commit nothing after that.
+  earlier run can commit nothing once a new one has begun.
+- A worker runs the code that the driver has, or the job stops.
 
 Modules
 -------
-    driver        submits batches, sizes them by their duration, retries crashes, shows progress
-    task          one batch, in a Ray worker
+    calls, options, errors   the methods of `Cluster`, their arguments, and what they raise
+    driver        reads ahead, sizes batches by their duration, retries items, yields results
+    inputs        the items of a run, with their keys or hashes
+    jobs          one driver at a time; whether the stored results belong to this call
+    fingerprints  hashes of functions and items; format1: those of jobs that earlier releases stored
     records       the keys of a job, as protocols of `etcray.client.objects` (pure)
-    fingerprints  hashes of a function and of its input that are the same in every process
+    results       results to bytes and files; space: deletion and compaction
+    pool          Ray tasks or actors; actor: their entry points; output: what they print
+    sources       compares the user's modules in the driver and in a worker
+    task          one batch, in a worker
+    draining      `Cluster.drain`: the same pool, over a queue
 """
 
-from etcray.maps.records import MapChangedError, MapError
+from etcray.maps.errors import MapChangedError, MapError
 
 __all__ = ["MapChangedError", "MapError"]

@@ -1,196 +1,292 @@
-"""The driver of a job: decides what is missing, and keeps Ray's workers busy with it."""
+"""The driver of a job: reads items ahead, keeps Ray's workers busy, and yields results from the store."""
 
 from __future__ import annotations
 
+import heapq
+import random
+import time
+import zlib
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import AbstractContextManager, suppress
-from dataclasses import dataclass
-from typing import Any, Final, NoReturn, TypeVar, get_args
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
 
+import msgspec
 from rich import progress as bars
 from rich.console import Console
 from rich.text import Text
 
-from etcray.client import Client, EtcrayError
-from etcray.client.objects import codecs, steps
+from etcray.client import Client, EtcrayError, ExhaustedError, Put
+from etcray.client.objects import steps
 from etcray.client.objects.blocking_base import run
-from etcray.errors import ClusterNotFoundError
-from etcray.maps import records
-from etcray.maps.fingerprints import fingerprint
-from etcray.maps.records import Definition, Job, MapError, OnChange
-from etcray.maps.task import Outcome, run_batch
-
-T = TypeVar("T")
-RayCalls = Callable[[], AbstractContextManager[Any]]
-"""Yields the module `ray` while it is connected."""
+from etcray.client.requests import Operation
+from etcray.maps import jobs, records, results, task
+from etcray.maps.errors import MapError
+from etcray.maps.inputs import Inputs, Piece
+from etcray.maps.options import Options
+from etcray.maps.pool import WAIT_SECONDS, Lost, Pool, RayAccess
+from etcray.maps.records import Failure, RunStats
+from etcray.maps.task import Outcome
 
 BATCH_SECONDS: Final = 0.5
 BATCH_ITEMS_MAX: Final = 1_000
 BATCH_GROWTH_MAX: Final = 4
-TASKS_PER_CPU: Final = 2
-"""Submitted at once. The surplus keeps workers busy, and tells Ray's autoscaler that there is demand."""
-WAIT_SECONDS: Final = 0.5
-_OWN_RAY_OPTIONS: Final = frozenset({"max_retries", "retry_exceptions", "num_returns"})
+SUBMIT_SECONDS: Final = 0.05
+"""For pickling the items of a batch. This keeps batches of large items small."""
+PIECE_ITEMS_MAX: Final = 1_000
+DELAYED_MAX: Final = 10_000
+"""While so many items wait for a retry, no more are read."""
+RETRY_DELAY_MAX: Final = 60.0
+REPORT_SECONDS: Final = 5.0
+
+Finished = tuple[int, Any, Any]
+"""An index, its item, and the result or a collected MapError."""
 
 
-@dataclass(frozen=True)
-class Options:
-    codec: codecs.Codec
-    on_change: OnChange
-    retries: int
-    max_tasks: int | None
-    ray_options: Mapping[str, Any]
-    progress: bool
-
-    def __post_init__(self) -> None:
-        codecs.checked(self.codec)
-        if self.on_change not in get_args(OnChange):
-            raise ValueError(f'on_change must be "error", "restart" or "keep", not {self.on_change!r}')
-        if self.retries < 0:
-            raise ValueError(f"retries must be at least 0, not {self.retries}")
-        if self.max_tasks is not None:
-            steps.positive("max_tasks", self.max_tasks)
-        if own := _OWN_RAY_OPTIONS & set(self.ray_options):
-            raise ValueError(
-                f"ray_options cannot set {min(own)}: map retries crashed tasks itself (retries=)"
-            )
+@dataclass(slots=True, order=True)
+class _Entry:
+    index: int
+    id: bytes = field(compare=False)
+    item: Any = field(compare=False)
+    failures: int = field(default=0, compare=False)
 
 
 def run_map(
-    ray_calls: RayCalls,
-    client: Client,
-    function: Callable[[Any], T],
-    items: Iterable[Any],
-    name: str,
-    options: Options,
-) -> list[T]:
-    if not callable(function) or hasattr(function, "remote"):
-        raise TypeError("map takes a plain function, not @ray.remote: pass Ray's options as ray_options=")
-    if isinstance(items, set | frozenset):
-        raise TypeError("the order of a set differs between runs: pass sorted(items)")
-    listed, context = list(items), client._objects
-    label = getattr(function, "__qualname__", type(function).__qualname__)
-    definition = Definition(label, fingerprint(function), len(listed), fingerprint(listed), options.codec)
-    job = run(client, records.open_job(context, name, definition, options.on_change))
-    missing = run(client, records.missing(context, job, range(len(listed))))
-    columns = (
+    access: RayAccess, client: Client, function: Any, inputs: Inputs, name: str, options: Options
+) -> Generator[Finished, None, None]:
+    if options.storage is not None:  # before a restart discards anything
+        results.create_storage(options.storage)
+    first = inputs.read()
+    definition = jobs.define(function, inputs, options)
+    try:
+        with jobs.as_only_driver(client, name):
+            opened = jobs.OpenJob(client, name, definition, function, inputs, first, options)
+            settings = task.Settings(
+                client,
+                opened.job,
+                options.codec,
+                _folder(client, opened, options),
+                options.batch_size,
+                options.timeout,
+                options.retried,
+                options.on_error == "raise",
+            )
+            pool = Pool(access, f"map:{name}", function, partial(task.Handler, settings), options.max_tasks)
+            driver = _Run(client, opened, pool, inputs, first, options)
+            del first
+            with closing(pool), closing(driver.finish()) as finished, _progress_bar(name, options) as bar:
+                line = bar.add_task(name, total=inputs.total)
+                for one in finished:
+                    bar.update(line, advance=1, total=inputs.total)
+                    yield one
+    except ExhaustedError as error:
+        raise task.store_is_full(name, error) from error
+
+
+def _progress_bar(name: str, options: Options) -> bars.Progress:
+    return bars.Progress(
+        bars.RenderableColumn(Text(name)),
         bars.BarColumn(),
         bars.MofNCompleteColumn(),
         bars.TimeRemainingColumn(elapsed_when_finished=True),
-    )
-    with bars.Progress(
-        bars.RenderableColumn(Text(name)),
-        *columns,
         console=Console(stderr=True),
         disable=not options.progress,
         redirect_stdout=False,
-    ) as bar:
-        line = bar.add_task(name, total=len(listed), completed=len(listed) - len(missing))
-        if missing:
-            _Run(ray_calls, client, job, listed, options).finish(
-                function, missing, lambda count: bar.advance(line, count)
-            )
-    pairs = run(client, records.read_results(context, job, len(listed)))
-    return [codecs.decode(pair.value, options.codec, pair.key) for pair in pairs]
+        redirect_stderr=False,
+    )
 
 
-def delete_map(client: Client, name: str) -> None:
-    run(client, steps.delete_object(client._objects, records.prefix_of(name)))
-
-
-@dataclass(frozen=True, slots=True)
-class _Batch:
-    indexes: list[int]
-    crashes: int = 0
+def _folder(client: Client, opened: jobs.OpenJob, options: Options) -> str | None:
+    if options.storage is None:
+        return None
+    job, job_id = opened.job, opened.definition.id
+    folder = results.folder_in(options.storage, job_id)
+    results.create_folder(folder)
+    key = job.prefix + b"folders/%s-%08x" % (job_id.encode(), zlib.crc32(folder.encode()))
+    run(client, records.write(client._objects, job, Put(key, folder)))
+    return folder
 
 
 class _Run:
     def __init__(
-        self, ray_calls: RayCalls, client: Client, job: Job, items: list[Any], options: Options
+        self, client: Client, opened: jobs.OpenJob, pool: Pool, inputs: Inputs, first: Piece, options: Options
     ) -> None:
-        self._ray_calls = ray_calls
         self._client = client
-        self._job = job
-        self._items = items
+        self._opened = opened
+        self._job = opened.job
+        self._pool = pool
+        self._inputs = inputs
         self._options = options
-        self._running: dict[Any, _Batch] = {}
-        self._again: deque[_Batch] = deque()
-        self._size = 1
+        self._decoder = results.Decoder(client, opened.job.name, options.codec)
+        self._piece, self._offset = first, 0
+        """The items from there on have not been looked at."""
+        self._waiting: deque[_Entry] = deque()
+        self._suspects: deque[list[_Entry]] = deque()
+        """Parts of batches whose worker died."""
+        self._delayed: list[tuple[float, _Entry]] = []
+        self._step = options.batch_size or 1
+        self._batch_items = self._step
+        self._stats = RunStats()
+        self._started = self._reported_at = time.monotonic()
 
-    def finish(
-        self, function: Callable[[Any], Any], missing: list[int], advance: Callable[[int], None]
-    ) -> None:
-        waiting = deque(missing)
-        with self._ray_calls() as ray:
-            ray_options = {"name": f"map:{self._job.name}", **self._options.ray_options, "max_retries": 0}
-            task, shipped = ray.remote(**ray_options)(run_batch), ray.put(function)
+    @property
+    def _has_unread(self) -> bool:
+        return self._offset < len(self._piece.items) or not self._piece.is_last
+
+    @property
+    def _shortage(self) -> int:
+        """How many more items should be waiting."""
+        if not self._has_unread or len(self._delayed) >= DELAYED_MAX:
+            return 0
+        return max(0, self._pool.size * self._batch_items - len(self._waiting))
+
+    def finish(self) -> Generator[Finished, None, None]:
         try:
-            while waiting or self._again or self._running:
-                with self._ray_calls() as ray:
-                    cpus = int(ray.cluster_resources().get("CPU", 0))
-                    most = self._options.max_tasks or TASKS_PER_CPU * max(1, cpus)
-                    while len(self._running) < most and (waiting or self._again):
-                        size = min(self._size, -(-len(waiting) // most))
-                        batch = (
-                            self._again.popleft()
-                            if self._again
-                            else _Batch([waiting.popleft() for _ in range(size)])
-                        )
-                        work = [(index, self._items[index]) for index in batch.indexes]
-                        reference = task.remote(shipped, self._client, self._job, self._options.codec, work)
-                        self._running[reference] = batch
-                    outcomes = self._collect(ray)
-                for batch, outcome in outcomes:
-                    advance(self._after(batch, outcome))
-        finally:
-            with suppress(ClusterNotFoundError), self._ray_calls() as ray:
-                for reference in self._running:
-                    ray.cancel(reference)
-
-    def _collect(self, ray: Any) -> list[tuple[_Batch, Outcome]]:
-        running = list(self._running)
-        ray.wait(running, timeout=WAIT_SECONDS)
-        outcomes = []
-        for reference in ray.wait(running, num_returns=len(running), timeout=0)[0]:
+            while self._has_unread or self._waiting or self._suspects or self._delayed or self._pool.running:
+                if self._shortage:
+                    yield from self._read_ahead()
+                self._submit()
+                ended = self._pool.collect(self._seconds_to_wait())
+                for (batch, submit_seconds), outcome in ended:
+                    if isinstance(outcome, Outcome) and outcome.items:
+                        self._resize(outcome, submit_seconds / len(batch))
+                if all(isinstance(outcome, Outcome) and not outcome.failures for _, outcome in ended):
+                    self._submit()  # workers need not wait for the reads below
+                for (batch, _), outcome in ended:
+                    yield from self._settle(batch, outcome)
+                if time.monotonic() - self._reported_at > REPORT_SECONDS:
+                    self._write()
+        except MapError as error:
             try:
-                outcome = ray.get(reference)
-            except ray.exceptions.RayTaskError as error:
-                raise MapError(f"a task of the job {self._job.name!r} failed: {error}") from error
-            except ray.exceptions.RayError as error:
-                outcome = Outcome(error=f"{type(error).__name__}: {error}")
-            outcomes.append((self._running.pop(reference), outcome))
-        return outcomes
+                self._write(
+                    records.failure_put(self._job.prefix + b"failure", Failure(error.index, str(error)))
+                )
+            except EtcrayError as failure:
+                error.add_note(f"This could not be recorded in the store: {failure}")
+            except MapError:
+                pass  # the job is no longer this run's
+            raise
+        with suppress(ExhaustedError):  # every result is stored
+            self._write()
 
-    def _after(self, batch: _Batch, outcome: Outcome) -> int:
-        """How many items of the batch are done."""
-        if outcome.is_replaced:
-            raise self._job.replaced()
-        if outcome.failed_index is not None:
-            self._fail(outcome.failed_index, outcome.error)
-        count = len(batch.indexes)
-        if not outcome.error:
-            fitting = int(count * BATCH_SECONDS / max(outcome.seconds, 1e-6))
-            self._size = max(1, min(fitting, self._size * BATCH_GROWTH_MAX, BATCH_ITEMS_MAX))
-            return count
-        left = run(self._client, records.missing(self._client._objects, self._job, batch.indexes))
-        if count > 1:  # in halves, so that only an item that crashes by itself uses up its retries
-            halves = (left[: len(left) // 2], left[len(left) // 2 :])
-            self._again.extend(_Batch(half) for half in halves if half)
-        elif left and batch.crashes >= self._options.retries:
-            self._fail(left[0], f"its task was lost {batch.crashes + 1} times, last with {outcome.error}")
-        elif left:
-            self._again.append(_Batch(left, batch.crashes + 1))
-        return count - len(left)
+    def _seconds_to_wait(self) -> float:
+        if self._shortage or not (self._pool.running or self._waiting or self._suspects or self._delayed):
+            return 0.0
+        due = self._delayed[0][0] - time.monotonic() if self._delayed else WAIT_SECONDS
+        return min(max(due, 0.0), WAIT_SECONDS)
 
-    def _fail(self, index: int, text: str) -> NoReturn:
-        error = MapError(
-            f"item {index} of the job {self._job.name!r} failed; the committed results are kept, and the "
-            f"same call resumes the job:\n{text}"
+    def _write(self, *operations: Operation) -> None:
+        """Together with the statistics."""
+        self._reported_at = time.monotonic()
+        self._stats.seconds = self._reported_at - self._started
+        stats = Put(self._job.prefix + b"run", msgspec.json.encode(self._stats))
+        run(self._client, records.write(self._client._objects, self._job, stats, *operations))
+
+    # --- items to workers -------------------------------------------------------------------------
+
+    def _read_ahead(self) -> Iterator[Finished]:
+        if self._offset == len(self._piece.items):
+            self._piece, self._offset = self._inputs.read(min(self._shortage, PIECE_ITEMS_MAX)), 0
+            self._opened.admit(self._piece)
+        piece, start = self._piece, self._offset
+        self._offset = min(start + PIECE_ITEMS_MAX, len(piece.items))
+        entries = [
+            _Entry(piece.start + at, piece.id_at(at), piece.items[at]) for at in range(start, self._offset)
+        ]
+        self._waiting += entries if self._opened.is_new else (yield from self._stored(entries))
+
+    def _submit(self) -> None:
+        while self._delayed and self._delayed[0][0] <= time.monotonic():
+            self._waiting.appendleft(heapq.heappop(self._delayed)[1])
+        while self._suspects or len(self._waiting) >= (self._step if self._shortage else 1):
+            calls = -(-len(self._waiting) // self._step)
+            if not self._pool.has_room(len(self._suspects) + calls):
+                return
+            if self._suspects:
+                batch = self._suspects.popleft()
+            else:  # smaller towards the end, so that all workers finish together
+                size = min(self._batch_items, -(-calls // self._pool.size) * self._step, len(self._waiting))
+                batch = [self._waiting.popleft() for _ in range(size)]
+            started = time.thread_time()
+            tag = [batch, 0.0]
+            self._pool.submit([(entry.id, entry.item) for entry in batch], tag)
+            tag[1] = time.thread_time() - started
+
+    def _resize(self, outcome: Outcome, submit_seconds_per_item: float) -> None:
+        self._stats.items += outcome.items
+        self._stats.item_seconds += outcome.seconds
+        fitting = min(
+            outcome.items * BATCH_SECONDS / max(outcome.seconds, 1e-6),
+            SUBMIT_SECONDS / max(submit_seconds_per_item, 1e-9),
+            self._batch_items * BATCH_GROWTH_MAX,
+            BATCH_ITEMS_MAX,
         )
-        error.index = index
-        try:
-            run(self._client, records.note_failure(self._client._objects, self._job, index, text))
-        except EtcrayError as failure:
-            error.add_note(f"This could not be recorded in the store: {failure}")
-        raise error
+        self._batch_items = max(1, int(fitting // self._step)) * self._step
+
+    # --- results from the store -------------------------------------------------------------------
+
+    def _stored(self, entries: Iterable[_Entry]) -> Generator[Finished, None, list[_Entry]]:
+        """Yields those that have a result, and returns the others."""
+        missing, has_keys = [], self._opened.definition.has_keys
+        for some in steps.batches(entries, lambda _: 0):
+            ids = [entry.id for entry in some]
+            found = run(self._client, records.fetch(self._client._objects, self._job, ids, has_keys=has_keys))
+            for entry in some:
+                if entry.id in found:
+                    yield entry.index, entry.item, self._decoder.decode(entry.id, found.pop(entry.id))
+                else:
+                    missing.append(entry)
+        return missing
+
+    def _settle(self, batch: list[_Entry], outcome: Outcome | Lost | None) -> Iterator[Finished]:
+        missing = yield from self._stored(batch)
+        if isinstance(outcome, Outcome) and outcome.store_error:
+            outcome = Lost(outcome.store_error)
+        given_up: list[tuple[_Entry, str]] = []
+        if not isinstance(outcome, Lost):
+            failures = outcome.failures if outcome else {}
+            self._waiting.extendleft(entry for entry in reversed(missing) if entry.id not in failures)
+            for entry in missing:
+                if entry.id in failures and not self._retry(entry, may_retry=failures[entry.id][1]):
+                    given_up.append((entry, failures[entry.id][0]))
+        elif len(batch) > 1:  # in halves, so that only an item that crashes by itself uses up its retries
+            self._suspects.extend(filter(None, (missing[: len(missing) // 2], missing[len(missing) // 2 :])))
+        elif missing:
+            (entry,) = missing
+            entry.failures += 1
+            if entry.failures <= self._options.retries:
+                self._suspects.append(missing)
+            else:
+                cause = "" if self._options.timeout is None else " (by a crash, or ended after its timeout)"
+                given_up.append(
+                    (entry, f"its task was lost {entry.failures} times{cause}, last with {outcome.reason}")
+                )
+        yield from self._give_up(given_up)
+
+    def _retry(self, entry: _Entry, *, may_retry: bool) -> bool:
+        entry.failures += 1
+        if not may_retry or entry.failures > self._options.retries:
+            return False
+        first = self._options.retry_delay
+        delay = min(first * 2.0 ** min(entry.failures - 1, 30), max(first, RETRY_DELAY_MAX))
+        heapq.heappush(self._delayed, (time.monotonic() + delay * random.uniform(1, 1.25), entry))
+        return True
+
+    def _give_up(self, failed: Sequence[tuple[_Entry, str]]) -> Iterator[Finished]:
+        folder = self._job.prefix + b"errors/"
+        puts = (records.failure_put(folder + e.id, Failure(e.index, text, e.failures)) for e, text in failed)
+        for some in steps.batches(puts, lambda put: put.message.ByteSize()):
+            with suppress(ExhaustedError):  # the caller still gets the error
+                self._write(*some)
+        for entry, text in failed:
+            key = entry.id.decode() if self._opened.definition.has_keys else None
+            error = MapError(
+                f"item {entry.index if key is None else repr(key)} of the job {self._job.name!r} failed; the "
+                f"committed results are kept, and the same call resumes the job:\n{text}"
+            )
+            error.index, error.key = entry.index, key
+            if self._options.on_error == "raise":
+                raise error
+            yield entry.index, entry.item, error

@@ -1,54 +1,107 @@
-"""Hashes of functions and values that are the same in every process.
+"""Hashes of functions and items that are the same in every process. In doubt, they differ.
 
 A pickle will not do: it changes with the order of sets, with which equal strings are one object, and with
 file names and line numbers, and it holds only the name of an imported function.
 
-The user's own functions and classes count by their bytecode and by all that they refer to: defaults,
-closures, globals, and attributes of the user's own modules. Installed code counts by name. Handles of Ray and
-etcray, which differ from run to run, count by type and name. Other objects count by what pickle would store.
+The user's own functions and classes count by their bytecode and by all that they refer to. What an installed
+module exports counts by name. Arrays count by type, shape and values, handles by their name, and other
+objects by what pickle would store. The hashes are stored, so a change of these rules is a new format.
 """
 
 from __future__ import annotations
 
+import ast
 import copyreg
 import dis
 import hashlib
-import os
 import sys
-import sysconfig
-from collections.abc import Iterable, Iterator
+import weakref
+from collections.abc import Iterable, Iterator, MappingView
+from contextlib import suppress
+from dataclasses import dataclass
 from enum import Enum
-from functools import cache
-from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
+from functools import lru_cache, reduce
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import resolve_name
+from pathlib import Path
+from pickle import PickleBuffer
+from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final
 
-_HANDLE_PACKAGES: Final = ("ray", "etcray")
+from etcray.maps import sources
+
+ITEM_DIGEST_BYTES: Final = 8
+BYTES_PER_COST: Final = 64
+"""The cost of a hash is the number of objects in it, plus one for so many bytes."""
+REMEMBERED_COST_MIN: Final = 64
+"""Cheaper objects are hashed again when they come up again."""
+REMEMBERED_COST_MAX: Final = 1 << 20
+"""For a stream of items, which must not be kept alive."""
+SHORT_BYTES_MAX: Final = REMEMBERED_COST_MIN * BYTES_PER_COST
+FUNCTIONS_MAX: Final = 1_024
+"""Whose disassembly is kept."""
+_HEAP_TYPE: Final = 1 << 9
+"""A flag of all classes but the interpreter's own."""
 
 
-def fingerprint(thing: Any) -> str:
-    return _Hasher().digest(thing).hex()
+@dataclass(frozen=True, slots=True)
+class Code:
+    """The fingerprint of a function or class."""
+
+    digest: str
+    parts: dict[str, str]
+    """Hashes of the functions and values in it, by name, to tell the user what has changed."""
+    imported: dict[str, set[str]]
+    """The globals that it uses and that a worker imports itself, by module."""
 
 
-@cache
-def _is_installed(module: str | None) -> bool:
-    """Part of Python or of an installed package, and so not edited between two runs."""
-    if module is None or module == "__main__" or module not in sys.modules:
-        return False
-    file = getattr(sys.modules[module], "__file__", None)
-    if file is None or module.partition(".")[0] in _HANDLE_PACKAGES:
-        return True
-    folders = set(file.split(os.sep))
-    return bool(folders & {"site-packages", "dist-packages"}) or file.startswith(sysconfig.get_path("stdlib"))
+def of_code(thing: Any) -> Code:
+    hasher = _Hasher()
+    try:
+        digest = hasher.digest(thing)
+    except RecursionError:
+        raise ValueError(
+            "the function uses a value that is nested too deeply to hash: pass version="
+        ) from None
+    return Code(digest.hex(), {name: part[:4].hex() for name, part in hasher.parts.items()}, hasher.imported)
 
 
-def _codes(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _codes(constant)
+class Items:
+    """Hashes the items of one run. What they share is hashed once."""
+
+    def __init__(self, *, is_stream: bool) -> None:
+        self.classes: set[type] = set()
+        """The user's classes that occur in the items. They count by name here, and as code elsewhere."""
+        self._is_stream = is_stream
+        self._hasher = _Hasher(self.classes)
+        self._largest = 0
+
+    def digest(self, item: Any) -> bytes:
+        hasher = self._hasher
+        before = hasher.cost
+        try:
+            digest = hasher.digest(item)
+        except RecursionError:
+            raise ValueError("an item is nested too deeply to hash: name the items with key=") from None
+        self._largest = max(self._largest, hasher.cost - before)
+        if self._is_stream and hasher.cost > max(REMEMBERED_COST_MAX, 4 * self._largest):
+            self._hasher = _Hasher(self.classes)
+        return digest[:ITEM_DIGEST_BYTES]
 
 
-def _hash(parts: Iterable[bytes]) -> bytes:
+def is_users_class(kind: type) -> bool:
+    is_made_at_run_time = bool(kind.__flags__ & _HEAP_TYPE) and not _is_exported(kind)
+    return is_made_at_run_time or sources.is_users(sys.modules.get(kind.__module__))
+
+
+def _is_exported(thing: Any, module: str | None = None) -> bool:
+    """Whether its module has it under its name, so that pickle stores only that name."""
+    owner = sys.modules.get(module or getattr(thing, "__module__", None) or "")
+    name = thing.__name__ if module else thing.__qualname__
+    return reduce(lambda found, part: getattr(found, part, None), name.split("."), owner) is thing
+
+
+def _hash(parts: Iterable[Any]) -> bytes:
     total = hashlib.blake2b(digest_size=16)
     for part in parts:
         total.update(b"%d:" % len(part))
@@ -57,113 +110,289 @@ def _hash(parts: Iterable[bytes]) -> bytes:
 
 
 class _Hasher:
-    def __init__(self) -> None:
-        self._open: set[int] = set()
-        """Objects that are being hashed, to end cycles."""
+    """Each object is visited once. Objects that refer to each other in a cycle are found as in Tarjan's
+    algorithm, and the hash of each covers them all."""
+
+    def __init__(self, named_classes: set[type] | None = None) -> None:
+        self.cost = 0
+        self.parts: dict[str, bytes] = {}
+        self.imported: dict[str, set[str]] = {}
+        self._named_classes = named_classes
+        self._is_in_code = named_classes is None
         self._known: dict[int, tuple[Any, bytes]] = {}
-        """Functions and classes. Each is kept with its hash, so that its id is not reused."""
+        """Each is kept with its hash, so that its id is not reused."""
+        self._stack: list[Any] = []
+        """Objects that are being hashed, or that refer to one that is."""
+        self._positions: dict[int, int] = {}
+        self._lowest = 0
+        """The lowest position on the stack that the current object refers to."""
 
     def digest(self, thing: Any) -> bytes:
+        self.cost += 1
         kind = type(thing)
         if thing is None or thing is Ellipsis or kind in (bool, float, complex):
             return _hash([repr(thing).encode()])
         if kind is int:
             return _hash([b"int", b"%x" % thing])
-        if kind is str:
-            return _hash([b"str", thing.encode(errors="surrogatepass")])
-        if kind in (bytes, bytearray):
-            return _hash([b"bytes", thing])
-        if id(thing) in self._known:
-            return self._known[id(thing)][1]
-        if id(thing) in self._open:
-            return b"cycle"
-        self._open.add(id(thing))
+        if kind in (str, bytes) and len(thing) <= SHORT_BYTES_MAX:
+            return _hash(self._parts(thing))
+        if (known := self._known.get(id(thing))) is not None:
+            return known[1]
+        if (position := self._positions.get(id(thing))) is not None:
+            self._lowest = min(self._lowest, position)
+            return b"back %d" % (len(self._stack) - position)
+        position, outer, cost = len(self._stack), self._lowest, self.cost
+        self._stack.append(thing)
+        self._positions[id(thing)] = self._lowest = position
         digest = _hash(self._parts(thing))
-        self._open.remove(id(thing))
-        if isinstance(thing, FunctionType | type):
-            self._known[id(thing)] = (thing, digest)
+        if self._lowest == position:
+            for number, member in enumerate(self._stack[position:]):
+                del self._positions[id(member)]
+                if self.cost - cost >= REMEMBERED_COST_MIN:
+                    self._known[id(member)] = member, _hash([digest, b"%d" % number]) if number else digest
+            del self._stack[position:]
+        self._lowest = min(self._lowest, outer)
         return digest
 
-    def _all(self, *things: Any) -> Iterator[bytes]:
-        return map(self.digest, things)
+    def _all(self, *things: Any) -> list[bytes]:
+        return list(map(self.digest, things))
 
-    def _parts(self, thing: Any) -> Iterable[bytes]:
+    def _named(self, name: str, thing: Any) -> bytes:
+        digest = self.digest(thing)
+        if not isinstance(thing, FunctionType | type):  # those have parts of their own
+            self.parts.setdefault(name, digest)
+        return digest
+
+    def _parts(self, thing: Any) -> list[Any]:
         kind = type(thing)
+        if kind in (str, bytes, bytearray):
+            self.cost += len(thing) // BYTES_PER_COST
+            return [kind.__name__.encode(), thing.encode(errors="surrogatepass") if kind is str else thing]
+        if kind in (memoryview, PickleBuffer):
+            view = memoryview(thing)
+            self.cost += view.nbytes // BYTES_PER_COST
+            data = view.cast("B") if view.c_contiguous and view.nbytes else view.tobytes()
+            return [*self._all("buffer", view.format, view.shape), data]
         if kind in (list, tuple):
             return self._all(kind.__name__, *thing)
+        if kind in (dict, MappingProxyType):
+            return self._all("dict", *thing, *thing.values())
         if isinstance(thing, set | frozenset):
-            return [b"set", *sorted(self._all(*thing))]
-        if kind is dict:
-            return [b"dict", *sorted(self._all(*thing.items()))]
-        if isinstance(thing, CodeType):
+            return [*self._all(kind, getattr(thing, "__dict__", None)), *sorted(self._all(*thing))]
+        if kind is CodeType:
             names = (thing.co_names, thing.co_varnames, thing.co_argcount, thing.co_kwonlyargcount)
             return self._all(thing.co_code, thing.co_consts, thing.co_exceptiontable, *names)
         if isinstance(thing, ModuleType):
-            return self._all("module", thing.__name__)
-        if isinstance(thing, FunctionType | type) and _is_installed(thing.__module__):
-            # A decorator of a library may wrap the user's function.
-            return self._all(thing.__module__, thing.__qualname__, vars(thing).get("__wrapped__"))
-        if isinstance(thing, FunctionType):
-            return self._function(thing)
-        if isinstance(thing, type):
-            return self._class(thing)
-        return self._instance(thing)
+            return self._module(thing.__name__)
+        if not isinstance(thing, FunctionType | type):
+            return self._instance(thing)
+        was_in_code, self._is_in_code = self._is_in_code, True
+        parts = self._class(thing) if isinstance(thing, type) else self._function(thing)
+        self._is_in_code = was_in_code
+        return parts
 
-    def _function(self, function: FunctionType) -> Iterator[bytes]:
-        yield from self._all(function.__code__, function.__defaults__, function.__kwdefaults__)
-        codes = list(_codes(function.__code__))
-        loaded = {
-            step.argval
-            for code in codes
-            for step in dis.get_instructions(code)
-            if step.opname in ("LOAD_GLOBAL", "LOAD_NAME")
-        }
-        used = [function.__globals__[name] for name in sorted(loaded) if name in function.__globals__]
-        for cell in function.__closure__ or ():
+    # --- code -------------------------------------------------------------------------------------
+
+    def _module(self, name: str) -> list[bytes]:
+        """A module that is used as a whole, so that any of its source may matter."""
+        return [self.digest(name), self._named(f"module {name}", _source_of(name))]
+
+    def _function(self, function: FunctionType) -> list[bytes]:
+        code, module = function.__code__, function.__globals__.get("__name__", "")
+        is_exported, is_installed = _is_exported(function), sources.is_installed(code.co_filename)
+        if is_installed and is_exported and not sources.is_users(sys.modules.get(function.__module__)):
+            return self._all(function.__module__, function.__qualname__)
+        if is_installed:  # made by a library, for example by a decorator around the user's function
+            parts = self._all(module, code.co_qualname, function.__defaults__, function.__kwdefaults__)
+        else:
+            own = (code, function.__defaults__, function.__kwdefaults__)
+            parts = [self._named(f"function {code.co_qualname}", own)]
+        for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
             try:
-                used.append(cell.cell_contents)
+                value = cell.cell_contents
             except ValueError:  # not assigned yet
-                used.append(None)
-        attributes = sorted({name for code in codes for name in code.co_names})
-        seen: set[int] = set()
-        for value in used:  # grows by the attributes of the user's modules
-            yield self.digest(value)
-            if isinstance(value, ModuleType) and id(value) not in seen and not _is_installed(value.__name__):
-                seen.add(id(value))
-                used += (vars(value)[name] for name in attributes if name in vars(value))
+                value = None
+            parts.append(self._named(name, value))
+        parts.append(self.digest(vars(function)))
+        if is_installed:
+            return parts
+        chains, imports = _references(code)
+        for first, *attributes in chains:
+            if first in function.__globals__:
+                name, value = first, function.__globals__[first]
+                if is_exported:
+                    self.imported.setdefault(module, set()).add(name)
+                while attributes and sources.is_users(value) and attributes[0] in vars(value):
+                    self.imported.setdefault(value.__name__, set()).add(attributes[0])
+                    name, value = f"{name}.{attributes[0]}", vars(value)[attributes.pop(0)]
+                parts.append(self._named(name, value))
+        for name in imports:
+            with suppress(ImportError):
+                parts += self._module(resolve_name(name, function.__globals__.get("__package__")))
+        return parts
 
-    def _class(self, kind: type) -> Iterator[bytes]:
-        yield from self._all(kind.__qualname__, kind.__bases__)
+    def _class(self, kind: type) -> list[bytes]:
+        if not is_users_class(kind):
+            return self._all(kind.__module__, kind.__qualname__)
+        parts = self._all(kind.__name__, kind.__bases__, list(vars(kind).get("__annotations__", ())))
         for name, member in sorted(vars(kind).items()):
-            if isinstance(member, staticmethod | classmethod):
-                yield from self._all(name, member.__func__)
-            elif isinstance(member, property):
-                yield from self._all(name, member.fget)
-            elif isinstance(member, FunctionType):
-                # Methods that dataclasses generate refer to objects that differ from run to run.
-                if not hasattr(member, "__wrapped__") or not name.startswith("__"):
-                    yield from self._all(name, member)
-            elif not name.startswith("_") and not hasattr(member, "__get__"):
-                yield from self._all(name, member)
+            # Python and libraries keep caches and addresses in special attributes that hold data.
+            is_special = name.startswith("__") and name.endswith("__") and not name.endswith("fields__")
+            if name in ("__dict__", "__weakref__", "_abc_impl") or (is_special and not _is_method(member)):
+                continue
+            parts += self.digest(name), self._named(f"{kind.__name__}.{name}", member)
+        return parts
 
-    def _instance(self, thing: Any) -> Iterable[bytes]:
+    # --- values -----------------------------------------------------------------------------------
+
+    def _kind(self, kind: type) -> bytes:
+        """The class of an instance."""
+        if self._named_classes is None or self._is_in_code or not is_users_class(kind):
+            return self.digest(kind)
+        self._named_classes.add(kind)
+        return self.digest(kind.__qualname__)
+
+    def _instance(self, thing: Any) -> list[bytes]:
         kind = type(thing)
-        if isinstance(thing, MethodType):
+        if callable(thing) and hasattr(kind, "__self__") and hasattr(thing, "__name__"):
+            # Such as `random.uniform`, a method of a generator whose state differs in each process.
+            for module in (getattr(thing, "__module__", None), type(thing.__self__).__module__):
+                if module and not sources.is_users(sys.modules.get(module)) and _is_exported(thing, module):
+                    return self._all(module, thing.__name__)
+        if kind is MethodType:
             return self._all(thing.__func__, thing.__self__)
+        if isinstance(thing, staticmethod | classmethod):
+            return self._all(kind, thing.__func__)
+        if isinstance(thing, property):
+            return self._all(kind, thing.fget, thing.fset)
         if isinstance(thing, Enum):
-            return self._all(kind.__qualname__, thing.name, thing.value)
-        if kind.__module__.partition(".")[0] in _HANDLE_PACKAGES and not hasattr(
-            kind, "__dataclass_fields__"
-        ):
-            return self._all(kind.__qualname__, getattr(thing, "__dict__", {}).get("_arguments"))
-        if not isinstance(thing, BuiltinFunctionType) and "__wrapped__" in getattr(thing, "__dict__", ()):
-            return self._all(kind, thing.__wrapped__)  # functools.cache
+            return [self._kind(kind), *self._all(thing.name, thing.value)]
+        if isinstance(thing, MappingView | weakref.ref):
+            return self._all(kind, list(thing) if isinstance(thing, Iterable) else thing())
+        if (parts := self._handle(thing) or self._array(thing)) is not None:
+            return parts
         try:
             reducer = copyreg.dispatch_table.get(kind)
-            reduced: Any = reducer(thing) if reducer else thing.__reduce_ex__(4)
-        except Exception:
+            reduced: Any = reducer(thing) if reducer else thing.__reduce_ex__(5)
+        except RecursionError:
+            raise
+        except Exception as error:
+            if not self._is_in_code:
+                raise TypeError(f"cannot hash a {kind.__name__} in an item ({error}): pass key=") from error
             # A lock or a connection in an imported module, which Ray does not have to pickle either.
+            return self._all(kind, getattr(thing, "__dict__", None))
+        if isinstance(reduced, str):  # a global, such as a function below `functools.cache`
+            return [self._kind(kind), *self._all(reduced, getattr(thing, "__wrapped__", None))]
+        make, arguments, *state = reduced
+        return [
+            self._kind(kind),
+            *(self._kind(kind) if one is kind else self.digest(one) for one in (make, *arguments)),
+            *self._all(len(arguments), *(list(one) if isinstance(one, Iterator) else one for one in state)),
+        ]
+
+    def _handle(self, thing: Any) -> list[bytes] | None:
+        """Objects of Ray and etcray that hold ids and addresses, which differ from run to run."""
+        kind, ray = type(thing), sys.modules.get("ray")
+        if kind.__module__ == "etcray.cluster":
+            return self._all(kind, thing.name)
+        if kind.__module__.startswith("etcray.") and hasattr(thing, "_begin_anew"):  # a client
             return self._all(kind)
-        if isinstance(reduced, str):
-            return self._all(kind, reduced)
-        return self._all(*(list(part) if isinstance(part, Iterator) else part for part in reduced))
+        if ray is None:
+            return None
+        if isinstance(thing, ray.ObjectRef):
+            return [_Hasher(self._named_classes).digest(ray.get(thing))]
+        if isinstance(thing, ray.remote_function.RemoteFunction):
+            return self._all(thing._function)
+        if isinstance(thing, ray.actor.ActorClass):
+            return self._all(thing.__ray_metadata__.modified_class.__ray_actor_class__)
+        if isinstance(thing, ray.actor.ActorHandle):
+            return self._all(kind) if self._is_in_code else self._all(kind, thing._actor_id.hex())
+        return None
+
+    def _array(self, thing: Any) -> list[bytes] | None:
+        """By values: the pickle of an array may hold addresses, strides and uninitialised padding."""
+        numpy: Any = sys.modules.get("numpy")
+        kind = type(thing)
+        if numpy is None or not hasattr(kind, "__dlpack__") or not hasattr(kind, "dtype"):
+            return None
+        head = self._all(kind, str(thing.dtype), tuple(thing.shape))
+        if kind is not numpy.ndarray:
+            if isinstance(thing, numpy.ndarray):  # a subclass, with more state
+                return None
+            with suppress(Exception):
+                plain = thing.detach().cpu() if hasattr(thing, "detach") else thing
+                plain = plain.float() if "bfloat" in str(thing.dtype) else plain
+                return [*head, self.digest(numpy.from_dlpack(plain))]
+            return None
+        if thing.dtype.names:
+            return head + self._all(*(thing[name] for name in thing.dtype.names))
+        if thing.dtype.hasobject:
+            return [*head, self.digest(thing.tolist())]
+        return head + self._parts(memoryview(numpy.ascontiguousarray(thing).reshape(-1).view("u1")))
+
+
+def _is_method(member: object) -> bool:
+    return isinstance(member, FunctionType | staticmethod | classmethod | property) or hasattr(
+        member, "__wrapped__"
+    )
+
+
+@lru_cache(FUNCTIONS_MAX)
+def _references(code: CodeType) -> tuple[list[tuple[str, ...]], list[str]]:
+    """The globals that the code reads, each with the attributes that follow; the modules that it imports."""
+    chains: list[list[str]] = []
+    imports = set()
+    for inner in sources.nested_codes(code):
+        steps = [step for step in dis.get_instructions(inner) if step.opname != "EXTENDED_ARG"]
+        chain: list[str] = []
+        for at, step in enumerate(steps):
+            if step.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+                chain.append(step.argval)
+                continue
+            chain = []
+            if step.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
+                chains.append(chain := [step.argval])
+            elif step.opname == "IMPORT_NAME":
+                imports.update(_imported(steps[at - 2].argval, step.argval, steps[at - 1].argval or ()))
+    return sorted(set(map(tuple, chains))), sorted(imports)
+
+
+def _imported(level: int, module: str, names: Iterable[str]) -> list[str]:
+    """What `from module import names` may load."""
+    return ["." * level + module, *("." * level + f"{module}.{name}".lstrip(".") for name in names)]
+
+
+def _source_of(name: str) -> list[tuple[str, str]]:
+    """The syntax of a module of the user's, and of those that it imports. Nothing is imported for it."""
+    found: dict[str, str] = {}
+    waiting = [name, *(other for other in list(sys.modules) if other.startswith(name + "."))]
+    seen = set()
+    while waiting:
+        if (current := waiting.pop()) in seen:
+            continue
+        seen.add(current)
+        spec = _find(current)
+        if spec is None or not (spec.origin or "").endswith(".py") or sources.is_installed(spec.origin or ""):
+            continue
+        with suppress(OSError, SyntaxError, ImportError):
+            tree = ast.parse(Path(spec.origin or "").read_bytes())
+            found[current] = ast.dump(tree)
+            for node in ast.walk(tree):
+                if isinstance(node, ast.Import):
+                    waiting += (alias.name for alias in node.names)
+                elif isinstance(node, ast.ImportFrom):
+                    names = _imported(node.level, node.module or "", (alias.name for alias in node.names))
+                    waiting += (resolve_name(one, spec.parent) for one in names)
+    return sorted(found.items())
+
+
+def _find(name: str) -> ModuleSpec | None:
+    if name in sys.modules:
+        return getattr(sys.modules[name], "__spec__", None) if sources.is_users(sys.modules[name]) else None
+    package = name.rpartition(".")[0]
+    if not package:
+        return PathFinder.find_spec(name)
+    parent = _find(package)
+    with suppress(KeyError):  # a namespace package whose parent is not imported
+        return parent and PathFinder.find_spec(name, list(parent.submodule_search_locations or ()))
+    return None

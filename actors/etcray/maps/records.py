@@ -1,55 +1,95 @@
 # etcray: pure
-"""The keys of a job, below /etcray/maps/NAME/:
+"""The keys of a job, below /etcray/maps/NAME/. This is format 2; format 1 had only the first three.
 
-job             the definition, as JSON; its mod revision fences the tasks
-results/INDEX   one result, never overwritten
-failure         why the last run stopped
+job          the `Definition`. Each run writes it, and its mod revision fences the tasks of earlier runs
+results/ID   one result, never overwritten. ID is the item's key, or its index with ten digits
+failure      why the last run stopped
+errors/ID    why an item failed in the last run
+items/INDEX  without `key=`: the hashes of the 100 items from INDEX on, written before their results
+discarded    the index from which a stream of items was last restarted
+count        the number of items, once it is known
+timings/ID   the duration of the items of one commit, which begins with that item
+run          the `RunStats` of the last run
+driver       the `Driver` that is running the job, on its lease
+classes/ID   a class that pickled results refer to
+folders/ID   the URI of a folder with large results, written before its files
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Final, Literal
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeVar
 
 import msgspec
 
-from etcray.client.compare import CreateRevision, ModRevision
+from etcray.client.compare import Condition, CreateRevision, ModRevision
 from etcray.client.objects import steps
-from etcray.client.objects.steps import Context, Steps, when
+from etcray.client.objects.steps import Context, Steps, as_range, when
 from etcray.client.requests import Delete, Nested, Operation, Put, Range
-from etcray.client.results import KeyValue
+from etcray.client.results import KeyValue, RangeResult
+from etcray.client.values import prefix_end
+from etcray.maps.errors import MapError
 
-OnChange = Literal["error", "restart", "keep"]
+T = TypeVar("T")
 
-KEYS_PER_READ: Final = 10_000
-VALUES_PER_READ: Final = 250
-FAILURE_CHARACTERS_MAX: Final = 8_000
-
-
-class MapError(Exception):
-    """The job stopped. Its committed results are kept, and the same call resumes it."""
-
-    def __init__(self, *args: object) -> None:
-        super().__init__(*args)
-        # Not a class attribute: that would hide the value in the exception that `ray.get` raises.
-        self.index: int | None = None
-        """Of the item that failed, if one did."""
+MAPS: Final = b"/etcray/maps/"
+FORMAT: Final = 2
+CHUNK_ITEMS: Final = 100
+CHUNK_BYTES: Final = CHUNK_ITEMS * 8
+CHUNKS_PER_READ: Final = 1_000
+ERROR_CHARACTERS_MAX: Final = 8_000
 
 
-class MapChangedError(MapError):
-    """A job of this name exists with another function, other items or another codec."""
-
-
-class Definition(msgspec.Struct, frozen=True):
+class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    format: int = 1
+    id: str = ""
+    """Random, and new whenever the results are discarded."""
+    nonce: str = ""
+    """Random, and new in each run."""
     function: str
-    function_hash: str
-    items: int
-    items_hash: str
+    function_hash: str = ""
+    """Empty if there is a version."""
+    version: str | None = None
     codec: str
+    has_keys: bool = False
+    parts: dict[str, str] = {}
+    item_classes: dict[str, str] = {}
+    items: int = 0
+    items_hash: str = ""
+    """This and `items` are of format 1."""
+
+
+class Driver(msgspec.Struct, frozen=True):
+    host: str
+    pid: int
+    started: float
+    thread: int
+
+
+class RunStats(msgspec.Struct):
+    seconds: float = 0.0
+    items: int = 0
+    """Computed by this run."""
+    item_seconds: float = 0.0
+    """Their total time in the function."""
+
+
+class Timing(msgspec.Struct):
+    items: int = 0
+    seconds: float = 0.0
+    slowest: str = ""
+    slowest_seconds: float = 0.0
+
+
+class Failure(msgspec.Struct, frozen=True):
+    index: int | None
+    error: str
+    attempts: int = 1
 
 
 class Job(msgspec.Struct, frozen=True):
-    """One run's right to commit results."""
+    """One run's right to write."""
 
     name: str
     revision: int
@@ -58,89 +98,162 @@ class Job(msgspec.Struct, frozen=True):
     def prefix(self) -> bytes:
         return prefix_of(self.name)
 
-    def result_key(self, index: int) -> bytes:
-        return self.prefix + b"results/%010d" % index
+    @property
+    def is_current(self) -> Condition:
+        return ModRevision(self.prefix + b"job") == self.revision
 
     def replaced(self) -> MapError:
-        return MapError(f"the job {self.name!r} was deleted or redefined while this run was under way")
+        return MapError(f"the job {self.name!r} was deleted or redefined, or another run has taken it over")
 
 
 def prefix_of(name: str) -> bytes:
     return steps.object_prefix("maps", name)
 
 
-def open_job(context: Context, name: str, wanted: Definition, on_change: OnChange) -> Steps[Job]:
-    prefix, value = prefix_of(name), msgspec.json.encode(wanted)
-    key = prefix + b"job"
-    while (stored := (yield from steps.get(context, key))) is None or stored.value != value:
-        writes: list[Operation] = [Put(key, value)]
-        if stored is None or on_change == "restart":
-            writes.append(Delete(prefix + b"results/", prefix=True))
-        else:
-            _check_change(name, stored, wanted, on_change)
-        is_unchanged = ModRevision(key) == (stored.mod_revision if stored else 0)
-        answer, is_resent = yield from steps.commit(context, when(is_unchanged).then(*writes))
-        if answer.succeeded or is_resent:
-            on_change = "error"  # two runs that disagree must not take turns
-    yield from steps.commit(context, when().then(Delete(prefix + b"failure")))
-    return Job(name, stored.mod_revision)
+def index_id(index: int) -> bytes:
+    return b"%010d" % index
 
 
-def _check_change(name: str, stored: KeyValue, wanted: Definition, on_change: OnChange) -> None:
-    advice = 'Use another name, or pass on_change="restart" to discard its results'
+def decoded(pair: KeyValue | None, kind: type[T]) -> T | None:
+    """None if the key is missing or holds something else."""
     try:
-        before = msgspec.json.decode(stored.value, type=Definition)
-    except msgspec.DecodeError as error:
-        raise MapChangedError(f"{stored.key_text} is not a job definition: {error}. {advice}") from None
-    if (before.items, before.items_hash) != (wanted.items, wanted.items_hash):
-        counts = f"{before.items:,} then, {wanted.items:,} now"
-        raise MapChangedError(f"the job {name!r} was started with other items ({counts}). {advice}")
-    if before.codec != wanted.codec:
-        raise MapChangedError(f'the job {name!r} was started with codec="{before.codec}". {advice}')
-    if on_change != "keep":
-        raise MapChangedError(
-            f"the function of the job {name!r} ({before.function}), or a value that it uses, has changed. "
-            f'{advice}, or on_change="keep" to compute only the missing ones'
-        )
+        return None if pair is None else msgspec.json.decode(pair.value, type=kind)
+    except msgspec.DecodeError:
+        return None
 
 
-def _spans(start: int, end: int, size: int) -> Iterator[tuple[int, int]]:
-    return ((at, min(at + size, end)) for at in range(start, end, size))
+def write(context: Context, job: Job, *operations: Operation) -> Steps[None]:
+    """Operations that may be repeated. Raises MapError if the job is no longer this run's."""
+    if not (yield from steps.commit(context, when(job.is_current).then(*operations)))[0].succeeded:
+        raise job.replaced()
 
 
-def missing(context: Context, job: Job, indexes: Sequence[int]) -> Steps[list[int]]:
-    """Those of the ascending `indexes` that have no result."""
-    done: set[int] = set()
-    for start, end in _spans(indexes[0], indexes[-1] + 1, KEYS_PER_READ) if indexes else ():
-        (page,) = yield from steps.read(context, Range(*map(job.result_key, (start, end)), keys_only=True))
-        done.update(int(pair.key.rpartition(b"/")[2]) for pair in page)
-    return [index for index in indexes if index not in done]
+def read(context: Context, job: Job, *ranges: Range) -> Steps[list[RangeResult]]:
+    answer, _ = yield from steps.commit(context, when(job.is_current).then(*ranges))
+    if not answer.succeeded:
+        raise job.replaced()
+    return [as_range(response) for response in answer.responses]
 
 
-def commit_results(context: Context, job: Job, results: Sequence[tuple[int, bytes]]) -> Steps[bool]:
-    """False if the job is no longer this run's."""
-    pairs = [(job.result_key(index), data) for index, data in results]
+def define(context: Context, before: Job, definition: Definition, *, discards: bool) -> Steps[Job]:
+    """Begin a run. `before` has the revision of the stored definition, or 0."""
+    prefix, value = before.prefix, msgspec.json.encode(definition)
+    names = [b"errors/", b"failure", b"run"]
+    if discards:
+        names += b"results/", b"items/", b"count", b"timings/", b"classes/"
+    deletes = (Delete(prefix + name, prefix=True) for name in names)
+    defining = when(before.is_current).then(Put(prefix + b"job", value), *deletes)
+    answer, _ = yield from steps.commit(context, defining.otherwise(Range(prefix + b"job")))
+    if answer.succeeded:
+        return Job(before.name, answer.revision)
+    for pair in as_range(answer.responses[0]):
+        if pair.value == value:  # with this run's `nonce`, so only the first answer was lost
+            return Job(before.name, pair.mod_revision)
+    raise before.replaced()
+
+
+def read_digests(context: Context, job: Job, start: int, end: int) -> Steps[bytes]:
+    """The stored hashes of the items from `start`, a multiple of CHUNK_ITEMS; there may be fewer."""
+    chunks: list[bytes] = []
+    for at in range(start, end, CHUNK_ITEMS * CHUNKS_PER_READ):
+        ends = at, min(at + CHUNK_ITEMS * CHUNKS_PER_READ, end)
+        (page,) = yield from read(context, job, Range(*(job.prefix + b"items/" + index_id(n) for n in ends)))
+        chunks += (pair.value for pair in page)
+    return b"".join(chunks)
+
+
+def write_digests(context: Context, job: Job, start: int, digests: bytes, stored: int) -> Steps[None]:
+    """The first `stored` bytes of them are there already."""
+    offsets = range(stored - stored % CHUNK_BYTES, len(digests), CHUNK_BYTES) if len(digests) > stored else ()
+    puts = (
+        Put(job.prefix + b"items/" + index_id(start + at // CHUNK_BYTES * CHUNK_ITEMS), chunk)
+        for at in offsets
+        if (chunk := digests[at : at + CHUNK_BYTES])
+    )
+    for batch in steps.batches(puts, lambda _: CHUNK_BYTES):
+        yield from write(context, job, *batch)
+
+
+def discard_from(context: Context, job: Job, start: int) -> Steps[None]:
+    """The results and hashes from this index on. At most once in a run."""
+    folders = (job.prefix + name for name in (b"results/", b"items/", b"timings/"))
+    deletes = [Delete(folder + index_id(start), prefix_end(folder)) for folder in folders]
+    # The marker keeps a late copy of this request from deleting what the run has written since.
+    marker = job.prefix + b"discarded"
+    only_once = when(ModRevision(marker) < job.revision).then(*deletes, Put(marker, b"%d" % start))
+    yield from write(context, job, Nested(only_once))
+
+
+def fetch(context: Context, job: Job, ids: Sequence[bytes], *, has_keys: bool) -> Steps[dict[bytes, bytes]]:
+    """The stored results among at most 100 ids."""
+    folder = job.prefix + b"results/"
+    if not has_keys and int(max(ids)) - int(min(ids)) < len(ids):
+        ranges = [Range(folder + min(ids), folder + max(ids) + b"\0")]
+    else:
+        ranges = [Range(folder + one) for one in ids]
+    pages = yield from read(context, job, *ranges)
+    return {pair.key[len(folder) :]: pair.value for page in pages for pair in page}
+
+
+def commit_results(
+    context: Context,
+    job: Job,
+    results: Sequence[tuple[bytes, bytes]],
+    timing: Timing,
+    classes: Mapping[str, bytes],
+) -> Steps[None]:
+    for name, definition in classes.items():
+        yield from write(context, job, _put_if_new(job.prefix + b"classes/" + name.encode(), definition))
+    if not results:
+        return
+    extra = [Put(job.prefix + b"timings/" + results[0][0], msgspec.json.encode(timing))]
+    pairs = [(job.prefix + b"results/" + name, data) for name, data in results]
     for batch in steps.batches(pairs, lambda pair: 2 * len(pair[0]) + len(pair[1])):
-        puts = (Nested(when(CreateRevision(key) == 0).then(Put(key, data))) for key, data in batch)
-        is_current = ModRevision(job.prefix + b"job") == job.revision
-        if not (yield from steps.commit(context, when(is_current).then(*puts)))[0].succeeded:
-            return False
-    return True
+        yield from write(context, job, *(_put_if_new(*pair) for pair in batch), *extra)
+        extra = []
 
 
-def note_failure(context: Context, job: Job, index: int | None, text: str) -> Steps[None]:
-    error = text[-FAILURE_CHARACTERS_MAX:].encode(errors="replace").decode()
-    put = Put(job.prefix + b"failure", msgspec.json.encode({"index": index, "error": error}))
-    yield from steps.commit(context, when(ModRevision(job.prefix + b"job") == job.revision).then(put))
+def _put_if_new(key: bytes, value: bytes) -> Nested:
+    return Nested(when(CreateRevision(key) == 0).then(Put(key, value)))
 
 
-def read_results(context: Context, job: Job, count: int) -> Steps[list[KeyValue]]:
-    found: list[KeyValue] = []
-    for start, end in _spans(0, count, VALUES_PER_READ):
-        definition, page = yield from steps.read(
-            context, Range(job.prefix + b"job"), Range(job.result_key(start), job.result_key(end))
-        )
-        if [pair.mod_revision for pair in definition] != [job.revision] or len(page) != end - start:
-            raise job.replaced()
-        found += page
-    return found
+def failure_put(key: bytes, failure: Failure) -> Put:
+    text = failure.error[-ERROR_CHARACTERS_MAX:].encode(errors="replace").decode()
+    return Put(key, msgspec.json.encode(Failure(failure.index, text, failure.attempts)))
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    name: str
+    state: str
+    """running, done, failed or stopped."""
+    done: int
+    total: int | None
+    errors: int
+    seconds: float | None
+    """Of the last run."""
+    seconds_per_item: float | None
+    error: str
+    """Why the last run stopped, or else the first error that it collected."""
+
+
+def summarize(context: Context, name: str) -> Steps[Summary | None]:
+    prefix = prefix_of(name)
+    results, errors, *singles = yield from steps.read(
+        context,
+        Range(prefix + b"results/", prefix=True, count_only=True),
+        Range(prefix + b"errors/", prefix=True, limit=1),
+        *(Range(prefix + key) for key in (b"job", b"count", b"run", b"driver", b"failure")),
+    )
+    job, count, run, driver, failure = (found.kvs[0] if found.kvs else None for found in singles)
+    if (definition := decoded(job, Definition)) is None:
+        return None
+    total = definition.items if definition.format == 1 else decoded(count, int)
+    stats, error = decoded(run, RunStats), decoded(failure or next(iter(errors), None), Failure)
+    is_done = total is not None and results.count >= total
+    state = "running" if driver else "failed" if error else "done" if is_done else "stopped"
+    per_item = stats.item_seconds / stats.items if stats and stats.items else None
+    seconds = stats.seconds if stats else None
+    return Summary(
+        name, state, results.count, total, errors.count, seconds, per_item, error.error if error else ""
+    )

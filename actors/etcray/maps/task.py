@@ -2,59 +2,194 @@
 
 from __future__ import annotations
 
+import faulthandler
+import signal
+import sys
 import time
 import traceback
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from typing import Any, Final
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any, Final, NoReturn
 
-from etcray.client import Client, NotAnsweredError, UnavailableError
+from etcray.client import Client, CodecError, ExhaustedError, NotAnsweredError, UnavailableError
 from etcray.client.objects import codecs
 from etcray.client.objects.blocking_base import run
-from etcray.maps import records
-from etcray.maps.records import Job
+from etcray.maps import records, results
+from etcray.maps.errors import MapError
+from etcray.maps.records import Job, Timing
 
 COMMIT_SECONDS: Final = 1.0
-"""Results are committed after the first item that ends so long after the last commit."""
+"""Results are committed after the first call that ends so long after the last commit."""
+TASK_SECONDS_MAX: Final = 2.0
+"""A task that turns out slower starts no further call, and the driver spreads the rest."""
+TIMEOUT_GRACE_SECONDS: Final = 5.0
+"""A call that does not react to its timeout for so long ends its worker."""
+
+_FAILED: Final = object()
+
+Work = Sequence[tuple[bytes, Any]]
+"""Ids and items."""
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    client: Client
+    job: Job
+    codec: codecs.Codec
+    folder: str | None
+    batch_size: int | None
+    timeout: float | None
+    retried: tuple[type[BaseException], ...]
+    stops_at_failure: bool
 
 
 @dataclass(slots=True)
 class Outcome:
+    """Items with neither a stored result nor a failure were not tried."""
+
+    items: int = 0
     seconds: float = 0.0
-    failed_index: int | None = None
-    error: str = ""
-    """The traceback of the item that failed; without one, why the store could not be reached."""
-    is_replaced: bool = False
+    """How many were computed, and their time."""
+    failures: dict[bytes, tuple[str, bool]] = field(default_factory=dict)
+    """By id: the traceback, and whether the item may be retried."""
+    store_error: str = ""
 
 
-def run_batch(
-    function: Callable[[Any], Any],
-    client: Client,
-    job: Job,
-    codec: codecs.Codec,
-    batch: Sequence[tuple[int, Any]],
-) -> Outcome:
-    """Stops at the first item that fails, and commits those before it."""
-    outcome, started = Outcome(), time.monotonic()
-    results: list[tuple[int, bytes]] = []
-    size, commit_at = 0, started + COMMIT_SECONDS
-    with client:
-        for index, item in batch:
+class _Expired(BaseException):
+    """Not an Exception, so that the function's own handlers let it pass."""
+
+
+def _expire(*_: object) -> NoReturn:
+    raise _Expired
+
+
+@contextmanager
+def _time_limit(seconds: float) -> Iterator[None]:
+    """A signal interrupts Python code and system calls. A thread without the GIL ends anything else."""
+    before = signal.signal(signal.SIGALRM, _expire)
+    faulthandler.dump_traceback_later(seconds + TIMEOUT_GRACE_SECONDS, exit=True, file=sys.__stderr__ or 2)
+    try:
+        try:
+            signal.setitimer(signal.ITIMER_REAL, seconds)
+            yield
+        finally:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+    except _Expired as error:
+        raise TimeoutError(f"the call took longer than {seconds:g} s").with_traceback(
+            error.__traceback__
+        ) from None
+    finally:
+        faulthandler.cancel_dump_traceback_later()
+        signal.signal(signal.SIGALRM, before)
+
+
+def store_is_full(name: str, error: ExhaustedError) -> MapError:
+    return MapError(
+        f"the store refuses the writes of the job {name!r}: {error}. Its results so far are kept, and "
+        "map_results reads them. Free space with delete_map, raise the quota, or pass storage="
+    )
+
+
+class Handler:
+    """Computes and commits the batches that one worker gets of one run."""
+
+    def __init__(
+        self, settings: Settings, function: Callable[[Any], Any], verify: Callable[[], None]
+    ) -> None:
+        self._settings = settings
+        self._function = function
+        self._verify = verify
+        self._classes: dict[str, bytes] = {}
+        self._stored_classes: set[str] = set()
+        self._pending: list[tuple[bytes, bytes]] = []
+        self._pending_bytes = 0
+        self._timing = Timing()
+
+    def close(self) -> None:
+        self._settings.client.close()
+
+    def __call__(self, work: Work) -> Outcome:
+        outcome, step = Outcome(), self._settings.batch_size or 1
+        started = committed_at = time.monotonic()
+        try:
+            for at in range(0, len(work), step):
+                goes_on = self._compute(work[at : at + step], outcome)
+                now = time.monotonic()
+                if not goes_on or now - started >= TASK_SECONDS_MAX:
+                    break
+                if self._pending_bytes >= codecs.VALUE_BYTES_MAX or now - committed_at >= COMMIT_SECONDS:
+                    self._commit()
+                    committed_at = time.monotonic()
+            self._commit()
+        except (UnavailableError, NotAnsweredError) as error:
+            outcome.store_error = f"its result could not be committed: {error}"
+        except ExhaustedError as error:
+            raise store_is_full(self._settings.job.name, error) from None
+        return outcome
+
+    def _call(self, items: list[Any]) -> Any:
+        return self._function(items) if self._settings.batch_size else [self._function(items[0])]
+
+    def _compute(self, work: Work, outcome: Outcome) -> bool:
+        """One call of the function. False if the job is about to stop."""
+        settings, items, started = self._settings, [item for _, item in work], time.monotonic()
+        try:
+            if settings.timeout is None:
+                values = self._call(items)
+            else:
+                with _time_limit(settings.timeout * len(items)):
+                    values = self._call(items)
+        except Exception as error:
+            if len(work) == 1:
+                return self._fail(
+                    work[0][0], traceback.format_exc(), isinstance(error, settings.retried), outcome
+                )
+            values = _FAILED
+        if values is _FAILED:  # find the items that fail by themselves
+            return all(self._compute([one], outcome) for one in work)
+        if settings.batch_size is not None:
+            _check_batch(values, len(work))
+        goes_on, encoded = True, 0
+        for (item_id, _), value in zip(work, values, strict=True):
             try:
-                results.append((index, codecs.encode(function(item), codec)))
-                size += len(results[-1][1])
-            except Exception:
-                outcome.failed_index, outcome.error = index, traceback.format_exc()
-            is_last = index == batch[-1][0] or outcome.failed_index is not None
-            if is_last or size >= codecs.VALUE_BYTES_MAX or time.monotonic() >= commit_at:
-                try:
-                    outcome.is_replaced = not run(
-                        client, records.commit_results(client._objects, job, results)
-                    )
-                except (UnavailableError, NotAnsweredError) as error:
-                    return Outcome(error=f"its result could not be committed: {error}")
-                results, size, commit_at = [], 0, time.monotonic() + COMMIT_SECONDS
-            if is_last or outcome.is_replaced:
-                break
-    outcome.seconds = time.monotonic() - started
-    return outcome
+                data = results.encode(value, settings.codec, settings.folder, self._classes)
+            except CodecError as error:
+                goes_on &= self._fail(item_id, str(error), False, outcome)
+            else:
+                self._pending.append((item_id, data))
+                self._pending_bytes += len(data)
+                encoded += 1
+        seconds, timing = time.monotonic() - started, self._timing
+        for total in (outcome, timing):
+            total.items += encoded
+            total.seconds += seconds
+        if seconds / len(work) >= timing.slowest_seconds:
+            timing.slowest, timing.slowest_seconds = work[0][0].decode(), seconds / len(work)
+        return goes_on
+
+    def _fail(self, item_id: bytes, text: str, may_retry: bool, outcome: Outcome) -> bool:
+        outcome.failures[item_id] = text[-records.ERROR_CHARACTERS_MAX :], may_retry
+        return may_retry or not self._settings.stops_at_failure
+
+    def _commit(self) -> None:
+        pending, timing, settings = self._pending, self._timing, self._settings
+        self._pending, self._pending_bytes, self._timing = [], 0, Timing()
+        self._verify()  # the function may have imported more
+        new = {name: data for name, data in self._classes.items() if name not in self._stored_classes}
+        run(
+            settings.client,
+            records.commit_results(settings.client._objects, settings.job, pending, timing, new),
+        )
+        self._stored_classes.update(new)
+
+
+def _check_batch(values: Any, count: int) -> None:
+    """A wrong shape is a fault of the function, and of no item."""
+    is_table = hasattr(values, "columns") or isinstance(values, Mapping)
+    if is_table or isinstance(values, str | bytes | set) or not hasattr(values, "__len__"):
+        raise MapError(
+            f"with batch_size, the function must return a list or array, not {type(values).__name__}"
+        )
+    if len(values) != count:
+        raise MapError(f"the function returned {len(values)} results for a batch of {count} items")

@@ -13,7 +13,7 @@ import typer
 
 from etcray import Cluster
 from etcray_bench import failures
-from etcray_bench.programs import kills, queues, require, waiters
+from etcray_bench.programs import kills, maps, queues, require, waiters
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, pretty_exceptions_enable=False)
 
@@ -60,6 +60,14 @@ def run_queues(items: int = 30_000, turns: int = 3) -> None:
     with _cluster() as (cluster, _):
         for line in queues.run(cluster, items, turns):
             print(line, flush=True)
+
+
+@app.command(name="maps")
+def run_maps(items: int = 10_000, turns: int = 3, streamed: int = 1_000_000) -> None:
+    """Measure map and a pool of Ray actors in turns, then the driver's memory for a stream of items."""
+    with _cluster() as (cluster, _):
+        print(maps.compare(cluster, items, turns), flush=True)
+        print(maps.stream(cluster, streamed))
 
 
 if __name__ == "__main__":

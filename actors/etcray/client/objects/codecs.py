@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import pickle
+from collections.abc import Callable
 from typing import Any, Final, Literal
 
 from etcray.client.objects import pickling
@@ -53,7 +54,7 @@ def encode(value: Any, codec: Codec) -> bytes:
     return data
 
 
-def decode(data: bytes, codec: Codec, key: bytes) -> Any:
+def decode(data: bytes, codec: Codec, key: bytes, unpickle: Callable[[bytes], Any] = pickle.loads) -> Any:
     """Raises CodecError, which names `key`. The pickle codec also reads JSON."""
     if is_pickle(data) and codec != "pickle":
         raise CodecError(
@@ -62,7 +63,7 @@ def decode(data: bytes, codec: Codec, key: bytes) -> Any:
             "if you trust everyone who can write this key",
         )
     try:
-        return pickle.loads(data) if is_pickle(data) else json.loads(data)
+        return unpickle(data) if is_pickle(data) else json.loads(data)
     except Exception as error:
         kind = "pickle" if is_pickle(data) else "JSON"
         message = f"cannot decode {key.decode(errors='replace')} as {kind}: {error}"

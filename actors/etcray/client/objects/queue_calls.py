@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
-from urllib.parse import unquote
 
 from msgspec.structs import replace
 
@@ -16,7 +15,6 @@ from etcray.client.objects.errors import FencedError
 from etcray.client.objects.queue_items import (
     CONSUMER_GONE,
     PACK_BYTES_MAX,
-    QUEUES,
     SECOND_NS,
     DeadLetter,
     Delivery,
@@ -240,17 +238,3 @@ def join(context: Context, layout: Layout, timeout: float | None) -> Steps[bool]
             return False
         yield Pause(min(left, JOIN_POLL_SECONDS))
     return True
-
-
-def names(context: Context) -> Steps[list[str]]:
-    """Of all queues that have a key: one read for each."""
-    found: list[str] = []
-    start = QUEUES
-    while True:
-        (page,) = yield from steps.read(context, Range(start, prefix_end(QUEUES), limit=1, keys_only=True))
-        if not page.kvs:
-            return found
-        name, slash, _ = page.kvs[0].key[len(QUEUES) :].partition(b"/")
-        if name and slash:
-            found.append(unquote(name))
-        start = prefix_end(QUEUES + name + slash) if slash else page.kvs[0].key + b"\0"

@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
+from urllib.parse import unquote
 
 from etcray.client import calls
 from etcray.client.compare import Condition, Value
@@ -218,6 +219,20 @@ def read(context: Context, *ranges: Range) -> Steps[list[RangeResult]]:
 
 def get(context: Context, key: bytes) -> Steps[KeyValue | None]:
     return calls.first((yield from send(context, calls.range(key, None, {}))))
+
+
+def object_names(context: Context, folder: bytes) -> Steps[list[str]]:
+    """Of all objects in the folder that have a key: one read for each."""
+    found: list[str] = []
+    start = folder
+    while True:
+        (page,) = yield from read(context, Range(start, prefix_end(folder), limit=1, keys_only=True))
+        if not page.kvs:
+            return found
+        name, slash, _ = page.kvs[0].key[len(folder) :].partition(b"/")
+        if name and slash:
+            found.append(unquote(name))
+        start = prefix_end(folder + name + slash) if slash else page.kvs[0].key + b"\0"
 
 
 def delete_object(context: Context, prefix: bytes) -> Steps[None]:

@@ -1,0 +1,62 @@
+"""Embeds the lines of a text file with a real model. Kill it, add lines, and start it again: it computes
+only the embeddings that it does not have.
+
+    pip install onnxruntime tokenizers huggingface_hub numpy
+    python embeddings.py texts.txt embeddings.npy
+"""
+
+import hashlib
+import sys
+from pathlib import Path
+
+import numpy as np
+
+from etcray import Cluster
+
+MODEL = "Xenova/all-MiniLM-L6-v2"
+
+
+class Embedder:
+    """Each worker makes one instance, and so loads the model once."""
+
+    def __init__(self):
+        import onnxruntime
+        from huggingface_hub import hf_hub_download
+        from tokenizers import Tokenizer
+
+        self.tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
+        self.tokenizer.enable_truncation(256)
+        self.tokenizer.enable_padding()
+        options = onnxruntime.SessionOptions()
+        options.intra_op_num_threads = 1  # there is a worker for each CPU
+        self.model = onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"), options)
+
+    def __call__(self, texts):
+        encoded = self.tokenizer.encode_batch(texts)
+        ids = np.array([one.ids for one in encoded])
+        mask = np.array([one.attention_mask for one in encoded])
+        inputs = {"input_ids": ids, "attention_mask": mask, "token_type_ids": np.zeros_like(ids)}
+        sums = (self.model.run(None, inputs)[0] * mask[:, :, None].astype(np.float32)).sum(axis=1)
+        return sums / np.linalg.norm(sums, axis=1, keepdims=True)
+
+
+source, target = sys.argv[1:]
+lines = Path(source).read_text().splitlines()
+texts = list(dict.fromkeys(lines))
+
+with Cluster.launch(nodes=1, name="embeddings", listen="127.0.0.1:0") as cluster:
+    vectors = cluster.map(
+        Embedder,
+        texts,
+        name="embeddings",
+        key=lambda text: hashlib.sha256(text.encode()).hexdigest(),
+        version=MODEL,
+        batch_size=32,
+        codec="pickle",
+    )
+    with cluster.client() as kv:
+        run = kv.dict("/etcray/maps/embeddings/")["run"]
+
+by_text = dict(zip(texts, vectors, strict=True))
+np.save(target, np.array([by_text[line] for line in lines]))
+print(f"{len(texts)} texts, of which this run computed {run['items']}")

@@ -1,0 +1,93 @@
+"""The entry points in a Ray worker: a task, and an actor that does the same. Each loads a run's function
+once, so that what it keeps in globals or attributes lasts from one batch to the next."""
+
+from __future__ import annotations
+
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import nullcontext
+from dataclasses import dataclass
+from typing import Any, Final
+
+import ray
+
+from etcray.maps import output, sources
+from etcray.maps.errors import MapError
+from etcray.maps.options import is_worker_class
+
+RUNS_MAX: Final = 4
+IDLE_SECONDS: Final = 10.0
+"""A worker that loads a function drops those that it has not used for so long."""
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """What goes with every task of a run."""
+
+    run_id: str
+    manifest: Any
+    """A Ray reference to `sources.manifest()`."""
+    parts: Any
+    """A Ray reference to the user's function and to what makes the handler of tasks from it."""
+    forwards_output: bool
+
+
+@dataclass(slots=True)
+class _Loaded:
+    handler: Any
+    used_at: float
+
+
+_loaded: dict[str, _Loaded] = {}
+
+
+def execute(program: Program, work: Any) -> Any:
+    """What the run's handler returns; None if the task has to be sent again. An error is returned as a
+    MapError, because Ray logs each raised one that the driver no longer collects."""
+    with output.forwarded(ray, program.run_id) if program.forwards_output else nullcontext():
+        try:
+            return _execute(program, work)
+        except MapError as error:
+            return error
+        except Exception:
+            return MapError(f"a worker failed outside the function's call:\n{traceback.format_exc()}")
+
+
+def _execute(program: Program, work: Any) -> Any:
+    if program.run_id not in _loaded:
+        _evict()
+        were_outdated = sources.drop_outdated()
+        _loaded[program.run_id] = _Loaded(_load(program), time.monotonic())
+        if were_outdated:  # Ray has unpickled `work` with the old modules
+            return None
+    loaded = _loaded[program.run_id]
+    try:
+        return loaded.handler(work)
+    finally:
+        loaded.used_at = time.monotonic()
+
+
+def _evict() -> None:
+    newest_first = sorted(_loaded, key=lambda run_id: -_loaded[run_id].used_at)
+    for number, run_id in enumerate(newest_first, 1):
+        if number >= RUNS_MAX or time.monotonic() - _loaded[run_id].used_at > IDLE_SECONDS:
+            _loaded.pop(run_id).handler.close()
+
+
+def _load(program: Program) -> Callable[[Any], Any]:
+    manifest = ray.get(program.manifest)
+    function, make_handler = ray.get(program.parts)
+    sources.verify(manifest)
+    handler: Callable[[Any], Any] = make_handler(
+        function() if is_worker_class(function) else function, lambda: sources.verify(manifest)
+    )
+    return handler
+
+
+class Worker:
+    def ready(self) -> None:
+        """Returns once Ray has started the actor."""
+
+    def execute(self, program: Program, work: Any) -> Any:
+        return execute(program, work)

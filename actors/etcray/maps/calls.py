@@ -1,0 +1,193 @@
+"""The methods of `Cluster` that run users' functions on Ray. Ray and the client are imported on first use."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, closing, nullcontext
+from os import PathLike
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+
+if TYPE_CHECKING:
+    from etcray.client import Client, Queue, QueueStats
+    from etcray.maps.options import Options
+    from etcray.maps.pool import RayAccess
+
+Item = TypeVar("Item")
+
+MAP_TIMEOUT_SECONDS: Final = 10.0
+"""Of the client that `map` creates; it outlasts an outage of six times as long."""
+
+
+class Programs:
+    def client(self, timeout: float = 5.0, user: str | None = None, password: str | None = None) -> Client:
+        raise NotImplementedError
+
+    def _ray_access(self, ray_options: Mapping[str, Any]) -> RayAccess:
+        raise NotImplementedError
+
+    def _store(self, client: Client | None) -> AbstractContextManager[Client]:
+        return nullcontext(client) if client else self.client(MAP_TIMEOUT_SECONDS)
+
+    def map(
+        self,
+        function: Callable[..., Any],
+        items: Iterable[Item],
+        *,
+        name: str,
+        key: Callable[[Item], str | int] | None = None,
+        version: str | int | None = None,
+        codec: Literal["json", "pickle"] = "json",
+        storage: str | PathLike[str] | None = None,
+        on_change: Literal["error", "restart", "keep"] = "error",
+        on_error: Literal["raise", "collect"] = "raise",
+        retries: int = 3,
+        retry_exceptions: bool | Sequence[type[BaseException]] = False,
+        retry_delay: float = 1.0,
+        timeout: float | None = None,
+        batch_size: int | None = None,
+        max_tasks: int | None = None,
+        ray_options: Mapping[str, Any] | None = None,
+        progress: bool = True,
+        client: Client | None = None,
+    ) -> list[Any]:
+        """Run `function` on each item on Ray, and return the results in order. After any crash, the same
+        call computes only what is missing. Each result is committed exactly once, but the function, and so
+        its side effects, may run more than once for an item. A second call waits for a running one.
+
+        `function` may be a class with `__call__`: each worker makes one instance. With `batch_size`, it takes
+        a list of at most so many items and returns as many results.
+
+        `key(item)` names an item, so that items can be added, removed and reordered; `version` names the
+        code. Without them, both are hashed. If the job `name` was started with others, `on_change` decides:
+        raise MapChangedError, "restart" from nothing, or "keep" the results so far.
+
+        An item is retried `retries` times if its worker dies, or if it raises one of `retry_exceptions`
+        (True: any), then after a pause that doubles from `retry_delay`. After `timeout` seconds it raises
+        TimeoutError. An item that fails for good raises MapError (see `etcray.maps`); with
+        `on_error="collect"`, that error takes the place of its result.
+
+        Results are stored with `codec` until `delete_map`; large ones in `storage`, a directory or URL that
+        all nodes share. At most `max_tasks` tasks are submitted at once; `ray_options` are theirs, such as
+        `{"num_gpus": 1}`. `client` stores the results as another user, or in another store.
+        """
+        from etcray.maps.options import Options
+
+        options = Options(
+            key=key,
+            version=version,
+            codec=codec,
+            storage=storage,
+            on_change=on_change,
+            on_error=on_error,
+            retries=retries,
+            retry_exceptions=retry_exceptions,
+            retry_delay=retry_delay,
+            timeout=timeout,
+            batch_size=batch_size,
+            max_tasks=max_tasks,
+            progress=progress,
+        )
+        results: list[Any] = []
+        with closing(self._run(function, items, name, options, ray_options, client, is_stream=False)) as run:
+            for index, _, result in run:
+                results += [None] * (index + 1 - len(results))
+                results[index] = result
+        return results
+
+    def imap(
+        self,
+        function: Callable[..., Any],
+        items: Iterable[Item],
+        *,
+        name: str,
+        ray_options: Mapping[str, Any] | None = None,
+        client: Client | None = None,
+        **options: Any,
+    ) -> Generator[tuple[Item, Any], None, None]:
+        """Like `map`, with its options, but yields (item, result) as results finish, including those of
+        earlier runs. Items are read as needed, so neither they nor the results have to fit into memory.
+        The job advances while you iterate, and stops when the iterator is closed."""
+        from etcray.maps.options import Options
+
+        run = self._run(function, items, name, Options(**options), ray_options, client, is_stream=True)
+
+        def pairs() -> Generator[tuple[Item, Any], None, None]:
+            with closing(run):
+                for _, item, result in run:
+                    yield item, result
+
+        return pairs()
+
+    def _run(
+        self,
+        function: Any,
+        items: Iterable[Any],
+        name: str,
+        options: Options,
+        ray_options: Mapping[str, Any] | None,
+        client: Client | None,
+        *,
+        is_stream: bool,
+    ) -> Generator[tuple[int, Any, Any], None, None]:
+        """Checks the arguments at once, and runs the job when it is iterated."""
+        from etcray.maps import driver, records
+        from etcray.maps.inputs import Inputs
+        from etcray.maps.options import check_function
+
+        check_function(function, ray_options or {})
+        records.prefix_of(name)
+        inputs = Inputs(items, options.key, is_stream=is_stream)
+
+        def run() -> Generator[tuple[int, Any, Any], None, None]:
+            with self._store(client) as store:
+                yield from driver.run_map(
+                    self._ray_access(ray_options or {}), store, function, inputs, name, options
+                )
+
+        return run()
+
+    def map_results(
+        self, name: str, *, codec: Literal["json", "pickle"] = "json", client: Client | None = None
+    ) -> Iterator[tuple[int | str, Any]]:
+        """Yield the results that a job has committed so far, also while it runs, and compute nothing. Each
+        comes with its item's index, or its key as text, in that order. Raises MapError."""
+        from etcray.maps import results
+
+        with self._store(client) as store:
+            yield from results.stored(store, name, codec)
+
+    def delete_map(self, name: str, *, compact: bool | None = None, client: Client | None = None) -> None:
+        """Delete a job of `map` and its files. A run that is under way fails.
+
+        Its space is free once the whole store is compacted, which ends other clients' access to older
+        revisions. By default that is done, with a warning, only if half of the quota is used; `compact`
+        forces or forbids it."""
+        from etcray.maps import space
+
+        with self._store(client) as store:
+            space.delete(store, name, compact)
+
+    def drain(
+        self,
+        function: Callable[..., Any],
+        queue: Queue[Any],
+        *,
+        max_tasks: int | None = None,
+        ray_options: Mapping[str, Any] | None = None,
+    ) -> QueueStats:
+        """Call `function(message)` on Ray, inside `with message:`, until every item of the queue is
+        acknowledged or dead. Workers that die are replaced. Returns the final state, and warns of dead
+        letters. `function` may be a class, and the options are those of `map`."""
+        from etcray.client import Queue
+        from etcray.client.objects import steps
+        from etcray.maps import draining
+        from etcray.maps.options import check_function
+
+        check_function(function, ray_options or {})
+        if not isinstance(queue, Queue):
+            raise TypeError(
+                f"queue must come from a blocking client's queue(), not be a {type(queue).__name__}"
+            )
+        if max_tasks is not None:
+            steps.positive("max_tasks", max_tasks)
+        return draining.drain(self._ray_access(ray_options or {}), queue, function, max_tasks)

@@ -1,0 +1,80 @@
+"""Runs a function over the messages of a queue on Ray, until the queue is drained."""
+
+from __future__ import annotations
+
+import sys
+import time
+import traceback
+import warnings
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from typing import Any, Final, cast
+
+from etcray.client import Client, FencedError, Message, Queue, QueueStats
+from etcray.maps.errors import MapError
+from etcray.maps.pool import Lost, Pool, RayAccess
+
+TASK_SECONDS: Final = 5.0
+"""A task takes no further message after so long, so that other tasks of the cluster get their turn."""
+GET_SECONDS: Final = 0.5
+LOSSES_PER_WORKER_MAX: Final = 10
+"""Deaths of workers, beyond the queue's attempts, while no item is finished."""
+
+
+class Handler:
+    """Consumes in one worker, for the length of each task."""
+
+    def __init__(
+        self, queue: Queue[Any], function: Callable[[Message[Any]], object], verify: Callable[[], None]
+    ) -> None:
+        self._queue = queue
+        self._function = function
+        self._verify = verify
+
+    def close(self) -> None:
+        cast(Client, self._queue._client).close()
+
+    def __call__(self, _work: None) -> bool:
+        deadline = time.monotonic() + TASK_SECONDS
+        with self._queue as queue:
+            while time.monotonic() < deadline and (message := queue.get(timeout=GET_SECONDS)):
+                self._verify()
+                try:
+                    with message:
+                        self._function(message)
+                except Exception as error:  # the block has returned the item to the queue
+                    kind = "was taken over" if isinstance(error, FencedError) else "failed"
+                    sys.stderr.write(
+                        f"attempt {message.attempt} of {message.id} {kind}:\n{traceback.format_exc()}"
+                    )
+                del message
+        return True
+
+
+def drain(access: RayAccess, queue: Queue[Any], function: Any, max_tasks: int | None) -> QueueStats:
+    pool = Pool(access, f"drain:{queue.name}", function, partial(Handler, queue), max_tasks)
+    losses, stats = 0, queue.stats()
+    unfinished = stats.unfinished
+    with closing(pool):
+        while stats.unfinished or pool.running:
+            # Only a consumer takes back the items of dead ones and releases delayed ones, so one must run.
+            wanted = stats.ready + stats.active + (stats.delayed > 0) - pool.running
+            while wanted > 0 and pool.has_room(wanted):
+                pool.submit(None, None)
+                wanted -= 1
+            lost = [result for _, result in pool.collect() if isinstance(result, Lost)]
+            stats = queue.stats()
+            losses = (0 if stats.unfinished < unfinished else losses) + len(lost)
+            unfinished = stats.unfinished
+            if lost and losses > (LOSSES_PER_WORKER_MAX + queue._consumer._max_attempts) * pool.size:
+                raise MapError(
+                    f"{losses} workers of {queue.name!r} died and no item was finished: {lost[0].reason}"
+                )
+    if stats.dead:
+        warnings.warn(
+            f"the queue {queue.name!r} has {stats.dead} dead letters: see its dead_letters()",
+            RuntimeWarning,
+            stacklevel=3,
+        )
+    return stats

@@ -1,0 +1,21 @@
+"""The errors of jobs."""
+
+from __future__ import annotations
+
+
+class MapError(Exception):
+    """The job stopped. Its committed results are kept, and the same call resumes it.
+
+    With `on_error="collect"`, one of these takes the place of each result that could not be computed."""
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*args)
+        # Not class attributes: those would hide the values in the exception that `ray.get` raises.
+        self.index: int | None = None
+        """Of the item that failed, if one did."""
+        self.key: str | None = None
+        """Of that item, if the job has `key=`."""
+
+
+class MapChangedError(MapError):
+    """A job of this name exists with another function, other items or another codec."""

@@ -1,0 +1,89 @@
+"""Reads the items of a run in pieces, and names each by its key or by its position and hash."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Iterable, Sized
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any, Final
+
+from etcray.maps import fingerprints, records
+from etcray.maps.records import CHUNK_ITEMS
+
+KEY_BYTES_MAX: Final = 1_024
+
+
+@dataclass(slots=True)
+class Piece:
+    start: int
+    items: list[Any]
+    is_last: bool
+    keys: list[bytes] = field(default_factory=list)
+    digests: bytes = b""
+
+    @property
+    def end(self) -> int:
+        return self.start + len(self.items)
+
+    def id_at(self, offset: int) -> bytes:
+        return self.keys[offset] if self.keys else records.index_id(self.start + offset)
+
+
+class Inputs:
+    """Unless `is_stream`, the first piece has all items, so that they are all checked before any runs."""
+
+    def __init__(
+        self, items: Iterable[Any], key: Callable[[Any], str | int] | None, *, is_stream: bool
+    ) -> None:
+        if isinstance(items, set | frozenset) and key is None:
+            raise TypeError("the order of a set differs between runs: pass sorted(items), or key=")
+        self.total = len(items) if isinstance(items, Sized) else None
+        self._items = iter(items)
+        self._key = key
+        self._is_stream = is_stream
+        self._position = 0
+        self._hasher = fingerprints.Items(is_stream=is_stream)
+        self._key_hashes: set[int] = set()
+
+    @property
+    def classes(self) -> set[type]:
+        """The user's classes among the items so far."""
+        return self._hasher.classes
+
+    def read(self, count: int = CHUNK_ITEMS) -> Piece:
+        """About `count` items."""
+        count += -count % CHUNK_ITEMS
+        items = list(islice(self._items, count if self._is_stream else None))
+        piece = Piece(self._position, items, not self._is_stream or len(items) < count)
+        self._position = piece.end
+        if piece.is_last:
+            self.total = piece.end
+        if self._key is None:
+            digests = bytearray()
+            for item in items:
+                digests += self._hasher.digest(item)
+            piece.digests = bytes(digests)
+        else:
+            piece.keys = [self._checked(self._key(item)) for item in items]
+            self.classes.update(filter(fingerprints.is_users_class, set(map(type, items))))
+        return piece
+
+    def peek_all(self, first: Piece) -> list[Any]:
+        """All items, given the first piece. Later reads are not affected."""
+        rest = list(self._items)
+        self._items = iter(rest)
+        return first.items + rest
+
+    def _checked(self, key: Any) -> bytes:
+        if not isinstance(key, str) and not hasattr(key, "__index__"):
+            raise TypeError(f"key must return a str or an int, not {type(key).__name__}")
+        name = key.encode() if isinstance(key, str) else b"%d" % operator.index(key)
+        if len(name) > KEY_BYTES_MAX:
+            raise ValueError(
+                f"a key has {len(name):,} bytes, and the limit is {KEY_BYTES_MAX:,}: use its hash"
+            )
+        if hash(name) in self._key_hashes:
+            raise ValueError(f"two items have the key {key!r}")
+        self._key_hashes.add(hash(name))
+        return name

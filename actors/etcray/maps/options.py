@@ -1,0 +1,88 @@
+"""The options of a run."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from os import PathLike
+from typing import Any, Final, Literal, get_args
+
+from etcray.client.objects import codecs, steps
+
+OnChange = Literal["error", "restart", "keep"]
+OnError = Literal["raise", "collect"]
+
+_OWN_RAY_OPTIONS: Final = frozenset(
+    {"max_retries", "retry_exceptions", "num_returns", "max_restarts", "max_task_retries", "max_concurrency"}
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Options:
+    """See `Cluster.map`."""
+
+    key: Callable[[Any], str | int] | None = None
+    version: str | int | None = None
+    codec: codecs.Codec = "json"
+    storage: str | PathLike[str] | None = None
+    on_change: OnChange = "error"
+    on_error: OnError = "raise"
+    retries: int = 3
+    retry_exceptions: bool | Sequence[type[BaseException]] = False
+    retry_delay: float = 1.0
+    timeout: float | None = None
+    batch_size: int | None = None
+    max_tasks: int | None = None
+    progress: bool = True
+
+    def __post_init__(self) -> None:
+        codecs.checked(self.codec)
+        if self.key is not None and not callable(self.key):
+            raise TypeError(f"key must be a function that names an item, not {self.key!r}")
+        if self.version is not None and not isinstance(self.version, str | int):
+            raise TypeError(f"version must be a str or an int, not {self.version!r}")
+        if self.on_change not in get_args(OnChange):
+            raise ValueError(f'on_change must be "error", "restart" or "keep", not {self.on_change!r}')
+        if self.on_error not in get_args(OnError):
+            raise ValueError(f'on_error must be "raise" or "collect", not {self.on_error!r}')
+        for name in ("retries", "retry_delay"):
+            if not getattr(self, name) >= 0:
+                raise ValueError(f"{name} must be at least 0, not {getattr(self, name)}")
+        if self.timeout is not None and not 0 < self.timeout <= 1e6:
+            raise ValueError(f"timeout must be more than 0 and at most 1e6 seconds, not {self.timeout}")
+        for name in ("batch_size", "max_tasks"):
+            if getattr(self, name) is not None:
+                steps.positive(name, getattr(self, name))
+        if not isinstance(self.retry_exceptions, bool | list | tuple) or not all(
+            isinstance(kind, type) and issubclass(kind, BaseException) for kind in self.retried
+        ):
+            raise TypeError(
+                f"retry_exceptions must be a bool or a list of classes: {self.retry_exceptions!r}"
+            )
+
+    @property
+    def retried(self) -> tuple[type[BaseException], ...]:
+        if isinstance(self.retry_exceptions, bool):
+            return (Exception,) if self.retry_exceptions else ()
+        return tuple(self.retry_exceptions)
+
+
+def is_worker_class(function: Any) -> bool:
+    """Whether it is a class, or a `functools.partial` of one, that makes callables without arguments."""
+    target = function.func if isinstance(function, partial) else function
+    if not isinstance(target, type) or not any("__call__" in vars(base) for base in target.__mro__):
+        return False
+    try:
+        inspect.signature(function).bind()
+    except (TypeError, ValueError):
+        return False
+    return True
+
+
+def check_function(function: object, ray_options: Mapping[str, Any]) -> None:
+    if not callable(function) or hasattr(function, "remote"):
+        raise TypeError("pass a plain function or class, not @ray.remote, and Ray's options as ray_options=")
+    if own := _OWN_RAY_OPTIONS & set(ray_options):
+        raise ValueError(f"ray_options cannot set {min(own)}: etcray schedules and retries the calls itself")

@@ -1,0 +1,117 @@
+"""Shows what functions print, for a driver to which Ray sends no logs: one that etcray has connected.
+
+Workers pass their lines through the key-value store of Ray's head, and the driver takes them from there.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final, TextIO
+
+import msgspec
+
+SEND_SECONDS: Final = 0.5
+TASK_CHARACTERS_MAX: Final = 1 << 20
+"""Forwarded for one task. The rest is only in the worker's log file."""
+_STREAMS: Final = ("stdout", "stderr")
+
+
+class _Capture:
+    """The output of one task."""
+
+    def __init__(self, store: Any, run_id: str) -> None:
+        self._store = store
+        self._run_id = run_id
+        self._lock = threading.RLock()
+        self._texts: dict[str, list[str]] = {stream: [] for stream in _STREAMS}
+        self._left = TASK_CHARACTERS_MAX
+
+    def add(self, stream: str, text: str) -> None:
+        with self._lock:
+            if self._left > 0:
+                self._texts[stream].append(text[: self._left])
+                self._left -= len(text)
+                if self._left <= 0:
+                    self._texts[stream].append("\n(further output of this task is in Ray's log files)\n")
+
+    def send(self, *, is_last: bool) -> None:
+        ready = {}
+        with self._lock:
+            for stream, texts in self._texts.items():
+                text = "".join(texts)
+                end = len(text) if is_last else max(text.rfind("\n"), text.rfind("\r")) + 1
+                texts[:] = [text[end:]]
+                if end:
+                    ready[stream] = text[:end].encode(errors="replace")
+        if ready:
+            key = _prefix(self._run_id) + b"%020d-%d" % (time.time_ns(), os.getpid())
+            self._store._internal_kv_put(key, msgspec.msgpack.encode((os.getpid(), ready)))
+
+
+_capture: _Capture | None = None
+
+
+class _Tee:
+    """Stays in place for the life of the worker, because logging handlers keep the stream that they saw."""
+
+    def __init__(self, name: str, stream: TextIO) -> None:
+        self._name = name
+        self._stream = stream
+
+    def write(self, text: str) -> int:
+        written = self._stream.write(text)
+        if (capture := _capture) is not None:
+            capture.add(self._name, text)
+        return written
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+
+def _prefix(run_id: str) -> bytes:
+    return f"etcray-output/{run_id}/".encode()
+
+
+@contextmanager
+def forwarded(ray: Any, run_id: str) -> Iterator[None]:
+    """In a worker."""
+    global _capture
+    for name in _STREAMS:
+        if not isinstance(getattr(sys, name), _Tee):
+            setattr(sys, name, _Tee(name, getattr(sys, name)))
+    capture = _capture = _Capture(ray.experimental.internal_kv, run_id)
+    ended = threading.Event()
+
+    def send() -> None:
+        while not ended.wait(SEND_SECONDS):
+            capture.send(is_last=False)
+
+    sender = threading.Thread(target=send, name="etcray-output", daemon=True)
+    sender.start()
+    try:
+        yield
+    finally:
+        _capture = None
+        ended.set()
+        sender.join()
+        capture.send(is_last=True)
+
+
+def show(ray: Any, run_id: str, label: str) -> None:
+    """In the driver: print what has arrived."""
+    store = ray.experimental.internal_kv
+    for key in sorted(store._internal_kv_list(_prefix(run_id))):
+        pid, texts = msgspec.msgpack.decode(store._internal_kv_get(key))
+        store._internal_kv_del(key)
+        for name, text in texts.items():
+            stream = getattr(sys, name)
+            start = "\r\x1b[K" if stream.isatty() else ""  # over the progress bar
+            stream.write(
+                "".join(f"{start}({label} pid={pid}) {line}\n" for line in text.decode().splitlines())
+            )
+            stream.flush()

@@ -1,0 +1,182 @@
+"""Runs the tasks of a run on Ray.
+
+A function runs in Ray tasks, which give up their CPU while they wait for nested tasks. A class, or a function
+that needs a GPU, runs in actors: Ray ends a GPU worker after each task, and the model with it.
+"""
+
+from __future__ import annotations
+
+import math
+import secrets
+import time
+import warnings
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from etcray.errors import ClusterNotFoundError
+from etcray.maps import actor, output, sources
+from etcray.maps.errors import MapError
+from etcray.maps.options import is_worker_class
+
+TASKS_PER_CPU: Final = 2
+"""Submitted at once. The surplus keeps workers busy, and tells Ray's autoscaler that there is demand."""
+RESIZE_SECONDS: Final = 2.0
+WAIT_SECONDS: Final = 0.5
+START_FAILURES_MAX: Final = 5
+"""Of actors, in a row."""
+
+
+@dataclass(frozen=True)
+class RayAccess:
+    calls: Callable[[], AbstractContextManager[Any]]
+    """Yields the module `ray` while it is connected."""
+    options: Mapping[str, Any]
+    forwards_output: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Lost:
+    """In place of the result of a task whose worker died."""
+
+    reason: str
+
+
+class Pool:
+    """`make_handler(function, verify)` is called once in each worker. It returns what is called with the
+    work of each task, and has a `close` method; `verify()` raises MapError if the worker has other code."""
+
+    def __init__(
+        self, access: RayAccess, label: str, function: Any, make_handler: Callable[..., Any], most: int | None
+    ) -> None:
+        self._access = access
+        self._label = label
+        self._most = most
+        options = dict(access.options)
+        self._name = options.pop("name", label)
+        needs_gpu = bool(options.get("num_gpus")) and "max_calls" not in options
+        self._has_actors = is_worker_class(function) or needs_gpu
+        self._running: dict[Any, tuple[Any, Any]] = {}
+        """For each task: its tag and its actor."""
+        self._starting: dict[Any, Any] = {}
+        self._idle: list[Any] = []
+        self._start_failures = 0
+        self._size, self._sized_at, self._shown_at = 1, -math.inf, 0.0
+        self._has_warned = False
+        with access.calls() as ray:
+            parts, manifest = ray.put((function, make_handler)), ray.put(sources.manifest())
+            self._program = actor.Program(secrets.token_hex(8), manifest, parts, access.forwards_output)
+            if self._has_actors:
+                self._remote = ray.remote(**{"num_cpus": 1, **options, "max_restarts": 0})(actor.Worker)
+            else:
+                self._remote = ray.remote(**{**options, "name": self._name, "max_retries": 0})(actor.execute)
+
+    @property
+    def running(self) -> int:
+        return len(self._running)
+
+    @property
+    def size(self) -> int:
+        """The most tasks at once."""
+        if time.monotonic() - self._sized_at > RESIZE_SECONDS:
+            with self._access.calls() as ray:
+                nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
+            cpus = max(1, int(sum(node.get("CPU", 0) for node in nodes)))
+            fitting = self._fitting(nodes, cpus)
+            self._size = self._most or (max(1, fitting) if self._has_actors else TASKS_PER_CPU * cpus)
+            self._sized_at = time.monotonic()
+        return self._size
+
+    def _fitting(self, nodes: list[dict[str, float]], cpus: int) -> int:
+        """How many workers the nodes can hold. Warns if that is none."""
+        options = self._access.options
+        standard = {
+            "CPU": options.get("num_cpus", 1),
+            "GPU": options.get("num_gpus"),
+            "memory": options.get("memory"),
+        }
+        needed = {
+            name: amount
+            for name, amount in {**standard, **(options.get("resources") or {})}.items()
+            if amount
+        }
+        if not needed:
+            return cpus
+        fitting = sum(int(min(node.get(name, 0) / needed[name] for name in needed) + 1e-9) for node in nodes)
+        if not fitting and not self._has_warned:
+            self._has_warned = True
+            warnings.warn(
+                f"{self._label}: no Ray node has the resources {needed}; waiting until one joins",
+                RuntimeWarning,
+                stacklevel=2,
+            )
+        return fitting if "CPU" in needed or "GPU" in needed else min(fitting, cpus)
+
+    def has_room(self, backlog: int) -> bool:
+        """Whether a task can be submitted now. Starts actors for the `backlog` tasks that wait."""
+        if not self._has_actors:
+            return self.running < self.size
+        wanted = min(self.size - self.running, backlog) - len(self._idle) - len(self._starting)
+        if wanted > 0:
+            with self._access.calls():
+                for _ in range(wanted):
+                    worker = self._remote.remote()
+                    self._starting[worker.ready.remote()] = worker
+        return bool(self._idle)
+
+    def submit(self, work: Any, tag: Any) -> None:
+        with self._access.calls():
+            worker = self._idle[-1] if self._has_actors else None
+            entry = self._remote if worker is None else worker.execute.options(name=self._name)
+            self._running[entry.remote(self._program, work)] = tag, worker
+            if worker is not None:
+                self._idle.pop()
+
+    def collect(self, seconds: float = WAIT_SECONDS) -> list[tuple[Any, Any]]:
+        """Tags and results of the tasks that have ended, after waiting at most so long for the first."""
+        ended = []
+        with self._access.calls() as ray:
+            references = [*self._running, *self._starting]
+            if not references:
+                time.sleep(seconds)
+                return []
+            ray.wait(references, timeout=seconds)
+            for reference in ray.wait(references, num_returns=len(references), timeout=0)[0]:
+                result = self._result(ray, reference)
+                if reference in self._starting:
+                    worker = self._starting.pop(reference)
+                    self._start_failures = self._start_failures + 1 if isinstance(result, Lost) else 0
+                    if self._start_failures >= START_FAILURES_MAX:
+                        raise MapError(f"the actors of {self._label} cannot start: {result.reason}")
+                else:
+                    tag, worker = self._running.pop(reference)
+                    ended.append((tag, result))
+                if worker is not None and not isinstance(result, Lost):
+                    self._idle.append(worker)
+            if self._access.forwards_output and time.monotonic() - self._shown_at > output.SEND_SECONDS:
+                output.show(ray, self._program.run_id, self._label)
+                self._shown_at = time.monotonic()
+        return ended
+
+    def _result(self, ray: Any, reference: Any) -> Any:
+        errors = ray.exceptions
+        lasting = (errors.RuntimeEnvSetupError, errors.TaskUnschedulableError, errors.ActorUnschedulableError)
+        try:
+            result = ray.get(reference)
+        except (errors.RayTaskError, *lasting) as error:
+            raise MapError(f"a task of {self._label} failed: {error}") from error
+        except errors.RayError as error:
+            return Lost(f"{type(error).__name__}: {error}")
+        if isinstance(result, MapError):
+            raise result
+        return result
+
+    def close(self) -> None:
+        with suppress(ClusterNotFoundError), self._access.calls() as ray:
+            for reference, (_, worker) in self._running.items():
+                ray.cancel(reference) if worker is None else ray.kill(worker)
+            for worker in (*self._idle, *self._starting.values()):
+                ray.kill(worker)
+            if self._access.forwards_output:
+                output.show(ray, self._program.run_id, self._label)

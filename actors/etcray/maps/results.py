@@ -1,0 +1,201 @@
+"""Results to bytes and back. A large one may go to a file, and only a reference to it into the store."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import secrets
+import zlib
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Any, Final
+
+import msgspec
+
+from etcray.client import Client, CodecError, Range
+from etcray.client.objects import codecs, pickling, steps
+from etcray.client.objects.blocking_base import run
+from etcray.client.values import prefix_end
+from etcray.maps import records
+from etcray.maps.errors import MapError
+from etcray.maps.records import Definition
+from etcray_storage.errors import Code
+
+INLINE_BYTES_MAX: Final = 16 * 1024
+"""With `storage`, a larger result goes to a file."""
+FOLDERS_MAX: Final = 16
+"""Whose file systems a process keeps open."""
+RESULTS_PER_READ: Final = 100
+
+_FILE_MARK: Final = b"@"
+"""The first byte of a reference, and of no JSON text or pickle."""
+_FOLDER_NAME: Final = re.compile(r"etcray-map-[0-9a-f]{16}")
+_FILE_NAME: Final = re.compile(r"[0-9a-f]{32}\.result")
+
+
+class _Reference(msgspec.Struct, frozen=True):
+    folder: str
+    file: str
+    crc32: int
+
+
+def folder_in(storage: str | os.PathLike[str], job_id: str) -> str:
+    """The path or URI of a job's own folder."""
+    place = os.fspath(storage)
+    base, mark, query = (
+        place.partition("?") if "://" in place else (os.path.abspath(os.path.expanduser(place)), "", "")
+    )
+    return f"{base.rstrip('/')}/etcray-map-{job_id}{mark}{query}"
+
+
+@lru_cache(FOLDERS_MAX)
+def _opened(folder: str) -> tuple[Any, str]:
+    """Its file system and path. The name is checked, because it may come from the store."""
+    from pyarrow import fs
+
+    system, path = fs.FileSystem.from_uri(folder) if "://" in folder else (fs.LocalFileSystem(), folder)
+    if not _FOLDER_NAME.fullmatch(path.rpartition("/")[2]):
+        raise ValueError(f"{folder} is not the folder of a job")
+    return system, path
+
+
+def create_storage(storage: str | os.PathLike[str]) -> None:
+    """Raises MapError."""
+    try:
+        system, path = _opened(folder_in(storage, "0" * 16))
+        system.create_dir(os.path.dirname(path))
+    except (OSError, ValueError) as error:
+        raise MapError(f"cannot use storage={storage!r}: {error}") from error
+
+
+def create_folder(folder: str) -> None:
+    system, path = _opened(folder)
+    system.create_dir(path)
+    _sync(system, os.path.dirname(path))
+
+
+def remove_folder(folder: str) -> None:
+    """Only the files of results, and the folder if nothing else is in it."""
+    from pyarrow import fs
+
+    system, path = _opened(folder)
+    entries = system.get_file_info(fs.FileSelector(path, allow_not_found=True))
+    ours = [entry for entry in entries if entry.is_file and _FILE_NAME.fullmatch(entry.base_name)]
+    for entry in ours:
+        system.delete_file(entry.path)
+    if len(ours) == len(entries) and system.get_file_info(path).type == fs.FileType.Directory:
+        system.delete_dir(path)
+
+
+def _sync(system: Any, *paths: str) -> None:
+    """An object store is durable once a file is closed."""
+    for path in paths if system.type_name == "local" else ():
+        descriptor = os.open(path, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def _plain(value: Any) -> Any:
+    """Numbers and arrays of NumPy and its kin."""
+    if hasattr(value, "tolist"):
+        return value.tolist()
+    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+
+
+_to_json: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=_plain).encode
+
+
+def encode(value: Any, codec: codecs.Codec, folder: str | None, classes: dict[str, bytes]) -> bytes:
+    """Adds the classes that a pickle needs to `classes`. Raises CodecError, and MapError for the folder."""
+    try:
+        data = _to_json(value).encode() if codec == "json" else pickling.dumps(value, classes)
+    except Exception as error:
+        advice = '; convert it, or use codec="pickle", with on_change="keep" for the results so far'
+        message = f"cannot encode the result as {codec}: {error}{advice if codec == 'json' else ''}"
+        raise CodecError(Code.INVALID_ARGUMENT, message) from None
+    if folder is not None and len(data) > INLINE_BYTES_MAX:
+        return _FILE_MARK + msgspec.json.encode(_write(folder, data))
+    if len(data) > codecs.VALUE_BYTES_MAX:
+        raise CodecError(
+            Code.INVALID_ARGUMENT,
+            f"the result is {len(data):,} bytes as {codec}, and the store takes {codecs.VALUE_BYTES_MAX:,}: "
+            "pass storage=, a directory or URL for large results",
+        )
+    return data
+
+
+def _write(folder: str, data: bytes) -> _Reference:
+    """Under a new name, so that a second computation of the item cannot damage the committed one."""
+    (system, path), name = _opened(folder), secrets.token_hex(16) + ".result"
+    try:
+        with system.open_output_stream(f"{path}/{name}", compression=None) as file:
+            file.write(data)
+        _sync(system, f"{path}/{name}", path)
+    except OSError as error:
+        raise MapError(f"a worker cannot write to {folder}, which all nodes have to share: {error}") from None
+    return _Reference(folder, name, zlib.crc32(data))
+
+
+class Decoder:
+    def __init__(self, client: Client, name: str, codec: codecs.Codec) -> None:
+        self._client = client
+        self._prefix = records.prefix_of(name)
+        self._codec = codec
+        self._loader = pickling.Loader(self._class_definition)
+
+    def _class_definition(self, name: str) -> bytes:
+        pair = run(self._client, steps.get(self._client._objects, self._prefix + b"classes/" + name.encode()))
+        if pair is None:
+            raise LookupError("the definition of its class was deleted")
+        return pair.value
+
+    def decode(self, item_id: bytes, data: bytes) -> Any:
+        """Raises CodecError, and MapError for a file."""
+        key = self._prefix + b"results/" + item_id
+        if data.startswith(_FILE_MARK):
+            data = _read(key, data[1:])
+        return codecs.decode(data, self._codec, key, self._loader.loads)
+
+
+def _read(key: bytes, encoded: bytes) -> bytes:
+    try:
+        reference = msgspec.json.decode(encoded, type=_Reference)
+        system, path = _opened(reference.folder)
+        if not _FILE_NAME.fullmatch(reference.file):
+            raise ValueError(f"{reference.file} is not the file of a result")
+        with system.open_input_stream(f"{path}/{reference.file}", compression=None) as file:
+            data: bytes = file.read()
+        if zlib.crc32(data) != reference.crc32:
+            raise ValueError(f"{path}/{reference.file} is damaged")
+    except (OSError, ValueError) as error:
+        name = key.decode(errors="replace")
+        raise MapError(
+            f"cannot read the result {name}: {error}. Delete that key to compute it again"
+        ) from None
+    return data
+
+
+def stored(client: Client, name: str, codec: codecs.Codec) -> Iterator[tuple[int | str, Any]]:
+    """Pages are read at the current revision, so that compaction does not end a slow reader."""
+    prefix, decoder = records.prefix_of(name), Decoder(client, name, codecs.checked(codec))
+    folder = start = prefix + b"results/"
+    first = None
+    while True:
+        wanted = Range(prefix + b"job"), Range(start, prefix_end(folder), limit=RESULTS_PER_READ)
+        job, page = run(client, steps.read(client._objects, *wanted))
+        definition = records.decoded(next(iter(job), None), Definition)
+        if definition is None or (first is not None and first.id not in ("", definition.id)):
+            raise MapError(f"the job {name!r} {'does not exist' if first is None else 'was discarded'}")
+        first = definition
+        for pair in page:
+            item_id = pair.key[len(folder) :]
+            yield (
+                item_id.decode() if definition.has_keys else int(item_id),
+                decoder.decode(item_id, pair.value),
+            )
+        if not page.more:
+            return
+        start = page.kvs[-1].key + b"\0"
