@@ -8,6 +8,7 @@ last kind loses that feature and no other.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import reduce
@@ -322,3 +323,55 @@ def node_usage(seconds: float) -> dict[str, tuple[float, bool]]:
 def implicit_resource(name: str) -> str:
     """A resource that every node has once, without declaring it. Raises MissingNameError."""
     return f"{_need('ray._raylet:IMPLICIT_RESOURCE_PREFIX', 'request nodes from the autoscaler')}{name}"
+
+
+# --- users' functions -------------------------------------------------------------------------
+
+
+def _pickling() -> Any:
+    """Ray's copy of cloudpickle, if it is loaded and tracks classes. Without it, pickled values find their
+    classes only by name."""
+    module = sys.modules.get("ray.cloudpickle.cloudpickle")
+    names = ("_DYNAMIC_CLASS_TRACKER_BY_ID", "_DYNAMIC_CLASS_TRACKER_BY_CLASS", "_DYNAMIC_CLASS_TRACKER_LOCK")
+    return module if all(hasattr(module, name) for name in (*names, "_get_or_create_tracker_id")) else None
+
+
+def tracked_classes() -> dict[str, Any]:
+    """The classes that Ray has sent or received by value, by their ids, oldest first."""
+    if (pickling := _pickling()) is None:
+        return {}
+    with pickling._DYNAMIC_CLASS_TRACKER_LOCK:
+        return dict(pickling._DYNAMIC_CLASS_TRACKER_BY_ID.items())
+
+
+def class_id(kind: type, *, create: bool) -> str:
+    """Its id among `tracked_classes` in every process to which Ray sends it; empty if it has none."""
+    if (pickling := _pickling()) is None:
+        return ""
+    known = pickling._DYNAMIC_CLASS_TRACKER_BY_CLASS
+    return str(pickling._get_or_create_tracker_id(kind) if create else known.get(kind, ""))
+
+
+def is_actor_handle(thing: object) -> bool:
+    return isinstance(thing, getattr(sys.modules.get("ray.actor"), "ActorHandle", ()))
+
+
+def undecorated(thing: Any) -> Any:
+    """The function or class under `@ray.remote`; None for anything else. Raises MissingNameError."""
+    for module, kind, path in (
+        ("ray.remote_function", "RemoteFunction", "_function"),
+        ("ray.actor", "ActorClass", "__ray_metadata__.modified_class.__ray_actor_class__"),
+    ):
+        if isinstance(thing, getattr(sys.modules.get(module), kind, ())):
+            try:
+                return reduce(getattr, path.split("."), thing)
+            except AttributeError:
+                raise _missing(f"{module}:{kind}.{path}", "hash remote code", "Pass version=") from None
+    return None
+
+
+def head_store() -> tuple[Callable[..., Any], ...] | None:
+    """`put`, `list`, `get` and `delete` of the key-value store in Ray's head; None if one is missing."""
+    verbs = ("put", "list", "get", "del")
+    calls = tuple(_find(f"ray.experimental.internal_kv:_internal_kv_{verb}") for verb in verbs)
+    return calls if all(calls) else None
