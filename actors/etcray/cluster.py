@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import msgspec
 
@@ -28,7 +28,7 @@ from etcray.launching.ray_connection import RaySession
 from etcray.launching.readiness import Waiting
 from etcray.launching.reconfiguring import reconfigure
 from etcray.launching.restarting import restart
-from etcray.maps.calls import Programs
+from etcray.maps import calls
 from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
 from etcray.runtime import ray_runtime, run_file
 from etcray.runtime.ray_runtime import STATUS_SECONDS
@@ -44,6 +44,11 @@ if TYPE_CHECKING:
     from etcray.protocol.history import BackupReply
 
 __all__ = ["Cluster", "Teller", "free_name"]
+
+# Earlier releases defined these three here.
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+MAP_TIMEOUT_SECONDS: Final = calls.MAP_TIMEOUT_SECONDS
 
 CONFIGURE_SECONDS: Final = 30.0
 
@@ -70,7 +75,7 @@ def _warn_also_of_history(step: str) -> None:
     _warn(step)
 
 
-class Cluster(Membership, Programs):
+class Cluster(Membership, calls.Programs):
     """A handle on a cluster, from `launch` or `connect`. Thread-safe.
 
     As a context manager, it stops a cluster that this program launched, and only disconnects from one that it

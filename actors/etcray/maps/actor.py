@@ -45,7 +45,7 @@ _loaded: dict[str, _Loaded] = {}
 def execute(program: Program, work: Any) -> Any:
     """What the run's handler returns; None if the task has to be sent again. An error is returned as a
     MapError, because Ray logs each raised one that the driver no longer collects."""
-    with output.forwarded(ray, program.run_id) if program.forwards_output else nullcontext():
+    with output.forwarded(program.run_id) if program.forwards_output else nullcontext():
         try:
             return _execute(program, work)
         except MapError as error:

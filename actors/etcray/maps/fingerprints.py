@@ -16,7 +16,7 @@ import dis
 import hashlib
 import sys
 import weakref
-from collections.abc import Iterable, Iterator, MappingView
+from collections.abc import ItemsView, Iterable, Iterator, KeysView, ValuesView
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
@@ -29,6 +29,7 @@ from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleTy
 from typing import Any, Final
 
 from etcray.maps import sources
+from etcray.runtime import ray_private
 
 ITEM_DIGEST_BYTES: Final = 8
 BYTES_PER_COST: Final = 64
@@ -182,7 +183,7 @@ class _Hasher:
         if kind is CodeType:
             names = (thing.co_names, thing.co_varnames, thing.co_argcount, thing.co_kwonlyargcount)
             return self._all(thing.co_code, thing.co_consts, thing.co_exceptiontable, *names)
-        if isinstance(thing, ModuleType):
+        if issubclass(kind, ModuleType):
             return self._module(thing.__name__)
         if not isinstance(thing, FunctionType | type):
             return self._instance(thing)
@@ -267,8 +268,10 @@ class _Hasher:
             return self._all(kind, thing.fget, thing.fset)
         if isinstance(thing, Enum):
             return [self._kind(kind), *self._all(thing.name, thing.value)]
-        if isinstance(thing, MappingView | weakref.ref):
-            return self._all(kind, list(thing) if isinstance(thing, Iterable) else thing())
+        if isinstance(thing, weakref.ref):
+            return self._all(kind, thing())
+        if isinstance(thing, KeysView | ValuesView | ItemsView):
+            return self._all(kind, *thing)
         if (parts := self._handle(thing) or self._array(thing)) is not None:
             return parts
         try:
@@ -301,12 +304,10 @@ class _Hasher:
             return None
         if isinstance(thing, ray.ObjectRef):
             return [_Hasher(self._named_classes).digest(ray.get(thing))]
-        if isinstance(thing, ray.remote_function.RemoteFunction):
-            return self._all(thing._function)
-        if isinstance(thing, ray.actor.ActorClass):
-            return self._all(thing.__ray_metadata__.modified_class.__ray_actor_class__)
-        if isinstance(thing, ray.actor.ActorHandle):
-            return self._all(kind) if self._is_in_code else self._all(kind, thing._actor_id.hex())
+        if (code := ray_private.undecorated(thing)) is not None:
+            return self._all(code)
+        if ray_private.is_actor_handle(thing):
+            return self._all(kind) if self._is_in_code else self._all(kind, repr(thing))
         return None
 
     def _array(self, thing: Any) -> list[bytes] | None:

@@ -9,11 +9,13 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, TextIO
 
 import msgspec
+
+from etcray.runtime import ray_private
 
 SEND_SECONDS: Final = 0.5
 TASK_CHARACTERS_MAX: Final = 1 << 20
@@ -24,8 +26,8 @@ _STREAMS: Final = ("stdout", "stderr")
 class _Capture:
     """The output of one task."""
 
-    def __init__(self, store: Any, run_id: str) -> None:
-        self._store = store
+    def __init__(self, put: Callable[..., Any], run_id: str) -> None:
+        self._put = put
         self._run_id = run_id
         self._lock = threading.RLock()
         self._texts: dict[str, list[str]] = {stream: [] for stream in _STREAMS}
@@ -50,7 +52,7 @@ class _Capture:
                     ready[stream] = text[:end].encode(errors="replace")
         if ready:
             key = _prefix(self._run_id) + b"%020d-%d" % (time.time_ns(), os.getpid())
-            self._store._internal_kv_put(key, msgspec.msgpack.encode((os.getpid(), ready)))
+            self._put(key, msgspec.msgpack.encode((os.getpid(), ready)))
 
 
 _capture: _Capture | None = None
@@ -78,13 +80,16 @@ def _prefix(run_id: str) -> bytes:
 
 
 @contextmanager
-def forwarded(ray: Any, run_id: str) -> Iterator[None]:
+def forwarded(run_id: str) -> Iterator[None]:
     """In a worker."""
     global _capture
+    if (store := ray_private.head_store()) is None:  # the output stays in Ray's log files
+        yield
+        return
     for name in _STREAMS:
         if not isinstance(getattr(sys, name), _Tee):
             setattr(sys, name, _Tee(name, getattr(sys, name)))
-    capture = _capture = _Capture(ray.experimental.internal_kv, run_id)
+    capture = _capture = _Capture(store[0], run_id)
     ended = threading.Event()
 
     def send() -> None:
@@ -102,12 +107,14 @@ def forwarded(ray: Any, run_id: str) -> Iterator[None]:
         capture.send(is_last=True)
 
 
-def show(ray: Any, run_id: str, label: str) -> None:
+def show(run_id: str, label: str) -> None:
     """In the driver: print what has arrived."""
-    store = ray.experimental.internal_kv
-    for key in sorted(store._internal_kv_list(_prefix(run_id))):
-        pid, texts = msgspec.msgpack.decode(store._internal_kv_get(key))
-        store._internal_kv_del(key)
+    if (store := ray_private.head_store()) is None:
+        return
+    _, list_keys, get, delete = store
+    for key in sorted(list_keys(_prefix(run_id))):
+        pid, texts = msgspec.msgpack.decode(get(key))
+        delete(key)
         for name, text in texts.items():
             stream = getattr(sys, name)
             start = "\r\x1b[K" if stream.isatty() else ""  # over the progress bar

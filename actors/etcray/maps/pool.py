@@ -155,7 +155,7 @@ class Pool:
                 if worker is not None and not isinstance(result, Lost):
                     self._idle.append(worker)
             if self._access.forwards_output and time.monotonic() - self._shown_at > output.SEND_SECONDS:
-                output.show(ray, self._program.run_id, self._label)
+                output.show(self._program.run_id, self._label)
                 self._shown_at = time.monotonic()
         return ended
 
@@ -179,4 +179,4 @@ class Pool:
             for worker in (*self._idle, *self._starting.values()):
                 ray.kill(worker)
             if self._access.forwards_output:
-                output.show(ray, self._program.run_id, self._label)
+                output.show(self._program.run_id, self._label)

@@ -48,10 +48,13 @@ def is_installed(path: str) -> bool:
 
 def is_users(module: object) -> bool:
     """Whether this is a module of the user's own: a script, a file or a folder without `__init__.py`."""
-    if not isinstance(module, ModuleType):
+    if not issubclass(type(module), ModuleType):  # some objects only claim that class
         return False
     names = object.__getattribute__(module, "__dict__")  # does not trigger a lazy import
-    paths = [names["__file__"]] if names.get("__file__") else list(names.get("__path__") or ())
+    try:
+        paths = [names["__file__"]] if names.get("__file__") else list(names.get("__path__") or ())
+    except (KeyError, TypeError):  # a namespace package whose parent is gone, or no real path
+        paths = []
     return names.get("__name__") == "__main__" or any(not is_installed(str(path)) for path in paths)
 
 
@@ -141,13 +144,14 @@ def _is_outdated(code: CodeType, shapes: Mapping[str, list[object]]) -> bool:
     return code.co_qualname in shapes and _shape(code) not in shapes[code.co_qualname]
 
 
-def _codes_in(values: Iterable[object], *, with_methods: bool = True) -> Iterator[CodeType]:
+def _codes_in(values: Iterable[Any], *, with_methods: bool = True) -> Iterator[CodeType]:
     for value in list(values):
-        if isinstance(value, FunctionType):
+        kind = type(value)  # `isinstance` would evaluate lazy proxies
+        if kind is FunctionType:
             yield value.__code__
-        if isinstance(value, type) and with_methods:
+        if issubclass(kind, type) and with_methods:
             yield from _codes_in(vars(value).values(), with_methods=False)
-        elif isinstance(value, FunctionType | staticmethod | classmethod) and hasattr(value, "__wrapped__"):
+        elif kind in (FunctionType, staticmethod, classmethod) and hasattr(value, "__wrapped__"):
             yield from _codes_in([value.__wrapped__], with_methods=False)
 
 

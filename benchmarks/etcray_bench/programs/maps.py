@@ -5,7 +5,8 @@ from __future__ import annotations
 import resource
 import statistics
 import time
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final
 
 from etcray import Cluster
 from etcray_bench.programs import require
@@ -32,7 +33,7 @@ def _with_pool(items: int, workers: int) -> list[int]:
     import ray
     from ray.util import ActorPool
 
-    actors = [ray.remote(num_cpus=1)(Model).remote() for _ in range(workers)]
+    actors: list[Any] = [ray.remote(num_cpus=1)(Model).remote() for _ in range(workers)]
     batches = [range(at, min(at + POOL_BATCH_ITEMS, items)) for at in range(0, items, POOL_BATCH_ITEMS)]
     try:
         done = ActorPool(actors).map(lambda actor, batch: actor.batch.remote(batch), batches)
@@ -47,7 +48,7 @@ def compare(cluster: Cluster, items: int, turns: int) -> str:
     import ray
 
     workers = int(ray.cluster_resources()["CPU"])
-    sides = {
+    sides: dict[str, Callable[[], list[int]]] = {
         "Ray": lambda: _with_pool(items, workers),
         "map": lambda: cluster.map(Model, range(items), name=JOB, max_tasks=workers, progress=False),
     }

@@ -22,6 +22,8 @@ from functools import cache, reduce
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
+from etcray.runtime import ray_private
+
 
 class _Reference(NamedTuple):
     module: str
@@ -108,20 +110,12 @@ def _in_module(module: str, name: str) -> type | None:
     return found if isinstance(found, type) else None
 
 
-def _ray_pickle() -> Any:
-    return sys.modules.get("ray.cloudpickle.cloudpickle")
-
-
 def _sent_by_ray(module: str, name: str) -> dict[str, type]:
     """By Ray's id, oldest first. A class that Ray has rebuilt has lost the outer parts of its name."""
-    if (ray_pickle := _ray_pickle()) is None:
-        return {}
-    with ray_pickle._DYNAMIC_CLASS_TRACKER_LOCK:
-        tracked = list(ray_pickle._DYNAMIC_CLASS_TRACKER_BY_ID.items())
     short = name.rpartition(".")[2]
     return {
         ray_id: kind
-        for ray_id, kind in tracked
+        for ray_id, kind in ray_private.tracked_classes().items()
         if isinstance(kind, type) and (kind.__module__, kind.__name__) == (module, short)
     }
 
@@ -170,11 +164,7 @@ def _pickler_class() -> Any:
         def reducer_override(self, thing: Any) -> Any:
             if not isinstance(thing, type) or not _is_dynamic(thing):
                 return super().reducer_override(thing)
-            ray_pickle, ray_id, definition = _ray_pickle(), "", b""
-            if ray_pickle is not None and self.definitions is None:
-                ray_id = ray_pickle._get_or_create_tracker_id(thing)
-            elif ray_pickle is not None:
-                ray_id = ray_pickle._DYNAMIC_CLASS_TRACKER_BY_CLASS.get(thing, "")
+            ray_id, definition = ray_private.class_id(thing, create=self.definitions is None), b""
             if self.definitions is None or not ray_id:
                 definition = zlib.compress(cloudpickle.dumps(thing))
             elif ray_id not in self.definitions:
