@@ -118,7 +118,7 @@ class Copies:
 
 @pytest.fixture
 def copies(tmp_path, monkeypatch):
-    monkeypatch.setattr(opened, "QueryPool", lambda directory: ExitStack())  # no query runs
+    monkeypatch.setattr(opened, "QueryPool", lambda directory, limits: ExitStack())  # no query runs
     monkeypatch.setattr(follower, "WATCH_POLL_SECONDS", 0.02)
     monkeypatch.setattr(follower, "PACE_SECONDS", 0.02)
     monkeypatch.setattr(row_feed, "COPY_LIVE_SECONDS", 0.0)

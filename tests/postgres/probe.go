@@ -22,7 +22,7 @@ func main() {
 		db, err := sql.Open(driver, os.Args[1])
 		must(err)
 		must(db.Ping())
-		rows, err := db.Query(`SELECT committed_at AS "time", key, value_json, version / 4 FROM history
+		rows, err := db.Query(`SELECT committed_at AS "time", key, value_json, version / 4.0 FROM history
 			WHERE key_text = $1 AND mod_revision > $2 AND committed_at < $3`, "/a", 2, time.Now().AddDate(100, 0, 0))
 		must(err)
 		columns, err := rows.ColumnTypes()
