@@ -8,6 +8,7 @@ import pytest
 
 from etcray import Client
 from etcray.protocol.erasing import EraseRequest
+from etcray_storage.lineage import NO_TIME_MS, Lineage
 from tests.console.browser import Page
 from tests.kubernetes.scenario import recorded
 from tests.metrics.served_cluster import ServedCluster
@@ -120,3 +121,20 @@ def test_an_erased_value_is_neither_compared_nor_restored(page: Page, cluster: S
     page.wait_for_text(f"the value at revision {first} was erased")
     assert page.text(".versions").count("Restore") == 1
     assert "secret" not in page.text("body")
+
+
+def test_a_time_is_chosen_only_if_its_state_is_known(
+    page: Page, cluster: ServedCluster, revisions: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ancestors = Lineage().restored(1, -NO_TIME_MS, 1_500_000_000_000)  # a snapshot, restored in 2017
+    monkeypatch.setattr(cluster.server.sql.channel._service._opened.store, "ancestors", ancestors)
+    clock, number = (
+        f"document.querySelector('.moment input[type={kind}]')" for kind in ("datetime-local", "number")
+    )
+    page.go(f"{page.address}#/time?at={revisions[1]}")
+    page.wait(f"{clock}?.value")
+    page.run(f"{clock}.value = '2010-01-02T03:04:05'; {clock}.dispatchEvent(new Event('change'))")
+    page.wait("document.body.innerText.includes('come from a snapshot')")
+    assert page.run(f"{number}.value") == str(revisions[1])
+    page.run(f"{clock}.value = '2020-01-02T03:04:05'; {clock}.dispatchEvent(new Event('change'))")
+    page.wait(f"{number}.value === '1'")

@@ -53,14 +53,14 @@ export async function readExtent(signal) {
 
 /** The newest revision at a time, or null if there was none yet. @param {Date} when @param {AbortSignal} signal */
 export async function revisionAt(when, signal) {
-  // changes() refuses a time in a gap, and warns of another unknown one.
-  const query = `SELECT max(mod_revision), (SELECT count(*) FROM changes($1, $1))
-    FROM history WHERE committed_at <= $1::TIMESTAMPTZ`;
-  const { rows, warning } = await sql(query, [when.toISOString()], { signal });
-  const unknown = warning.match(/the state at the requested time[^;]*/);
-  if (unknown && when.getTime() <= Date.now()) {
-    throw new Error(unknown[0]);
+  // changes() refuses a time in a gap, and warns of any other unknown one. The future is shown as the present.
+  const parameters = [when.toISOString()];
+  const { warning } = await sql("SELECT count(*) FROM changes($1, $1)", parameters, { signal });
+  if (warning && when.getTime() <= Date.now()) {
+    throw new Error(warning);
   }
+  const query = "SELECT max(mod_revision) FROM history WHERE committed_at <= ?::TIMESTAMPTZ";
+  const { rows } = await sql(query, parameters, { signal });
   return /** @type {number | null} */ (rows[0][0]);
 }
 
