@@ -29,6 +29,7 @@ from etcray.launching.readiness import Waiting
 from etcray.launching.reconfiguring import reconfigure
 from etcray.launching.restarting import restart
 from etcray.maps import calls
+from etcray.maps.calls import Programs
 from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
 from etcray.runtime import ray_runtime, run_file
 from etcray.runtime.ray_runtime import STATUS_SECONDS
@@ -75,7 +76,7 @@ def _warn_also_of_history(step: str) -> None:
     _warn(step)
 
 
-class Cluster(Membership, calls.Programs):
+class Cluster(Membership, Programs):
     """A handle on a cluster, from `launch` or `connect`. Thread-safe.
 
     As a context manager, it stops a cluster that this program launched, and only disconnects from one that it

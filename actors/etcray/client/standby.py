@@ -39,7 +39,6 @@ class _Standby:
 
     def add(self, access: bytes, lease: _Lease, is_kept: Callable[[], bool]) -> None:
         with self._lock:
-            self._leases.append((access, lease, is_kept))
             if self._process is None:
                 command = [sys.executable, "-P", PROGRAM, str(os.getpid()), *map(str, sys.path)]
                 # A session of its own, so that Ctrl-C does not reach it.
@@ -47,6 +46,7 @@ class _Standby:
                     command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, start_new_session=True
                 )
                 threading.Thread(target=self._run, name="etcray-standby", daemon=True).start()
+            self._leases.append((access, lease, is_kept))
             self._report()  # now: the caller may take the GIL next
 
     def _report(self) -> None:

@@ -77,7 +77,7 @@ def reclaim(client: Client, name: str, compact: bool | None) -> None:
             f"over half of the store's quota is used, so it is compacted at revision {revision} to free the "
             f"results of {name!r}: reads and watches of older revisions will fail with CompactedError",
             RuntimeWarning,
-            stacklevel=2,
+            stacklevel=4,
         )
     time.sleep(WATCH_GRACE_SECONDS)
     try:
@@ -86,7 +86,7 @@ def reclaim(client: Client, name: str, compact: bool | None) -> None:
     except AccessDeniedError:
         if compact:
             raise
-        warnings.warn("this user may not compact the store: no space was freed", RuntimeWarning, stacklevel=2)
+        warnings.warn("this user may not compact the store: no space was freed", RuntimeWarning, stacklevel=4)
         return
     deadline = time.monotonic() + ALARM_SECONDS_MAX
     while _is_full(run(client, steps.send(context, calls.status()))) and time.monotonic() < deadline:
