@@ -453,7 +453,7 @@ DESCRIBE kv
 SHOW TABLES
 FROM kv_at((SELECT max(mod_revision) FROM history))
 SELECT * FROM range((SELECT 3))
-SELECT 1e0/0, 0e0/0, try_cast(1e308 AS FLOAT)
+SELECT try(1/0), try(0/0), try_cast(1e308 AS FLOAT)
 SHOW ALL TABLES
 SELECT current_user
 SELECT session_user
