@@ -412,4 +412,10 @@ MUTANTS = (
         ),
         ("tests/storage/test_tables_space.py::test_rewrite_takes_along_what_is_written_meanwhile",),
     ),
+    Mutant(
+        "a response gets its values in another order than its references",
+        "M7",
+        (Edit("references.join", "items.append(whole[place])", "items.append(whole[-1 - place])"),),
+        ("tests/differential/test_against_etcd.py::test_a_member_answers_as_etcd_does",),
+    ),
 )
