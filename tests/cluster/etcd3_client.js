@@ -57,15 +57,17 @@ const checks = {
     const start = Number((await store.put('w/0').value('old')).header.revision);
     const seen = [];
     const live = await store.watch().prefix('w/').withPreviousKV().create();
-    const past = await store.watch().prefix('w/').startRevision(String(start)).create();
     const deletions = await store.watch().prefix('w/').ignore('delete').create();
     const history = [];
     const filtered = [];
     live.on('put', (pair, before) => seen.push(['put', String(pair.key), String(pair.value), before && String(before.value)]));
     live.on('delete', (pair, before) => seen.push(['delete', String(pair.key), '', before && String(before.value)]));
-    past.on('put', pair => history.push(String(pair.value)));
     deletions.on('put', () => filtered.push('put'));
     deletions.on('delete', () => filtered.push('delete'));
+    // Past events may follow the confirmation at once, so the listener comes first.
+    const past = store.watch().prefix('w/').startRevision(String(start)).watcher();
+    past.on('put', pair => history.push(String(pair.value)));
+    await once(past, 'connected');
     await store.put('w/1').value('1');
     await store.put('w/1').value('2');
     await store.delete().key('w/1');

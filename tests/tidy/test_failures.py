@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import re
@@ -15,8 +16,10 @@ import pytest
 
 from etcray import Cluster
 from etcray.support.event_log import FAILURE_LOG, LINES_MAX, EventLog, add_to_failure_log
+from etcray.transport.link import MemberUnreachableError
 from etcray_bench import failures
 from etcray_bench.failures import UnexpectedFailureError, Watch
+from etcray_storage.errors import TIMEOUT, error_by_number
 from tests.cluster.writers import wait_for
 
 ROOT = Path(__file__).parents[2]
@@ -88,6 +91,17 @@ def test_logged_errors_of_servers_count_and_those_of_clients_do_not(watch):
     logging.getLogger("etcray.gateway.grpc.calls").critical("a handler failed")
     logging.getLogger("asyncio").error("Exception in callback")
     assert found(watch) == ["internal_error"] * 2
+
+
+def test_a_future_that_nobody_awaited_counts_only_if_a_defect_failed_it(watch):
+    async def abandon(error):
+        asyncio.get_running_loop().create_future().set_exception(error)
+
+    for error in (error_by_number(TIMEOUT.number), MemberUnreachableError("it has died")):
+        asyncio.run(abandon(error))
+    assert found(watch) == []
+    asyncio.run(abandon(ZeroDivisionError()))
+    assert found(watch) == ["internal_error"]
 
 
 TESTS = """

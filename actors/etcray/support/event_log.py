@@ -80,6 +80,14 @@ def add_to_failure_log(at: float, actor: str, event: str, fields: dict[str, Valu
             sys.stderr.write(f"cannot write to {FAILURE_LOG}: {error}\n")
 
 
+def _is_abandoned_call(record: LogRecord) -> bool:
+    """A call was refused or could not be made, after its caller had left. asyncio logs that as an error. The
+    classes are known by name, because the transport imports this package."""
+    kind = record.exc_info[0] if record.exc_info else None
+    is_refusal = kind is not None and kind.__name__ in ("EtcdError", "MemberUnreachableError")
+    return is_refusal and "Future exception was never retrieved" in record.getMessage()
+
+
 class ErrorHandler(logging.Handler):
     """Notes as `internal_error` what the servers' code, or asyncio for it, logs as an error."""
 
@@ -89,7 +97,8 @@ class ErrorHandler(logging.Handler):
 
     def emit(self, record: LogRecord) -> None:
         is_ours = record.name.partition(".")[0] in ("etcray", "etcray_storage", "asyncio")
-        if is_ours and not record.name.startswith("etcray.client"):  # its errors are the program's
+        is_the_programs = record.name.startswith("etcray.client")
+        if is_ours and not is_the_programs and not _is_abandoned_call(record):
             self._note("internal_error", reason=self.format(record)[-TEXT_MAX:], output=own_output())
 
 
