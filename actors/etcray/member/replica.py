@@ -154,11 +154,7 @@ class Replica:
         self._upkeep = surroundings.upkeep
         self._compactor = Compactor(self._upkeep, clock())
         self.peers = Peers(
-            self.fence,
-            self._replied,
-            self.driver.peer_unreachable,
-            on_failure,
-            surroundings.streams,
+            self.fence, self._replied, self.driver.peer_unreachable, on_failure, surroundings.streams
         )
         self.exchange = Exchange(self.fence, self.driver, self._heard, surroundings.hold_back)
         self.calls = Calls(
