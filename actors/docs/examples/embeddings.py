@@ -1,7 +1,7 @@
 """Embeds the lines of a text file with a real model. Kill it, add lines, and start it again: it computes
 only the embeddings that it does not have.
 
-    pip install onnxruntime tokenizers huggingface_hub numpy
+    pip install onnxruntime 'tokenizers>=1' huggingface_hub numpy
     python embeddings.py texts.txt embeddings.npy
 """
 
@@ -22,11 +22,11 @@ class Embedder:
     def __init__(self):
         import onnxruntime
         from huggingface_hub import hf_hub_download
-        from tokenizers import Tokenizer
+        from tokenizers import Padding, Tokenizer, Truncation
 
-        self.tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
-        self.tokenizer.enable_truncation(256)
-        self.tokenizer.enable_padding()
+        tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
+        tokenizer.truncation, tokenizer.padding = Truncation(max_length=256), Padding()
+        self.tokenizer = tokenizer.compile()
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = 1  # there is a worker for each CPU
         self.model = onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"), options)
