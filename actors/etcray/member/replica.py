@@ -48,6 +48,7 @@ from etcray_storage.types import (
     HardState,
     Incarnation,
     Index,
+    MemberId,
     Membership,
     SnapshotMeta,
 )
@@ -114,13 +115,7 @@ class Replica:
         self._told_removed = False
         self._clock = clock = surroundings.clock
         on_failure = surroundings.on_failure
-        self.fence = Fence(
-            cluster,
-            config.member,
-            incarnation,
-            lambda member: self.applier.machine.is_removed(member),
-            self._self_report,
-        )
+        self.fence = Fence(cluster, config.member, incarnation, self._is_removed, self._self_report)
         self.applier = Applier(
             machine,
             self._applied,
@@ -260,6 +255,9 @@ class Replica:
         self.peers.close()
 
     # --- what the parts tell each other ---------------------------------------------------------
+
+    def _is_removed(self, member: MemberId) -> bool:
+        return self.applier.machine.is_removed(member)
 
     def _self_report(self) -> SelfReport:
         return SelfReport(*self.hashes.newest, self.free_bytes)
