@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import pickle
 import subprocess
 import sys
 from collections.abc import MutableMapping
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -283,6 +285,17 @@ def test_pickled_values_come_back_with_the_readers_class(local):
     edited = run(CLASSES.replace("2 * self", "3 * self") + "check()")
     assert b"another definition of __main__.Score" in edited.stderr
     assert local.dict("/classes/", codec="pickle")["v"].a.doubled() == 1.0
+
+
+@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="a pickled class needs the same Python version")
+def test_pickles_of_format_2_load_with_the_readers_class_or_their_own(monkeypatch):
+    """The fixture is `Score(Label.BAD, 0.5)`, a NamedTuple with an Enum, both of a script."""
+    stored = Path(__file__).with_name("pickles_format_2.pickle").read_bytes()
+    score = pickle.loads(stored)
+    assert (type(score).__name__, score.label.name, score.value) == ("Score", "BAD", 0.5)
+    label = enum.Enum("Label", {"BAD": 1}, module="__main__")
+    monkeypatch.setattr("__main__.Label", label, raising=False)
+    assert pickle.loads(stored).label is label.BAD
 
 
 def test_a_scan_reads_pages_at_one_revision(kv):

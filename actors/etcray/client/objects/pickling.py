@@ -2,7 +2,8 @@
 
 cloudpickle stores a class that cannot be imported, such as one of `__main__`, by value, and loading it makes
 a new class: `Label.BAD != Label.BAD`. Here such a class is stored as a `_Reference` and its definition. The
-reader uses its own class if it has the same one, and the stored definition otherwise.
+reader uses its own class if it has the same one, and the stored definition otherwise. This is format 2 of
+pickled values; format 1 is a plain cloudpickle, and still loads.
 
 A Ray worker has the classes of its driver's script in no module. They are found in the table in which Ray's
 copy of cloudpickle tracks the classes that it has sent or received.
