@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+
 from etcray.client import Client
 from etcray.maps.calls import Programs
 from etcray.maps.options import is_worker_class
@@ -22,7 +24,7 @@ class InlinePool:
         return not self._tasks
 
     def submit(self, work, tag):
-        self._tasks.append((work, tag))
+        self._tasks.append((copy.deepcopy(work), tag))  # as Ray would
 
     def collect(self, seconds):
         tasks, self._tasks = self._tasks, []

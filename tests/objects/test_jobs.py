@@ -14,6 +14,7 @@ import weakref
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import numpy
@@ -23,7 +24,7 @@ from typer.testing import CliRunner
 from etcray.cli.main import app
 from etcray.client import CodecError, CompactedError
 from etcray.launching.launch import check_run_record
-from etcray.maps import MapChangedError, MapError, driver, format1, space
+from etcray.maps import MapChangedError, MapError, draining, driver, format1, space
 from etcray.runtime import run_file
 from tests.gateway.serving import until
 from tests.objects.inline import InlinePool, InlinePrograms
@@ -170,6 +171,47 @@ def test_a_class_gets_batches_and_a_bad_item_does_not_fail_its_batch(jobs):
     ]:
         with pytest.raises(MapError, match=text):
             jobs.map(function, "ab", name="shape", batch_size=2, on_change="restart", on_error="collect")
+
+
+def test_the_items_of_a_failed_batch_are_tried_again_as_they_were(jobs):
+    def halve(items):
+        for item in items:
+            item["n"] /= 2
+        return [1 / item["n"] for item in items]
+
+    items = [{"n": n} for n in (2, 4, 0, 8)]
+    found = jobs.map(halve, items, name="j", version=1, batch_size=4, on_error="collect")
+    assert [getattr(one, "index", one) for one in found] == [1, 0.5, 2, 0.25]
+
+
+async def awaits(item):
+    return item
+
+
+def yields(item):
+    yield item
+
+
+class Awaits:
+    async def __call__(self, item):
+        return item
+
+
+@pytest.mark.parametrize("function", [awaits, yields, Awaits, Awaits(), partial(awaits), partial(Awaits)])
+def test_a_function_that_a_call_does_not_run_is_refused(jobs, local, function):
+    with pytest.raises(TypeError, match="does not run it"):
+        jobs.map(function, [1], name="j")
+    with pytest.raises(TypeError, match="does not run it"):
+        jobs.drain(function, local.queue("q"))
+
+
+@pytest.mark.parametrize("hidden", [awaits, yields])
+def test_a_message_is_not_acknowledged_for_a_coroutine_or_generator(local, hidden):
+    queue = local.queue("q")
+    queue.put("item")
+    with pytest.raises(MapError, match="does not run it"):
+        draining.Handler(queue, lambda message: hidden(message), lambda: None)(None)
+    assert queue.stats().ready == 1
 
 
 def test_a_class_that_needs_an_argument_is_a_plain_function(jobs):

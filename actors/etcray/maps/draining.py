@@ -9,10 +9,12 @@ import warnings
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final, cast
 
 from etcray.client import Client, FencedError, Message, Queue, QueueStats
 from etcray.maps.errors import MapError
+from etcray.maps.options import DEFERRED
 from etcray.maps.pool import Lost, Pool, RayAccess
 
 TASK_SECONDS: Final = 5.0
@@ -42,7 +44,9 @@ class Handler:
                 self._verify()
                 try:
                     with message:
-                        self._function(message)
+                        _check_finished(self._function(message))
+                except _NotRunError:
+                    raise MapError(DEFERRED) from None
                 except Exception as error:  # the block has returned the item to the queue
                     kind = "was taken over" if isinstance(error, FencedError) else "failed"
                     sys.stderr.write(
@@ -50,6 +54,18 @@ class Handler:
                     )
                 del message
         return True
+
+
+class _NotRunError(Exception):
+    """Leaves `with message:`, so that the item returns to the queue."""
+
+
+def _check_finished(result: object) -> None:
+    """For a plain function that returns a coroutine or a generator, such as a decorator's wrapper."""
+    if isinstance(result, CoroutineType | GeneratorType | AsyncGeneratorType):
+        if not isinstance(result, AsyncGeneratorType):
+            result.close()
+        raise _NotRunError(DEFERRED)
 
 
 def drain(access: RayAccess, queue: Queue[Any], function: Any, max_tasks: int | None) -> QueueStats:

@@ -124,7 +124,7 @@ class _Run:
         """The items from there on have not been looked at."""
         self._waiting: deque[_Entry] = deque()
         self._suspects: deque[list[_Entry]] = deque()
-        """Parts of batches whose worker died."""
+        """Parts of batches that raised, or whose worker died."""
         self._delayed: list[tuple[float, _Entry]] = []
         self._step = options.batch_size or 1
         self._batch_items = self._step
@@ -246,8 +246,10 @@ class _Run:
             outcome = Lost(outcome.store_error)
         given_up: list[tuple[_Entry, str]] = []
         if not isinstance(outcome, Lost):
-            failures = outcome.failures if outcome else {}
-            self._waiting.extendleft(entry for entry in reversed(missing) if entry.id not in failures)
+            failures, suspects = (outcome.failures, outcome.suspects) if outcome else ({}, set())
+            self._suspects.extend([entry] for entry in missing if entry.id in suspects)
+            untried = [entry for entry in missing if entry.id not in failures and entry.id not in suspects]
+            self._waiting.extendleft(reversed(untried))
             for entry in missing:
                 if entry.id in failures and not self._retry(entry, may_retry=failures[entry.id][1]):
                     given_up.append((entry, failures[entry.id][0]))

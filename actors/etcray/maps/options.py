@@ -69,6 +69,12 @@ class Options:
         return tuple(self.retry_exceptions)
 
 
+DEFERRED: Final = (
+    "calling an async or generator function does not run it: pass a plain function, which may call "
+    "asyncio.run() or list()"
+)
+
+
 def is_worker_class(function: Any) -> bool:
     """Whether it is a class, or a `functools.partial` of one, that makes callables without arguments."""
     target = function.func if isinstance(function, partial) else function
@@ -84,5 +90,10 @@ def is_worker_class(function: Any) -> bool:
 def check_function(function: object, ray_options: Mapping[str, Any]) -> None:
     if not callable(function) or hasattr(function, "remote"):
         raise TypeError("pass a plain function or class, not @ray.remote, and Ray's options as ray_options=")
+    target = function.func if isinstance(function, partial) else function
+    owner: Any = target if is_worker_class(function) else type(target)
+    kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
+    if any(is_kind(body) for body in (target, owner.__call__) for is_kind in kinds):
+        raise TypeError(DEFERRED)
     if own := _OWN_RAY_OPTIONS & set(ray_options):
         raise ValueError(f"ray_options cannot set {min(own)}: etcray schedules and retries the calls itself")

@@ -173,7 +173,8 @@ def _read(key: bytes, encoded: bytes) -> bytes:
     except (OSError, ValueError) as error:
         name = key.decode(errors="replace")
         raise MapError(
-            f"cannot read the result {name}: {error}. Delete that key to compute it again"
+            f"cannot read the result {name}: {error}. Delete that key to compute it again, put the file back "
+            "where it was, or discard the whole job with delete_map"
         ) from None
     return data
 

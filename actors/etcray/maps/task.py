@@ -26,8 +26,6 @@ TASK_SECONDS_MAX: Final = 2.0
 TIMEOUT_GRACE_SECONDS: Final = 5.0
 """A call that does not react to its timeout for so long ends its worker."""
 
-_FAILED: Final = object()
-
 Work = Sequence[tuple[bytes, Any]]
 """Ids and items."""
 
@@ -46,13 +44,16 @@ class Settings:
 
 @dataclass(slots=True)
 class Outcome:
-    """Items with neither a stored result nor a failure were not tried."""
+    """Items that have no stored result and are not named here were not tried."""
 
     items: int = 0
     seconds: float = 0.0
     """How many were computed, and their time."""
     failures: dict[bytes, tuple[str, bool]] = field(default_factory=dict)
     """By id: the traceback, and whether the item may be retried."""
+    suspects: set[bytes] = field(default_factory=set)
+    """The ids of batches that raised. The driver sends each item again alone, since the function may have
+    changed the worker's copy."""
     store_error: str = ""
 
 
@@ -145,9 +146,8 @@ class Handler:
                 return self._fail(
                     work[0][0], traceback.format_exc(), isinstance(error, settings.retried), outcome
                 )
-            values = _FAILED
-        if values is _FAILED:  # find the items that fail by themselves
-            return all(self._compute([one], outcome) for one in work)
+            outcome.suspects.update(item_id for item_id, _ in work)
+            return True
         if settings.batch_size is not None:
             _check_batch(values, len(work))
         goes_on, encoded = True, 0
