@@ -52,7 +52,7 @@ def test_a_failed_transaction_takes_nothing_until_it_is_rolled_back(port):
     [
         ("BEGIN ISOLATION LEVEL SERIALIZABLE", errors.FeatureNotSupported),
         ("SET memory_limit = '1TB'", errors.UndefinedObject),
-        ("SET statement_timeout = '1h'", errors.InvalidParameterValue),
+        ("SET statement_timeout = '25h'", errors.InvalidParameterValue),
         ("SET client_encoding TO latin1", errors.InvalidParameterValue),
         ("SET TIME ZONE '../x'", errors.InvalidParameterValue),
         ("SET session_authorization = root", errors.InvalidParameterValue),
