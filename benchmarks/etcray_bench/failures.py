@@ -34,7 +34,10 @@ _WAITS_FOR_A_LOCK: Final = ("DataDirectoryInUseError:", "StorageBusyError:")
 
 class UnexpectedFailureError(Exception):
     def __init__(self, lines: Iterable[str]) -> None:
-        super().__init__("\n".join(["failures that were not injected:", *lines]))
+        super().__init__(list(lines))
+
+    def __str__(self) -> str:
+        return "\n".join(["failures that were not injected:", *self.args[0]])
 
 
 def expect(*events: str, matching: str = "", process: int = 0) -> None:
