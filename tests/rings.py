@@ -66,7 +66,9 @@ def assign(items: Sequence[pytest.Item], *, with_third: bool) -> None:
         if item in reasons:
             item.add_marker(pytest.mark.ring3)
             if not with_third:
-                item.add_marker(pytest.mark.skip(reason=f"needs --long: {reasons[item]}"))
+                # Ahead of the test's own `skipif`, whose reason CI would not expect.
+                skip = pytest.mark.skipif(True, reason=f"needs --long: {reasons[item]}")
+                item.add_marker(skip, append=False)
         elif not item.get_closest_marker("ring1"):
             is_second = item.get_closest_marker("cluster") or item.get_closest_marker("slow")
             item.add_marker(pytest.mark.ring2 if is_second else pytest.mark.ring1)

@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -126,7 +127,8 @@ def test_a_worker_that_is_stopped_altogether_is_killed_at_twice_the_time(served:
     answer = served.ask("SELECT 1", timeout_ms=300)
     assert (answer.error_code, "killed" in answer.error_message) == ("timeout", True)
     for process_id in before & set(served.pool.process_ids()):
-        os.kill(process_id, signal.SIGCONT)
+        with suppress(ProcessLookupError):  # the killed one is listed until its slot has noticed
+            os.kill(process_id, signal.SIGCONT)
     assert rows_of(served.ask("SELECT 43")) == [(43,)]
 
 
