@@ -136,6 +136,7 @@ def test_the_memory_monitor_kills_tasks_and_not_the_member(tmp_path):
         start_bare_ray(machine)
         machine.run("etcray up --address auto --nodes 1 --no-history --runtime-env ship --detach")
         before = member_of(machine)["process_id"]
+        failures.expect("died", matching="who=supervisor")  # Ray restarts it, so it is killed before members
         printed = machine.python(GREEDY)
         assert re.findall(r"^killed with retries (\d)", printed, re.M) == ["1", "0"]
         machine.run(f"kill -0 {before}; etcray put a 1 --endpoints {ADDRESS}:2379 --command-timeout 120")

@@ -35,7 +35,7 @@ class World:
         self.changes = []
         """(revision, key, value or None)."""
         self.moments = []
-        """(time, the true state then)."""
+        """(time, revision, the true state then)."""
         self.erased, self.prefix, self.restores = set(), "/a/", 0
         self.complete_after = self.known_from = 0
         """The model is sure that the history has all later changes, and the states of later moments."""
@@ -88,7 +88,7 @@ class World:
             else:
                 self.changes.append((client.put(key, value).revision, key, value))
             time.sleep(0.003)  # commit times are in milliseconds
-            self.moments.append((datetime.now(UTC), self.state(self.revision)))
+            self.moments.append((datetime.now(UTC), self.revision, self.state(self.revision)))
             time.sleep(0.003)
 
     def compact(self):
@@ -141,11 +141,16 @@ class World:
         for row, true in zip(found, expected, strict=True):
             assert row[-1] == true[-1] or (row[-1] is None and true[-1] in self.erased)
 
-    def check_tables(self, ask, prefix):
+    def check_tables(self, ask, prefix, is_export=False):
         """`ask` returns None if it says that the answer is unknown."""
         revision = self.random.randrange(1, self.revision + 1)
         place = self.random.randrange(len(self.moments))
-        moment, then = self.moments[place]
+        moment, revision_then, then = self.moments[place]
+        # An export has the times of its own rows only, so one of them must show that a time is after a gap.
+        is_placed = not is_export or any(
+            self.complete_after <= at <= revision_then and key.startswith(prefix)
+            for at, key, _ in self.changes
+        )
         pairs = "SELECT key_text, value_text FROM {} ORDER BY 1"
         changes = """SELECT mod_revision, key_text, CASE op WHEN 'put' THEN value_text END FROM history
             WHERE mod_revision > ? ORDER BY 1"""
@@ -156,7 +161,7 @@ class World:
                 self.state(revision).items(),
                 revision >= self.complete_after,
             ),
-            (pairs.format("kv_as_of(?)"), moment, then.items(), place >= self.known_from),
+            (pairs.format("kv_as_of(?)"), moment, then.items(), place >= self.known_from and is_placed),
             (
                 changes,
                 revision,
@@ -203,7 +208,7 @@ class World:
                     return local.execute(sql, [parameter]).fetchall()
                 return None
 
-            self.check_tables(ask, self.prefix)
+            self.check_tables(ask, self.prefix, is_export=True)
 
     def check_feed(self):
         """A consumer that saves its position, and does what each error tells it to."""
