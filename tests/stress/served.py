@@ -45,7 +45,11 @@ class Served:
         return done.stdout
 
     def start(self) -> None:
-        self.run("up", "--detach", "--data-dir=data", "--listen=127.0.0.1:0", *self._plan.arguments())
+        """Only the first start gives `--nodes`: an unfinished replacement leaves one member more."""
+        arguments = self._plan.arguments()
+        if self.endpoints:
+            arguments = [argument for argument in arguments if not argument.startswith("--nodes=")]
+        self.run("up", "--detach", "--data-dir=data", "--listen=127.0.0.1:0", *arguments)
         self.endpoints = self.status()["endpoints"]
 
     def stop(self) -> None:
