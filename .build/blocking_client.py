@@ -16,9 +16,10 @@ from typing import Final
 
 CLIENT: Final = Path(__file__).parents[1] / "actors" / "etcray" / "client"
 SOURCES: Final = (
-    *(f"asynchronous{part}" for part in ("", "_auth", "_calls", "_changes", "_lease", "_lock", "_login")),
-    *(f"objects/asynchronous_{part}" for part in ("base", "queue", "sync", "values")),
+    *("client", "auth", "caller", "change_feed", "lease", "lock", "login"),
+    *("object_base", "queue", "synchronization", "containers"),
 )
+"""Modules of `client.aio`. Each becomes the module of the same name in `client.generated`."""
 
 WORDS: Final = (
     # Sentences of docstrings: what they say of tasks alone has a line of its own.
@@ -39,7 +40,8 @@ WORDS: Final = (
     (r"\basyncio\b", "threading"),
     # Ours
     (r"\bAsync(?=[A-Z])", ""),
-    (r"\basynchronous", "blocking"),
+    (r"\baio(?=\.(channels|keeper|watch)\b)", "sync"),
+    (r"\baio\b", "generated"),
     (r"\brun_in_thread\b", "run"),
 )
 """Patterns, and what takes their place; in this order."""
@@ -47,17 +49,14 @@ WORDS: Final = (
 
 def blocking_modules() -> dict[Path, str]:
     """What the blocking client's modules have to be."""
-    return {
-        CLIENT / f"{source.replace('asynchronous', 'blocking')}.py": _blocking(CLIENT / f"{source}.py")
-        for source in SOURCES
-    }
+    return {CLIENT / "generated" / f"{name}.py": _blocking(CLIENT / "aio" / f"{name}.py") for name in SOURCES}
 
 
 def _blocking(source: Path) -> str:
     text = source.read_text()
     for pattern, replacement in WORDS:
         text = re.sub(pattern, replacement, text)
-    origin = f"# Made from {source.name} by .build/blocking_client.py: edit that file, and run this one.\n"
+    origin = f"# Made from aio/{source.name} by .build/blocking_client.py: edit that, and run this.\n"
     # Names that threads do not need are imported no more, and lines break elsewhere.
     return _ruff(_ruff(origin + text, "check", "--fix-only", "--select=F401,I"), "format")
 

@@ -59,7 +59,7 @@ def run_directory() -> Iterator[None]:
 @pytest.fixture(scope="session")
 def own_ray() -> Iterator[None]:
     """Stays, so that later clusters of this process need not start one."""
-    from etcray.launching import ray_connection
+    from etcray.runtime import ray_connection
 
     session = ray_connection.start_own()
     yield

@@ -18,19 +18,20 @@ Guarantees
 
 Packages
 --------
-    launching     validates options, starts or joins Ray, stores the cluster's spec, creates the supervisor
+    config        the table of options, their sources, and how they are merged with the stored settings
+    launching     starts or joins Ray, stores the cluster's spec, creates the supervisor
+    operations    backs up, recovers, restarts and reconfigures a cluster, and migrates an etcd into one
     supervisor    a detached actor that Ray restarts; creates and restarts all others, changes the membership
     member        one Ray actor each: `raft` for consensus, the package `etcray_storage` for the disk
     gateway       stateless Ray actors that serve clients
     history       a Ray actor with a copy of the revisions, which runs SQL
-    migration     copies a running etcd into a cluster, through the client API
     maps          `Cluster.map`: Ray tasks that resume after a crash
     client, cli   the Python client and the `etcray` command; `sql` converts query results for both
     transport     carries the messages between the actors, which `protocol` defines
     runtime       Ray and the machine, for actors and the launcher; `support` has general-purpose modules
 
 `cluster` is the class that programs use, and `errors` what it raises. `spec`, `status` and `tuning` are
-public import paths of modules in `protocol`.
+public import paths of modules in `protocol`, and `moved` keeps those of released versions.
 
 Without an address, in a program that is not connected to Ray, a launch starts a private Ray instance: on
 loopback, with an authentication token. It ends with its last cluster, or with the program. Otherwise the
@@ -46,13 +47,18 @@ Importing this package imports neither Ray nor DuckDB; the names below are loade
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Any
+
+from etcray.moved import Importer
 
 if TYPE_CHECKING:
     from etcray.client import AsyncClient, Client
     from etcray.cluster import Cluster
 
 __all__ = ["AsyncClient", "Client", "Cluster"]
+
+sys.meta_path.append(Importer())
 
 
 def __getattr__(name: str) -> Any:

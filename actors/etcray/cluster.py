@@ -16,22 +16,22 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import msgspec
 
+from etcray.config.client_tls import files_for_own_clients
+from etcray.config.option_table import LaunchOptions, options_from, taking_all_options
 from etcray.errors import ClusterNotFoundError, NodeError, NotReadyError, naming_parameters
-from etcray.launching import environments, finding, ray_client, ray_connection
+from etcray.launching import environments, finding, ray_client
 from etcray.launching import launch as launching
-from etcray.launching.backing_up import back_up, wait_for_history
-from etcray.launching.client_tls import files_for_own_clients
-from etcray.launching.cluster_membership import CHANGE_SECONDS, Membership, Teller, free_name, silent
 from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_of, places
-from etcray.launching.option_table import LaunchOptions, options_from, taking_all_options
-from etcray.launching.ray_connection import RaySession
 from etcray.launching.readiness import Waiting
-from etcray.launching.reconfiguring import reconfigure
-from etcray.launching.restarting import restart
 from etcray.maps import calls
 from etcray.maps.calls import Programs
+from etcray.operations.backing_up import back_up, wait_for_history
+from etcray.operations.cluster_membership import CHANGE_SECONDS, Membership, Teller, free_name, silent
+from etcray.operations.reconfiguring import reconfigure
+from etcray.operations.restarting import restart
 from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
-from etcray.runtime import ray_runtime, run_file
+from etcray.runtime import ray_connection, ray_runtime, run_file
+from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.ray_runtime import STATUS_SECONDS
 from etcray.support.job_paths import lasting
 from etcray.support.quantities import OFF

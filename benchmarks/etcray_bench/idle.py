@@ -19,8 +19,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from etcray.launching import ray_connection
-from etcray.runtime import ray_runtime
+from etcray.runtime import ray_connection, ray_runtime
 from etcray.support.processes import stat_fields
 from etcray_bench import failures
 from etcray_bench.etcd import free_ports

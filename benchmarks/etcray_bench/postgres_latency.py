@@ -19,7 +19,7 @@ from typing import Any, Final
 import psycopg
 
 from etcray import Cluster
-from etcray.launching.gateways import free_ports
+from etcray.config.gateways import free_ports
 from etcray_bench import failures
 
 KEYS: Final = 1_000

@@ -44,7 +44,7 @@ import pyarrow as pa
 
 from etcray_storage.allocator import reuse_freed_memory
 from etcray_storage.errors import StorageMemoryError
-from etcray_storage.file_errors import failure, is_damage, is_full, refusal
+from etcray_storage.files.file_errors import failure, is_damage, is_full, refusal
 
 Row = tuple[Any, ...]
 _Batch = TypeVar("_Batch", list[Row], pa.RecordBatch)

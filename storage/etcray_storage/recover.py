@@ -33,18 +33,18 @@ from etcray_storage.commands import (
     encode_member_command,
     encode_payload,
 )
-from etcray_storage.data_directory import DataDirectory, read_identity
 from etcray_storage.errors import (
     DataDirectoryError,
     DataDirectoryInUseError,
     OperatingError,
     StorageCorruptError,
 )
+from etcray_storage.files.data_directory import DataDirectory, read_identity
 from etcray_storage.limits import LOG_RECORD_BYTES_MAX
 from etcray_storage.loading import load_machine
 from etcray_storage.log import Log
 from etcray_storage.machine.members import ListedMember
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.types import NOBODY, ClusterId, Entry, EntryKind, HardState, Index, MemberId, Term
 
 

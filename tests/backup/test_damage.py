@@ -12,9 +12,9 @@ import msgspec
 import pytest
 from typer.testing import CliRunner
 
-from etcray.cli import backups
+from etcray.cli.cluster.screen import backups_of
 from etcray.cli.main import app
-from etcray.cli.screen import backups_of
+from etcray.cli.operations import backups
 from etcray.errors import CommandFailedError
 from etcray.protocol.history import BackupReply
 from etcray_storage.backup import Point

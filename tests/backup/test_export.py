@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from etcray.cli import history_export
+from etcray.cli.history import export as history_export
 from etcray.errors import CommandFailedError
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore

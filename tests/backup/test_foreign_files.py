@@ -10,8 +10,8 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-from etcray.cli import tables
-from etcray.gateway import own_certificate
+from etcray.cli.history import tables
+from etcray.gateway.tls import own_certificate
 from etcray.launching import restoring
 from etcray.protocol.spec import ClientTls
 from etcray.runtime import authority, state_file

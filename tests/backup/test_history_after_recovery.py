@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from etcray.launching.recovery import Recovery
+from etcray.operations.recovery import Recovery
 from etcray.protocol.spec import HistoryCopy, NodePin
 from etcray.runtime import state_file
 from etcray_storage.history.retention import Retention

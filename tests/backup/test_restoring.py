@@ -12,10 +12,10 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray.cli.main import app
+from etcray.config.options import LaunchOptions, check_options
 from etcray.errors import OptionsError
 from etcray.launching import restoring
 from etcray.launching.launch import launch
-from etcray.launching.options import LaunchOptions, check_options
 from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.protocol.spec import ClusterSpec, Timing
 from etcray.runtime import state_file
@@ -199,7 +199,7 @@ def test_the_flags_of_up_reach_the_restore(store: HistoryStore, tmp_path: Path, 
         if "--no-history" in line:
             raise Restored
 
-    monkeypatch.setattr("etcray.cli.up.run", lambda options, *_, **__: launch(options, tell))
+    monkeypatch.setattr("etcray.cli.cluster.up.run", lambda options, *_, **__: launch(options, tell))
     back_up(store, tmp_path / "b", 5_000)
     (tmp_path / "b" / "backup-00000002.json").write_text("half")
     words = ["up", f"--data-dir={tmp_path}", "--listen=127.0.0.1:0", f"--from-backup={tmp_path / 'b'}"]

@@ -8,10 +8,10 @@ import pytest
 import typer.main
 from typer.testing import CliRunner
 
+from etcray.cli.cluster.up_options import launch_options
 from etcray.cli.main import app
-from etcray.cli.up_options import launch_options
+from etcray.config.options import LaunchOptions
 from etcray.errors import OptionsError
-from etcray.launching.options import LaunchOptions
 
 
 def options(*arguments: str) -> LaunchOptions:
@@ -79,7 +79,8 @@ def test_etcds_own_flags_are_understood_or_named(capsys: pytest.CaptureFixture[s
 def test_a_launch_in_the_background_gets_the_same_words(monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[list[str]] = []
     monkeypatch.setattr(
-        "etcray.cli.up.run_detached", lambda options, as_json, words: told.append([options.name, *words])
+        "etcray.cli.cluster.up.run_detached",
+        lambda options, as_json, words: told.append([options.name, *words]),
     )
     words = ["--name", "jobs", "--no-history", "--tune=append_bytes=9", "--auto-tls", "--at-revision", "3"]
     words += ["--from-backup", "saved", "--listen-client-urls=http://127.0.0.1:1"]

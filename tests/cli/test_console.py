@@ -7,7 +7,7 @@ import webbrowser
 
 import pytest
 
-from etcray.cli.console import open_console
+from etcray.cli.cluster.console import open_console
 from etcray.errors import ClusterError
 
 

@@ -9,11 +9,11 @@ import threading
 import pytest
 
 from etcray.cli.interrupts import until_interrupted
-from etcray.client.blocking_channels import Channels
-from etcray.client.blocking_keeper import Keeper
-from etcray.client.blocking_watch import WatchStream
-from etcray.client.retry import EndpointRound
-from etcray.client.watching import WatchOptions, WatchState
+from etcray.client.core.retry import EndpointRound
+from etcray.client.core.watching import WatchOptions, WatchState
+from etcray.client.sync.channels import Channels
+from etcray.client.sync.keeper import Keeper
+from etcray.client.sync.watch import WatchStream
 from tests.this_thread import patch_in_this_thread
 
 

@@ -14,13 +14,13 @@ from typer.testing import CliRunner
 from etcray import Cluster
 from etcray.cli.main import app
 from etcray.cli.options import Running
+from etcray.config.option_table import LaunchOptions
+from etcray.config.options import in_force
 from etcray.errors import ClusterRunningError, NodeError, OptionsError
-from etcray.launching import environments, ray_connection, survivors
+from etcray.launching import environments, survivors
 from etcray.launching.launch import checked
-from etcray.launching.option_table import LaunchOptions
-from etcray.launching.options import in_force
 from etcray.protocol.spec import NodePin, Placement
-from etcray.runtime import ray_runtime, run_file
+from etcray.runtime import ray_connection, ray_runtime, run_file
 from etcray.support import release
 from etcray.support.job_paths import lasting, to_read
 from etcray.support.processes import process_started

@@ -14,9 +14,9 @@ from typer.testing import CliRunner
 from etcray.cli.main import advice_on, app
 from etcray.client.errors import CallError, Reach, error_for
 from etcray.errors import ClusterNotFoundError, OptionsError
-from etcray.launching import finding, ray_connection
+from etcray.launching import finding
 from etcray.protocol.spec import Timing
-from etcray.runtime import run_file, state_file
+from etcray.runtime import ray_connection, run_file, state_file
 from etcray.support.processes import process_started
 from etcray_storage import errors
 from tests.member.local_cluster import make_spec

@@ -9,19 +9,19 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray import Cluster
-from etcray.cli import up
 from etcray.cli.client_options import At
-from etcray.cli.config_commands import parse_settings
-from etcray.cli.configuration import variable_of
+from etcray.cli.cluster import up
+from etcray.cli.cluster.config_commands import parse_settings
 from etcray.cli.main import app
+from etcray.config.option_table import OPTIONS, UNSET, BackupOptions, options_from, value_of
+from etcray.config.option_types import SWITCH
+from etcray.config.options import LaunchOptions, check_options, in_force, notes
+from etcray.config.settings import settings_of
+from etcray.config.sources import variable_of
 from etcray.errors import OptionsError
 from etcray.launching import launch
 from etcray.launching.launch import checked
-from etcray.launching.option_table import OPTIONS, UNSET, BackupOptions, options_from, value_of
-from etcray.launching.option_types import SWITCH
-from etcray.launching.options import LaunchOptions, check_options, in_force, notes
-from etcray.launching.reconfiguring import reconfigured
-from etcray.launching.settings import settings_of
+from etcray.operations.reconfiguring import reconfigured
 from etcray.runtime import state_file
 from tests.cli.test_configuration import options
 from tests.tls.test_options import parse

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from etcray.cli.recover import _next_steps
+from etcray.cli.operations.recover import _next_steps
 from etcray.protocol.spec import NodePin
 
 

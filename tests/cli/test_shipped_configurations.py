@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from etcray.config import client_tls, gateways
+from etcray.config.settings import settings_of
 from etcray.errors import OptionsError
-from etcray.launching import client_tls, gateways
-from etcray.launching.settings import settings_of
 from etcray.protocol.spec import GatewayPlan, ListenAddress
 from tests.cli.test_configuration import options
 from tests.cli.test_option_table import start

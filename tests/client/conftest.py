@@ -19,7 +19,7 @@ from etcray.client import (
     AsyncWatch,
     Client,
 )
-from etcray.client.requests import TxnParts
+from etcray.client.core.requests import TxnParts
 from etcray_bench.etcd import EtcdCluster
 from tests.loop_thread import LoopThread
 from tests.servers import etcd, gateway, server

@@ -24,7 +24,7 @@ from etcray.client import (
     SqlError,
     User,
 )
-from etcray.client.identity import METHOD
+from etcray.client.core.identity import METHOD
 from etcray.protocol.history import QueryReply, decode_query_request, encode
 from etcray.protocol.spec import ClientAuth
 from etcray_bench.etcd import EtcdCluster

@@ -24,7 +24,7 @@ from etcray.client import (
     Value,
     Version,
 )
-from etcray.client.requests import TxnParts
+from etcray.client.core.requests import TxnParts
 
 
 def keys(found: RangeResult) -> list[str]:

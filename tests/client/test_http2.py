@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcray.client import http2
+from etcray.client.core import http2
+from etcray.client.core.http2 import PING_ANSWER_SECONDS, PING_SECONDS, Call, Http2
 from etcray.client.errors import Reach
-from etcray.client.http2 import PING_ANSWER_SECONDS, PING_SECONDS, Call, Http2
 from etcray.protocol import http2_frames as frames
 from etcray.protocol.http2_frames import Fault
 from etcray_storage.errors import Code

@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from etcray.client import Client, LeaseLostError, Put, gateways
+from etcray.client import Client, LeaseLostError, Put
+from etcray.client.core import gateways
+from etcray.client.core.retry import EndpointRound, Listing
 from etcray.client.errors import Reach
-from etcray.client.retry import EndpointRound, Listing
 from etcray_storage.errors import Code
 from tests.client.conftest import Blocking, bare
 from tests.gateway.serving import ServingGateway

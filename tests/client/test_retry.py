@@ -19,8 +19,8 @@ from etcray.client import (
     NotAnsweredError,
     UnavailableError,
 )
+from etcray.client.core.retry import JITTER, PAUSE_FIRST_SECONDS, PAUSE_MAX_SECONDS, Attempts
 from etcray.client.errors import CallError, Reach, error_for
-from etcray.client.retry import JITTER, PAUSE_FIRST_SECONDS, PAUSE_MAX_SECONDS, Attempts
 from etcray_bench.etcd import EtcdCluster, free_ports
 from etcray_storage.errors import Code
 from tests.client.conftest import Maker, bare

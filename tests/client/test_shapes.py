@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from etcray.client import AsyncClient, Client, Put, Version
-from etcray.client.retry import parse_endpoints
+from etcray.client.core.retry import parse_endpoints
 from etcray.client.values import key_interval, prefix_end
 from etcray_bench.etcd import EtcdCluster
 

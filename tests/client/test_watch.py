@@ -21,7 +21,7 @@ from etcray.client import (
     WatchCancelledError,
     WatchEvent,
 )
-from etcray.client.watching import WATCH_QUEUE_EVENTS_MAX
+from etcray.client.core.watching import WATCH_QUEUE_EVENTS_MAX
 from etcray_bench.etcd import EtcdCluster, free_ports
 from tests.client.conftest import Maker
 
@@ -158,7 +158,7 @@ def test_nobody_there_is_said_when_the_watch_begins(make_client: Maker) -> None:
 def test_slow_consumer_misses_nothing_and_holds_up_nobody(
     store: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.client.watching.WATCH_QUEUE_EVENTS_MAX", 8)
+    monkeypatch.setattr("etcray.client.core.watching.WATCH_QUEUE_EVENTS_MAX", 8)
     assert WATCH_QUEUE_EVENTS_MAX > 8
     with store.watch("slow/", prefix=True) as slow, store.watch("last") as other:
         for number in range(100):

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcray.client import CompactedError, EtcrayError, InvalidRequestError
-from etcray.client.watching import ClientWatches, Phase, WatchOptions, WatchState
+from etcray.client.core.watching import ClientWatches, Phase, WatchOptions, WatchState
 from etcray_storage.errors import Code
 from etcray_storage.proto import kv_pb2, rpc_pb2
 
@@ -122,7 +122,7 @@ def test_every_event_arrives_once_and_in_order_whatever_breaks(
             assert hub.disconnected(Code.UNAVAILABLE, "", 1) > 0
             server.requests.extend(hub.connected())
 
-    with mock.patch("etcray.client.watching.WATCH_QUEUE_EVENTS_MAX", 6):
+    with mock.patch("etcray.client.core.watching.WATCH_QUEUE_EVENTS_MAX", 6):
         for watch in watches:
             server.requests.extend(hub.add(watch))
         for name, number in actions:

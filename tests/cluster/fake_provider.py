@@ -12,7 +12,7 @@ from unittest import mock
 from ray._private import parameter, services
 from ray.autoscaler._private.fake_multi_node.node_provider import FakeMultiNodeProvider
 
-from etcray.launching.ray_settings import without_helpers
+from etcray.runtime.ray_settings import without_helpers
 
 
 class Provider(FakeMultiNodeProvider):

@@ -10,7 +10,7 @@ from contextlib import nullcontext
 
 from ray.scripts.scripts import main
 
-from etcray.launching.ray_settings import with_idle_agents
+from etcray.runtime.ray_settings import with_idle_agents
 
 if __name__ == "__main__":
     with nullcontext() if "--include-dashboard=true" in sys.argv else with_idle_agents():

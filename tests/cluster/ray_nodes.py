@@ -12,7 +12,7 @@ import subprocess
 import sys
 from typing import Any
 
-from etcray.launching.ray_settings import without_helpers
+from etcray.runtime.ray_settings import without_helpers
 from etcray.support.processes import descendants, wait_until_gone
 from etcray_bench import failures
 

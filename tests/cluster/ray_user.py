@@ -24,7 +24,7 @@ from ray._private import ray_constants
 
 from etcray import Cluster
 from etcray.errors import ClusterNotFoundError, RayError
-from etcray.launching import ray_connection, ray_settings
+from etcray.runtime import ray_connection, ray_settings
 from etcray_bench import failures
 
 THREADS = 6

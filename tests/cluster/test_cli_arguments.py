@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from etcray.cli.kv import operation_from, put_from
-from etcray.cli.kv_commands import read_line
+from etcray.cli.keys.commands import read_line
+from etcray.cli.keys.kv import operation_from, put_from
+from etcray.cli.keys.txn_grammar import parse_condition, split_operation
 from etcray.cli.main import app, exit_code_of
-from etcray.cli.txn_grammar import parse_condition, split_operation
 from etcray.errors import ClusterNotFoundError, OptionsError
 
 
@@ -70,7 +70,7 @@ def test_an_unexpected_error_keeps_its_traceback() -> None:
 
 def test_importing_the_package_and_a_kv_command_imports_no_ray() -> None:
     program = (
-        "import sys, etcray, etcray.cli.main, etcray.cli.kv\n"
+        "import sys, etcray, etcray.cli.main, etcray.cli.keys.kv\n"
         "print(sorted({'ray', 'duckdb', 'pyarrow', 'grpc'} & set(sys.modules)))"
     )
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}

@@ -13,8 +13,8 @@ from collections.abc import Iterator, Mapping
 import pytest
 from typer.testing import CliRunner
 
+from etcray.cli.keys.watch import go_quoted
 from etcray.cli.main import app, exit_code_of
-from etcray.cli.watch import go_quoted
 from etcray.client import Client
 from etcray.errors import OptionsError
 from etcray_bench.etcd import EtcdCluster

@@ -18,14 +18,13 @@ import pytest
 import yaml
 from typer.testing import CliRunner
 
-import etcray.launching
 from etcray.cli.main import app
 from tests.cluster.host_programs import Observer
 from tests.cluster.hosts import PROGRAMS, Hosts
 from tests.cluster.writers import wait_for
 from tests.manual.markdown import ROOT
 
-MANIFEST = Path(etcray.launching.__file__).with_name("kuberay.yaml")
+MANIFEST = Path(__file__).parents[2] / "actors" / "deploy" / "kuberay.yaml"
 SCHEMA = Path(__file__).with_name("raycluster_v1.json.gz")
 
 

@@ -13,16 +13,23 @@ import msgspec
 import pytest
 
 from etcray import Cluster
+from etcray.config.client_auth import ClientAuthOptions
+from etcray.config.gateways import check_ports, compose_gateways
+from etcray.config.options import LaunchOptions, check_against_stored, check_options
+from etcray.config.placement_options import chosen
 from etcray.errors import ClusterRunningError, OptionsError, PortInUseError, RayError, naming_parameters
-from etcray.launching.client_auth import ClientAuthOptions
-from etcray.launching.gateways import check_ports, compose_gateways
 from etcray.launching.launch import _newest_anywhere, checked, launch
-from etcray.launching.options import LaunchOptions, check_against_stored, check_options
-from etcray.launching.placement_options import chosen
 from etcray.protocol.spec import ClusterSpec, NodePin, Placement, compose_members, derive_cluster_id
 from etcray.runtime import ray_runtime, run_file, state_file
 from etcray.runtime.run_file import RunRecord
-from etcray.supervisor.placement import check_directory, choose_homes, choose_node, pin_of, spread, suited
+from etcray.supervisor.placement.matching import (
+    check_directory,
+    choose_homes,
+    choose_node,
+    pin_of,
+    spread,
+    suited,
+)
 from etcray.support.processes import process_started
 from etcray_storage.errors import DataDirectoryError, QuarantinedError
 

@@ -17,9 +17,8 @@ from ray.exceptions import ActorDiedError, RayTaskError
 
 from etcray import Cluster
 from etcray.errors import RayError
-from etcray.launching import idle_agent, ray_connection
-from etcray.launching.ray_connection import RaySession
-from etcray.runtime import actor_settings, ray_runtime
+from etcray.runtime import actor_settings, idle_agent, ray_connection, ray_runtime
+from etcray.runtime.ray_connection import RaySession
 from etcray.support.processes import descendants
 
 

@@ -15,8 +15,8 @@ from typer.testing import CliRunner
 from etcray import Client, Cluster
 from etcray.cli.main import app
 from etcray.client import EtcrayError
+from etcray.config.gateways import free_ports
 from etcray.errors import OptionsError
-from etcray.launching.gateways import free_ports
 from etcray.runtime import state_file
 from tests.history.test_cluster_history import until
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from etcray.cli.screen import deviations
+from etcray.cli.cluster.screen import deviations
+from etcray.config.option_table import OPTIONS
+from etcray.config.options import LaunchOptions, check_options, timed
 from etcray.errors import OptionsError
-from etcray.launching.option_table import OPTIONS
-from etcray.launching.options import LaunchOptions, check_options, timed
 from etcray.protocol.spec import ClusterSpec, Timing, compose_members, derive_cluster_id
 from etcray.protocol.tuning import (
     DEFAULT_TUNING,

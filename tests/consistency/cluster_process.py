@@ -27,8 +27,8 @@ from typing import Any, TextIO
 import msgspec
 
 from etcray import Cluster
+from etcray.config.options import LaunchOptions
 from etcray.launching.launch import history_class
-from etcray.launching.options import LaunchOptions
 from etcray.protocol import member as api
 from etcray.protocol.spec import RAY_NAMESPACE, member_actor_name
 from etcray.support.waiters import run

@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from etcray.member.peer_links import PeerLinks, PeerSender
+from etcray.member.consensus.peer_links import PeerLinks, PeerSender
 from etcray.protocol.methods import Kind
 from etcray.transport.calls import AsyncCallLink
 from etcray.transport.direct.async_link import AsyncDirectLink

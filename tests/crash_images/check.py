@@ -12,8 +12,8 @@ import msgspec
 
 from etcray.member.recovery import recover
 from etcray.protocol.spec import ClusterSpec
-from etcray_storage.data_directory import DataDirectory
 from etcray_storage.errors import OperatingError
+from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.types import Index
 from tests.crash_images.disk import Image
 from tests.crash_images.journal import Call, Operation

@@ -10,7 +10,8 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from etcray.member import flusher, opened
+from etcray.member import opened
+from etcray.member.maintenance import flusher
 from etcray_storage.limits import KIB
 from etcray_storage.log import log
 from tests.crash_images.workload import run

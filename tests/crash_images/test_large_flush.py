@@ -12,7 +12,7 @@ import pytest
 
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.limits import FLUSH_ROWS
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.tables.tables import Tables
 from tests.crash_images.check import write_image
 from tests.crash_images.disk import Disk
 from tests.crash_images.journal import build_recorder, compiler, read_journal
@@ -22,7 +22,7 @@ import os, sys
 from pathlib import Path
 from etcray_storage.limits import FLUSH_ROWS
 from etcray_storage.mvcc import tables as tables_module
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import flush, put, puts
 tables_module.SKIP_WAL_BYTES = 100_000
 tables = Tables.open(Path(sys.argv[1]))

@@ -15,7 +15,7 @@ from typing import Final
 from etcray.protocol.spec import TXN_OPS_MAX
 from etcray_storage import errors
 from etcray_storage.errors import Code, EtcdError
-from etcray_storage.mvcc.key_index import UNBOUNDED
+from etcray_storage.mvcc.memory.key_index import UNBOUNDED
 from etcray_storage.proto.kv_pb2 import KeyValue
 from etcray_storage.proto.rpc_pb2 import (
     DeleteRangeRequest,

@@ -4,7 +4,7 @@ import re
 import subprocess
 from dataclasses import replace
 
-from etcray.launching import option_table, option_types
+from etcray.config import option_table, option_types
 from tests.examples.blocks import OUTPUT_LANGUAGES, all_blocks, callers, example
 from tests.manual.markdown import DOCS, ROOT
 

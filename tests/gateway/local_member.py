@@ -7,11 +7,11 @@ import threading
 import time
 from collections.abc import Awaitable, Sequence
 
-from etcray.member.event_ring import NO_EVENTS, EventRing, columns_of
-from etcray.member.history import read_history
-from etcray.member.reconfiguration import LeaderView, objection
-from etcray.member.renewals import renewal_errors
-from etcray.member.token_table import TokenTable
+from etcray.member.consensus.reconfiguration import LeaderView, objection
+from etcray.member.feeds.event_ring import NO_EVENTS, EventRing, columns_of
+from etcray.member.feeds.history import read_history
+from etcray.member.leases.renewals import renewal_errors
+from etcray.member.leases.token_table import TokenTable
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.support.waiters import run
@@ -21,12 +21,12 @@ from etcray_storage.engine import Engine
 from etcray_storage.errors import BAD_LEADER_TRANSFEREE, EtcdError
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
-from etcray_storage.mvcc import schema
-from etcray_storage.mvcc.events import EventRows, in_range, take_piece
 from etcray_storage.mvcc.flush import Flush
-from etcray_storage.mvcc.key_index import reference_of
-from etcray_storage.mvcc.kv_hash import KvHash, hash_revisions
+from etcray_storage.mvcc.memory.key_index import reference_of
 from etcray_storage.mvcc.rows import Point, RevisionRow
+from etcray_storage.mvcc.tables import schema
+from etcray_storage.mvcc.tables.events import EventRows, in_range, take_piece
+from etcray_storage.mvcc.tables.kv_hash import KvHash, hash_revisions
 from etcray_storage.types import NOBODY, Entry, EntryKind, Incarnation, Index, MemberId, Term
 from tests.storage.machine_driver import raising_to, with_values
 

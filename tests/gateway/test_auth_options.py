@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import typer.main
 
+from etcray.cli.cluster.up_options import launch_options
 from etcray.cli.main import app
-from etcray.cli.up_options import launch_options
+from etcray.config.client_auth import ClientAuthOptions, chosen, notes, settings
 from etcray.errors import OptionsError
-from etcray.launching.client_auth import ClientAuthOptions, chosen, notes, settings
 from etcray.protocol.spec import DEFAULT_AUTH, ClientAuth, ClusterSpec
 from etcray_storage.types import ClusterId
 

@@ -24,7 +24,8 @@ from etcray.gateway.dispatch import large_answers
 from etcray.gateway.dispatch.delivery import RESEND_SECONDS
 from etcray.gateway.grpc.framing import frame
 from etcray.gateway.watch import hub
-from etcray.member import answers, event_ring, held_answers, history, range_reader, watching
+from etcray.member.feeds import event_ring, history, watching
+from etcray.member.reads import answers, held_answers, range_reader
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError

@@ -16,8 +16,8 @@ import pytest
 
 from etcray.gateway.auth import callers, token_uses
 from etcray.gateway.server import GatewayServer
-from etcray.member import token_table
-from etcray.member.token_table import TokenTable
+from etcray.member.leases import token_table
+from etcray.member.leases.token_table import TokenTable
 from etcray.protocol import member as api
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.types import ClusterId, MemberId

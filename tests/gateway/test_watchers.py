@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from etcray.cli.top import Row, lines_of
+from etcray.cli.cluster.top import Row, lines_of
 from etcray.client import Client
 from tests.gateway.serving import ServingGateway
 

@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from etcray.gateway.sql import HistoryUnreachableError
-from etcray.history.following import Following
+from etcray.gateway.api.sql import HistoryUnreachableError
+from etcray.history.ingest.following import Following
 from etcray.history.links import MemberLinks
 from etcray.history.service import HistoryService
 from etcray.member.member import Member, Serving
@@ -33,7 +33,7 @@ from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.errors import EtcdError
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.mvcc.schema import REVISIONS_ARROW
+from etcray_storage.mvcc.tables.schema import REVISIONS_ARROW
 from etcray_storage.proto.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,

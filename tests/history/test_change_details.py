@@ -14,7 +14,7 @@ from etcray import Client
 from etcray.cli.main import app
 from etcray_storage.history.retention import Retention
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.query.json_paths import JSON_DEPTH_MAX
 from etcray_storage.query.schema import EXPORT_COLUMNS, NAMES, statements
 from tests.console.served import served_console

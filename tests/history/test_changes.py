@@ -20,10 +20,10 @@ from etcray.client import (
     Put,
     SqlError,
     UnavailableError,
-    blocking_changes,
     changes,
 )
 from etcray.client.changes import ChangeCursor
+from etcray.client.generated import change_feed
 from etcray.protocol.erasing import EraseRequest
 from etcray_storage.errors import Code
 from etcray_storage.history.retention import Retention
@@ -116,7 +116,7 @@ def test_a_feed_stops_at_a_gap_or_at_pruned_revisions_and_says_where_to_go_on(tm
 
 
 def test_compacted_then_live_changes_across_a_failover_and_a_restart_of_the_history(tmp_path, monkeypatch):
-    monkeypatch.setattr(blocking_changes, "RETRY_SECONDS", 0.05)
+    monkeypatch.setattr(change_feed, "RETRY_SECONDS", 0.05)
     with serving(tmp_path, nodes=3) as served:
         kv, workload, found = served.kv, Workload(served.cluster, 5), []
         workload.run(60)

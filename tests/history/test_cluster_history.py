@@ -15,7 +15,7 @@ import pytest
 
 from etcray import Client, Cluster
 from etcray.client.errors import UnavailableError
-from etcray.launching.options import LaunchOptions
+from etcray.config.options import LaunchOptions
 from etcray.protocol.status import HistoryReport
 from etcray_bench.failures import kill
 

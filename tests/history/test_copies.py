@@ -6,18 +6,20 @@ from contextlib import ExitStack, contextmanager
 import msgspec
 import pytest
 
-from etcray.cli import history_erase
-from etcray.history import copying, follower, following, opened, service, syncing
-from etcray.history.peer_link import PeerLink, PeerServer, PeerUnreachableError
+from etcray.cli.history import erase
+from etcray.history import opened, service
+from etcray.history.ingest import follower, following
+from etcray.history.replication import copying, syncing
+from etcray.history.replication.peer_link import PeerLink, PeerServer, PeerUnreachableError
 from etcray.history.service import HistoryService
-from etcray.member import row_feed
+from etcray.member.feeds import row_feed
 from etcray.protocol.erasing import EraseRequest
 from etcray.protocol.history import RequestsNote
 from etcray.protocol.spec import BackupPlan, ClientTls, HistoryCopy, HistorySpec, NodePin
 from etcray.runtime import authority, state_file
-from etcray_storage import disk_space
 from etcray_storage.backup.files import read_backups
 from etcray_storage.commands import Batch, CommandKind
+from etcray_storage.files import disk_space
 from etcray_storage.history import receiving
 from etcray_storage.history.erasures import NO_LIMIT
 from etcray_storage.proto.rpc_pb2 import CompactionRequest
@@ -288,7 +290,7 @@ def test_an_erasure_in_a_stopped_cluster_covers_its_copies_here_and_later_the_ot
     listed = tuple(HistoryCopy(name=name, pin=pin) for name in (A, B, C))
     state_file.save(copies.directory, msgspec.structs.replace(copies.spec(A), history_copies=listed))
     (copies.directory / C).rename(tmp_path / C)
-    reply = history_erase._in_directory(EraseRequest(key=b"/a"), str(tmp_path), copies.directory.name)
+    reply = erase._in_directory(EraseRequest(key=b"/a"), str(tmp_path), copies.directory.name)
     assert [place.partition(",")[0] for place in reply.other_places] == ["history-3 on 10.0.0.9"]
     assert files_with(OLD, copies.directory) == []
     (tmp_path / C).rename(copies.directory / C)

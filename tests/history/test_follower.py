@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcray.history.follower import (
+from etcray.history.ingest.follower import (
     AVOID_SECONDS,
     FAR_BEHIND_REVISIONS,
     PACE_SECONDS,

@@ -19,7 +19,7 @@ from pyarrow import parquet
 
 from etcray.client import AsyncClient, Client
 from etcray.client.errors import SqlError, UnavailableError
-from etcray.gateway.sql import ARROW, SQL_BODY_BYTES_MAX
+from etcray.gateway.api.sql import ARROW, SQL_BODY_BYTES_MAX
 from etcray.history.service import HistoryService
 from etcray.sql.json_answers import plain
 from etcray_storage.commands import CommandKind

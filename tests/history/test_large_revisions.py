@@ -9,9 +9,9 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from etcray.history import following
+from etcray.history.ingest import following
 from etcray.launching.restoring import BackupMoment, RestoreOptions
-from etcray.member import row_feed
+from etcray.member.feeds import row_feed
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.history import merge, parts
 from etcray_storage.history.retention import Retention

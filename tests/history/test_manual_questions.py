@@ -15,8 +15,8 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray import Client
+from etcray.cli.history.tables import render
 from etcray.cli.main import app
-from etcray.cli.tables import render
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
 from tests.examples.blocks import examples
 from tests.history.model import Model, open_store

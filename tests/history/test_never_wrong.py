@@ -17,7 +17,7 @@ import pytest
 from etcray.client import AccessDeniedError, Client, HistoryChangedError, HistoryGapError, SqlError
 from etcray.errors import CommandFailedError
 from etcray.launching.restoring import BackupMoment, RestoreOptions
-from etcray.migration.migrator import Migration
+from etcray.operations.migration.migrator import Migration
 from etcray.protocol.erasing import EraseRequest
 from tests.backup.test_restoring import restore
 from tests.gateway.serving import ServingGateway

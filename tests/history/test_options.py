@@ -7,9 +7,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from etcray.config.history_options import compose_history, with_history
+from etcray.config.options import LaunchOptions
 from etcray.errors import OptionsError
-from etcray.launching.history_options import compose_history, with_history
-from etcray.launching.options import LaunchOptions
 from etcray.protocol.spec import ClusterSpec, HistorySpec, compose_members, derive_cluster_id
 from etcray.runtime import state_file
 from etcray.support.quantities import (

@@ -8,8 +8,8 @@ import threading
 import msgspec
 import pytest
 
-from etcray.launching.option_table import options_from
-from etcray.launching.options import in_force
+from etcray.config.option_table import options_from
+from etcray.config.options import in_force
 from etcray_storage.history import erasing
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.limits import MIB

@@ -11,7 +11,7 @@ import pytest
 
 from etcray.history import member_logs
 from etcray.history.member_logs import LogFetch
-from etcray.member.log_reads import log_entries
+from etcray.member.feeds.log_reads import log_entries
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Upkeep
 from etcray.transport.link import MemberUnreachableError

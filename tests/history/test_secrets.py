@@ -7,17 +7,19 @@ import msgspec
 import pytest
 from typer.testing import CliRunner
 
-from etcray.cli.history_erase import lines, make_request
+from etcray.cli.history.erase import lines, make_request
 from etcray.cli.main import app
 from etcray.client import Put, Value
+from etcray.config import history_options
+from etcray.config.option_table import LaunchOptions
 from etcray.errors import OptionsError
-from etcray.history import cluster_reads, current_values, following
-from etcray.history.erasing import erase_directory
+from etcray.history import cluster_reads
+from etcray.history.ingest import following
+from etcray.history.maintenance import current_values
+from etcray.history.maintenance.erasing import erase_directory
 from etcray.history.service import HistoryService
-from etcray.launching import history_options
-from etcray.launching.option_table import LaunchOptions
-from etcray.launching.reconfiguring import with_erasure
 from etcray.launching.restoring import BackupMoment, RestoreOptions
+from etcray.operations.reconfiguring import with_erasure
 from etcray.protocol.erasing import EraseRequest
 from etcray.protocol.spec import HistorySpec
 from etcray_storage.backup.files import read_backups

@@ -22,8 +22,8 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from etcray.cli import tables
-from etcray.cli.sql import summary
+from etcray.cli.history import tables
+from etcray.cli.history.sql import summary
 from etcray.client.sql import SqlResult
 from etcray.protocol.history import QueryReply
 from etcray.sql.json_answers import json_answer

@@ -11,7 +11,8 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-from etcray.cli import output, tables
+from etcray.cli import output
+from etcray.cli.history import tables
 from etcray.support.terminal import harmless, say
 
 HOSTILE = "\x1b]0;title\x07\x1b[2J\x9b1mé\r"

@@ -7,7 +7,7 @@ from itertools import groupby
 import pytest
 from typer.testing import CliRunner
 
-from etcray.launching.option_table import OPTIONS, options_from
+from etcray.config.option_table import OPTIONS, options_from
 from etcray.protocol.tuning import KNOBS
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.checking import check, notes, parse_settings

@@ -8,7 +8,7 @@ import pytest
 from ray.experimental import internal_kv
 
 from etcray import Cluster
-from etcray.launching.options import LaunchOptions
+from etcray.config.options import LaunchOptions
 from etcray_bench import failures
 from etcray_bench.network import Network
 from etcray_bench.systems import slowed

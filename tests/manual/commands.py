@@ -9,10 +9,10 @@ from typing import Literal, get_args, get_origin, get_type_hints
 
 import typer.main
 
-from etcray.cli import etcd_flags
-from etcray.cli.configuration import CONFIG_FILE, PREFIXES, variable_of
 from etcray.cli.main import app
-from etcray.launching.option_table import OPTIONS
+from etcray.config import etcd_flags
+from etcray.config.option_table import OPTIONS
+from etcray.config.sources import CONFIG_FILE, PREFIXES, variable_of
 from etcray.protocol.tuning import DEFAULT_TUNING, KNOBS
 from tests.manual.markdown import anchor, code, line, table
 

@@ -7,7 +7,7 @@ import shlex
 
 import pytest
 
-from etcray.cli import etcd_flags
+from etcray.config import etcd_flags
 from tests.examples.blocks import example
 from tests.manual.commands import all_commands, is_group
 from tests.manual.markdown import DOCS, ROOT, anchors, blocks, links, pages, prose

@@ -170,7 +170,7 @@ def test_an_alarm_that_is_taken_back_by_hand_while_there_is_no_room_comes_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("etcray.member.opened.DISK_LOOK_SECONDS", 0.1)
-    monkeypatch.setattr("etcray.member.own_commands.REPEAT_SECONDS", 0.1)
+    monkeypatch.setattr("etcray.member.consensus.own_commands.REPEAT_SECONDS", 0.1)
     with LocalCluster(tmp_path) as cluster:
         puts = Puts(cluster)
         member = cluster.spec.members[0].id
@@ -187,7 +187,7 @@ def test_a_full_member_that_dies_holds_nobody_up_and_reports_anew_when_it_is_bac
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, who: str
 ) -> None:
     monkeypatch.setattr("etcray.member.opened.DISK_LOOK_SECONDS", 0.1)
-    monkeypatch.setattr("etcray.member.alarms.BELIEVED_SECONDS", 0.5)
+    monkeypatch.setattr("etcray.member.maintenance.alarms.BELIEVED_SECONDS", 0.5)
     with LocalCluster(tmp_path) as cluster:
         puts = Puts(cluster)
         leader = cluster.leader().spec.id
@@ -208,7 +208,7 @@ def test_an_alarm_that_is_taken_back_by_hand_stays_away_while_there_is_some_room
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("etcray.member.opened.DISK_LOOK_SECONDS", 0.1)
-    monkeypatch.setattr("etcray.member.own_commands.REPEAT_SECONDS", 0.0)
+    monkeypatch.setattr("etcray.member.consensus.own_commands.REPEAT_SECONDS", 0.0)
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         puts = Puts(cluster)
         member = cluster.spec.members[0].id
@@ -246,7 +246,7 @@ def test_keys_that_exceed_their_quota_are_refused_until_some_are_compacted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """At once: neither waits for the regular writing of the tables."""
-    monkeypatch.setattr("etcray.member.flusher.FLUSH_INTERVAL_SECONDS", 3600)
+    monkeypatch.setattr("etcray.member.maintenance.flusher.FLUSH_INTERVAL_SECONDS", 3600)
     with LocalCluster(tmp_path, timing=STEADY, upkeep=Upkeep(quota_bytes=2 * MIB)) as cluster:
         puts = Puts(cluster)
         number = 0
@@ -267,8 +267,8 @@ def test_keys_that_exceed_their_quota_are_refused_until_some_are_compacted(
 def test_compacted_values_never_raise_the_alarm_also_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.member.flusher.FLUSH_INTERVAL_SECONDS", 3600)
-    monkeypatch.setattr("etcray_storage.mvcc.tables.COUNTED_AT_OPEN_BYTES", 0)
+    monkeypatch.setattr("etcray.member.maintenance.flusher.FLUSH_INTERVAL_SECONDS", 3600)
+    monkeypatch.setattr("etcray_storage.mvcc.tables.tables.COUNTED_AT_OPEN_BYTES", 0)
     with LocalCluster(tmp_path, nodes=1, upkeep=Upkeep(quota_bytes=2 * MIB)) as cluster:
         puts, member = Puts(cluster), cluster.spec.members[0].id
         for number in range(100):

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from etcray.member import applier as applier_module
-from etcray.member.applier import EVENTS_FIRST_MAX, Applier
+from etcray.member.consensus import applier as applier_module
+from etcray.member.consensus.applier import EVENTS_FIRST_MAX, Applier
 from etcray.support.waiters import Waiter
 from etcray_storage.commands import Batch, Payload, encode_batch, encode_payload
 from etcray_storage.machine.machine import StateMachine

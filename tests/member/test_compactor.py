@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from etcray.member.compactor import Compactor
+from etcray.member.maintenance.compactor import Compactor
 from etcray.protocol.spec import Upkeep
 from tests.member.local_cluster import LocalCluster, wait_for
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from etcray.member.disk_use import measure
+from etcray.member.maintenance.disk_use import measure
 from etcray.protocol.spec import BackupPlan, HistorySpec, Timing
 from etcray_storage.limits import MIB
 from tests.member.local_cluster import make_spec

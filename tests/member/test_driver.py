@@ -11,10 +11,10 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
-from etcray.member.applier import Applier
-from etcray.member.driver import Driver
-from etcray.member.fence import Fence, SelfReport
-from etcray.member.peers import Peer, Peers
+from etcray.member.consensus.applier import Applier
+from etcray.member.consensus.driver import Driver
+from etcray.member.consensus.fence import Fence, SelfReport
+from etcray.member.consensus.peers import Peer, Peers
 from etcray.raft.config import RaftConfig
 from etcray.raft.messages import AppendRequest, AppendResponse, Message, VoteRequest, VoteResponse
 from etcray.raft.raft import Raft

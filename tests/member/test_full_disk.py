@@ -14,8 +14,8 @@ from etcray.protocol.spec import Timing
 from etcray.transport.link import MemberUnreachableError
 from etcray_bench import failures
 from etcray_storage.commands import Batch, encode_batch
-from etcray_storage.disk_space import MAINTENANCE_FREE_BYTES_MIN
 from etcray_storage.errors import NO_SPACE
+from etcray_storage.files.disk_space import MAINTENANCE_FREE_BYTES_MIN
 from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.proto.rpc_pb2 import NOSPACE
 from tests.member.local_cluster import make_spec, put_batch, range_request, value_of, wait_for

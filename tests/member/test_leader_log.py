@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from etcray.member import leader_log
-from etcray.member.leader_log import LeaderLog
+from etcray.member.consensus import leader_log
+from etcray.member.consensus.leader_log import LeaderLog
 from etcray.raft.ready import Cause, Role, SoftState
 from etcray_storage.types import NOBODY, MemberId, Term
 

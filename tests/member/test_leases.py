@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from etcray.member.actor import calm_collector
-from etcray.member.leases import LEASE_ROUND_SECONDS
-from etcray.member.lessor import LEASE_CHECKPOINT_SECONDS_MIN
+from etcray.member.leases.expiry import LEASE_ROUND_SECONDS
+from etcray.member.leases.lessor import LEASE_CHECKPOINT_SECONDS_MIN
 from etcray.member.member import Member
 from etcray.member.opened import OpenMember
 from etcray.protocol.member import KeepAliveReply, KeepAliveRequest, Outcome, ReadReply, ReadRequest, encode

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcray.member.leases import LEASE_ROUND_SECONDS
-from etcray.member.lessor import (
+from etcray.member.leases.expiry import LEASE_ROUND_SECONDS
+from etcray.member.leases.lessor import (
     LEASE_CHECKPOINT_SECONDS_MAX,
     LEASE_EXPIRY_RETRY_SECONDS,
     LeaseAtStart,

@@ -164,8 +164,8 @@ def test_a_member_that_lags_behind_the_log_is_brought_back_by_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stop_first: bool, version: int
 ) -> None:
     monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
-    monkeypatch.setattr("etcray.member.snapshot_sender.SNAPSHOT_CHUNK_BYTES", 1000)
-    monkeypatch.setattr("etcray.member.snapshot_sender.STREAM_CHUNK_BYTES", 1000)
+    monkeypatch.setattr("etcray.member.snapshots.sender.SNAPSHOT_CHUNK_BYTES", 1000)
+    monkeypatch.setattr("etcray.member.snapshots.sender.STREAM_CHUNK_BYTES", 1000)
     with LocalCluster(tmp_path, upkeep=Upkeep(cluster_version=version)) as cluster:
         cluster.open_session(SESSION)
         leader = cluster.leader()
@@ -240,7 +240,7 @@ def test_members_that_are_told_of_the_leaders_death_do_not_wait_for_the_timeout(
 
 
 def test_a_leader_that_stops_hands_over_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("etcray.member.calls.TRANSFER_BEFORE_STOP_SECONDS", WAIT_SECONDS)
+    monkeypatch.setattr("etcray.member.consensus.calls.TRANSFER_BEFORE_STOP_SECONDS", WAIT_SECONDS)
     patient = Timing(heartbeat_ms=50, election_ms=300_000)
     with LocalCluster(tmp_path, timing=patient) as cluster:
         cluster.open_session(SESSION)

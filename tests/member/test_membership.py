@@ -248,7 +248,7 @@ def test_an_addition_that_is_asked_for_again_is_not_refused_because_the_new_vote
         batch = cluster.change_batch(CommandKind.MEMBER_ADD, addition)
         first = cluster.propose(batch)
         monkeypatch.setattr(
-            "etcray.member.calls.MEMBERS_HEALTHY_ELECTION_TIMEOUTS", 0
+            "etcray.member.consensus.calls.MEMBERS_HEALTHY_ELECTION_TIMEOUTS", 0
         )  # nobody was heard since
         second = cluster.propose(batch)
         assert first.answer == second.answer

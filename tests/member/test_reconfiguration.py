@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcray.member.reconfiguration import LeaderView, objection
+from etcray.member.consensus.reconfiguration import LeaderView, objection
 from etcray_storage.commands import (
     CommandKind,
     MemberAdd,

@@ -9,11 +9,12 @@ import msgspec
 import pytest
 
 from etcray.errors import ClusterRunningError, OptionsError
-from etcray.launching.recovery import Recovery
+from etcray.operations.recovery import Recovery
 from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import state_file
-from etcray_storage import data_directory, recover
+from etcray_storage import recover
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
+from etcray_storage.files import data_directory
 from etcray_storage.types import MemberId
 from tests.member.local_cluster import LocalCluster
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from etcray.member.reports import STATE_HASHES_MAX, STATE_REPORTS_MAX, PeerReports, StateHashes
+from etcray.member.maintenance.reports import STATE_HASHES_MAX, STATE_REPORTS_MAX, PeerReports, StateHashes
 from etcray.protocol.envelope import NO_HASH
 from etcray_storage.types import NOBODY, Index, MemberId
 

@@ -10,9 +10,9 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from etcray.member import snapshot_installer
 from etcray.member.opened import OpenMember
-from etcray.member.snapshot_installer import REFUSED
+from etcray.member.snapshots import installer as snapshot_installer
+from etcray.member.snapshots.installer import REFUSED
 from etcray.protocol.envelope import (
     SnapshotChunk,
     StreamChunk,
@@ -22,9 +22,10 @@ from etcray.protocol.envelope import (
     encode,
 )
 from etcray.protocol.spec import Upkeep
-from etcray_storage import disk_space, versions
+from etcray_storage import versions
 from etcray_storage.commands import Payload, encode_batch, encode_payload
-from etcray_storage.mvcc.snapshot_stream import parts_of
+from etcray_storage.files import disk_space
+from etcray_storage.mvcc.snapshots.snapshot_stream import parts_of
 from etcray_storage.types import MemberId, SnapshotMeta
 from tests.member.local_cluster import STEADY, WAIT_SECONDS, LocalCluster, put_batch, wait_for
 
@@ -161,7 +162,7 @@ class Pair(NamedTuple):
 
 @pytest.fixture
 def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
-    monkeypatch.setattr("etcray.member.snapshot_sender.STREAM_CHUNK_BYTES", 500)
+    monkeypatch.setattr("etcray.member.snapshots.sender.STREAM_CHUNK_BYTES", 500)
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         cluster.open_session(SESSION)
         cluster.put(SESSION, 1, b"key", b"value")

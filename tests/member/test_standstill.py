@@ -14,9 +14,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcray.member.lessor import Lessor
+from etcray.member.leases.lessor import Lessor
 from etcray.raft.ready import Role
-from etcray.supervisor.membership import SILENT_SECONDS
+from etcray.supervisor.membership.controller import SILENT_SECONDS
 from etcray.supervisor.supervision import Supervision
 from etcray.support.tick_clock import TickClock
 from tests.raft.cluster import ELECTION_S, HEARTBEAT_S, Cluster

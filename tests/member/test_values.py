@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from etcray.member import opened as opened_module
-from etcray.member import snapshot_sender
+from etcray.member.snapshots import sender
 from etcray.protocol.member import WatchPoll, encode
 from etcray.protocol.spec import Upkeep
 from etcray_storage import versions
@@ -20,8 +20,8 @@ from etcray_storage.errors import (
     StorageFatalError,
     error_by_number,
 )
-from etcray_storage.mvcc.snapshot_stream import PartKind, parts_of
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.snapshots.snapshot_stream import PartKind, parts_of
+from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.proto.kv_pb2 import KeyValue
 from etcray_storage.proto.rpc_pb2 import (
     CompactionRequest,
@@ -164,7 +164,7 @@ def test_writes_during_a_snapshot_do_not_make_another_one_necessary(tmp_path, mo
                 assert may_send.wait(60)
             yield part
 
-    monkeypatch.setattr(snapshot_sender, "parts_of", late_parts)
+    monkeypatch.setattr(sender, "parts_of", late_parts)
     with started(tmp_path, 1) as cluster:
         (leader,) = all_opened(cluster)
         cluster.add("m2")

@@ -17,7 +17,7 @@ from etcray.gateway.watch.hub import WatchHub
 from etcray.gateway.watch.stream import WatchStream
 from etcray.member.member import Member
 from etcray.protocol import member as api
-from etcray.supervisor.gateway_plan import GATEWAYS_MAX
+from etcray.supervisor.gateways.gateway_plan import GATEWAYS_MAX
 from etcray.supervisor.watched import MEMBER_THREADS
 from etcray.support.waiters import run
 from etcray_storage.commands import Batch, CommandKind
@@ -249,7 +249,7 @@ def test_history_does_not_keep_rows_from_the_disk(
     request = api.HistoryRequest(b"k", b"", 2, 2, False, 10, 1000)
     reply = member.history(api.encode(request))
     assert (reply.revisions, reply.through_revision) == ([2], 2)
-    monkeypatch.setattr("etcray.member.flusher.FLUSH_INTERVAL_SECONDS", 0.1)
+    monkeypatch.setattr("etcray.member.maintenance.flusher.FLUSH_INTERVAL_SECONDS", 0.1)
     wait_for(lambda: opened.tables.revision == 2 or None, "the rows on disk")
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from etcray.member.fence import Fence, SelfReport
+from etcray.member.consensus.fence import Fence, SelfReport
 from etcray.member.opened import EXIT_FATAL
 from etcray.protocol.envelope import Envelope
 from etcray.protocol.member import Outcome

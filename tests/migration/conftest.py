@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from etcray.client import Client
-from etcray.migration import migrator, store
+from etcray.operations.migration import migrator, store
 from tests.gateway.serving import ServingGateway
 
 

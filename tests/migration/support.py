@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from etcray.client import Client
-from etcray.migration.migrator import Migration, Status
+from etcray.operations.migration.migrator import Migration, Status
 
 
 class Proxy:

@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from etcray.cli.migration import run
+from etcray.cli.operations.migration import run
 from etcray.client import Client, CompactedError, Put
 from etcray.errors import CommandFailedError
-from etcray.migration import store, writer
-from etcray.migration.migrator import Migration, Status
-from etcray.migration.plan import MARKER
+from etcray.operations.migration import store, writer
+from etcray.operations.migration.migrator import Migration, Status
+from etcray.operations.migration.plan import MARKER
 from etcray_bench.etcd import EtcdCluster
 from etcray_storage.limits import REQUEST_BYTES_MAX
 from tests.gateway.serving import ServingGateway, until

@@ -7,9 +7,9 @@ import random
 import pytest
 
 from etcray.client import KeyValue
-from etcray.migration import plan
-from etcray.migration.plan import Change
-from etcray.migration.spool import sorted_by_revision
+from etcray.operations.migration import plan
+from etcray.operations.migration.plan import Change
+from etcray.operations.migration.spool import sorted_by_revision
 
 State = dict[bytes, KeyValue]
 KEYS = [b"\0", b"\0a", b"\0z", *(b"k%02d" % number for number in range(20))]

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from etcray.client import Client, CompactedError, Delete, GrantedLease, NotFoundError, Put, UnavailableError
-from etcray.migration.migrator import Migration, Status
+from etcray.operations.migration.migrator import Migration, Status
 from etcray_bench.etcd import EtcdCluster
 from tests.etcd_tools import distributions
 from tests.gateway.serving import ServingGateway

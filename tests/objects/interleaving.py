@@ -12,9 +12,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from etcray.client import Client, EtcrayError, KeyValue, NotAnsweredError, UnavailableError, WatchEvent, calls
-from etcray.client.keeping import OwnedLease
-from etcray.client.objects.steps import RECEIPTS, Context, Keep, Pause, Wait
+from etcray.client import Client, EtcrayError, KeyValue, NotAnsweredError, UnavailableError, WatchEvent
+from etcray.client.core import calls
+from etcray.client.core.keeping import OwnedLease
+from etcray.client.core.steps import RECEIPTS, Context, Keep, Pause, Wait
 from etcray_storage.errors import Code
 
 STEPS_MAX = 20_000

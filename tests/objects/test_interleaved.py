@@ -9,11 +9,12 @@ import pytest
 from msgspec.structs import replace
 
 from etcray.client import BarrierBrokenError, FencedError, LeaseLostError, LockTimeoutError, Put
-from etcray.client.objects import permits, queue_calls, steps, updates
+from etcray.client.core import steps
+from etcray.client.core.steps import WAIT_SECONDS_MAX, Pause
+from etcray.client.objects import permits, queue_calls, updates
 from etcray.client.objects.queue_consumer import Consumer
 from etcray.client.objects.queue_items import Layout, id_in, item_in, new_item, stamp, unpacked
 from etcray.client.objects.rounds import Participant
-from etcray.client.objects.steps import WAIT_SECONDS_MAX, Pause
 from etcray.maps import MapError, records
 from tests.objects.interleaving import World
 

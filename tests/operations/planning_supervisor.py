@@ -7,8 +7,8 @@ import asyncio
 from etcray.gateway.operations.feed import SupervisorUnreachableError
 from etcray.protocol.goals import Goal, decode_goal, encode_forecast
 from etcray.protocol.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport, encode_status
-from etcray.supervisor.forecast import foresee
-from etcray.supervisor.reconciler import Facts, Seen
+from etcray.supervisor.membership.forecast import foresee
+from etcray.supervisor.membership.reconciler import Facts, Seen
 from etcray_storage.types import NOBODY
 from tests.metrics.served_cluster import ServedCluster
 

@@ -6,12 +6,12 @@ import shutil
 import msgspec
 import pytest
 
+from etcray.config.options import LaunchOptions
 from etcray.errors import ClusterNotFoundError, OptionsError
-from etcray.launching import finding, ray_connection
+from etcray.launching import finding
 from etcray.launching.launch import checked
-from etcray.launching.options import LaunchOptions
 from etcray.protocol.spec import GatewaySpec
-from etcray.runtime import run_file, state_file
+from etcray.runtime import ray_connection, run_file, state_file
 from etcray.support.processes import process_started
 
 

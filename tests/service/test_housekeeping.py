@@ -11,8 +11,7 @@ import msgspec
 import pytest
 
 from etcray.errors import OptionsError
-from etcray.launching import ray_directory
-from etcray.runtime import run_file
+from etcray.runtime import ray_directory, run_file
 from etcray.support.processes import boot_id, process_lives, process_started, stat_fields, wait_until_gone
 from tests.cluster.background import until
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from etcray.launching import ray_directory, ray_logs
+from etcray.runtime import ray_directory, ray_logs
 from tests.member.local_cluster import wait_for
 
 BLOCK = 64 * 1024

@@ -16,10 +16,9 @@ from types import SimpleNamespace
 import pytest
 import ray
 
-from etcray.launching import ray_connection, ray_settings
-from etcray.runtime import autoscaler, ray_private, ray_runtime
+from etcray.runtime import autoscaler, ray_connection, ray_private, ray_runtime, ray_settings
 from etcray.runtime.ray_private import MissingNameError
-from etcray.supervisor.machines import Machines
+from etcray.supervisor.placement.machines import Machines
 from etcray.support.clean_output import ray_messages_on_stderr
 
 TOKEN = {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN_PATH": "/its/token", "RAY_AUTH_TOKEN": None}

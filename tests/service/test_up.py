@@ -12,16 +12,15 @@ import msgspec
 import pytest
 from typer.testing import CliRunner
 
-from etcray.cli import up
+from etcray.cli.cluster import up
+from etcray.cli.cluster.screen import changes
 from etcray.cli.main import app, exit_code_of
-from etcray.cli.screen import changes
+from etcray.config.options import LaunchOptions
 from etcray.errors import ClusterError, ClusterNotFoundError, NotReadyError
-from etcray.launching import ray_settings
-from etcray.launching.options import LaunchOptions
-from etcray.launching.ray_connection import RayDiedError
 from etcray.launching.readiness import describe_missing
 from etcray.launching.systemd import Notifier
-from etcray.runtime import ray_private, run_file
+from etcray.runtime import ray_private, ray_settings, run_file
+from etcray.runtime.ray_connection import RayDiedError
 from tests.cli.test_running_clusters import STATUS
 from tests.examples.blocks import example
 

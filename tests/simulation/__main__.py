@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from typing import Any, NamedTuple
 
-from etcray.launching import ray_connection
+from etcray.runtime import ray_connection
 from tests.simulation.profiles import PROFILES, profile_named
 from tests.simulation.simulation import run_seed
 

@@ -34,9 +34,9 @@ from etcray_storage.commands import (
 from etcray_storage.errors import SESSION_EXPIRED, TIMEOUT
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc import pair as pairs
-from etcray_storage.mvcc import references
-from etcray_storage.mvcc.change import Change
-from etcray_storage.mvcc.store import checked, point_of
+from etcray_storage.mvcc.memory import references
+from etcray_storage.mvcc.memory.change import Change
+from etcray_storage.mvcc.memory.store import checked, point_of
 from etcray_storage.types import NOBODY, Entry, HardState, Index, MemberId, Membership, Term
 from tests.raft.invariants import Invariants
 from tests.simulation.hosts import Host, Hosts

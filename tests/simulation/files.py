@@ -17,12 +17,12 @@ import msgspec
 from etcray_storage import errors
 from etcray_storage.errors import DataDirectoryInUseError, QuarantinedError, StorageCorruptError
 from etcray_storage.log import SEGMENT_FORMAT_COLUMNS, CompactedError, Record
-from etcray_storage.mvcc.events import EventRows, in_range, take_piece
 from etcray_storage.mvcc.flush import Flush
-from etcray_storage.mvcc.key_index import reference_of
+from etcray_storage.mvcc.memory.key_index import reference_of
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem
-from etcray_storage.mvcc.schema import Meta
-from etcray_storage.mvcc.snapshot import SnapshotFile
+from etcray_storage.mvcc.snapshots.snapshot import SnapshotFile
+from etcray_storage.mvcc.tables.events import EventRows, in_range, take_piece
+from etcray_storage.mvcc.tables.schema import Meta
 from etcray_storage.types import (
     Entry,
     HardState,

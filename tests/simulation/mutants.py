@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from etcray.member.driver import Driver
-from etcray.member.leases import LeaseKeeper
+from etcray.member.consensus.driver import Driver
+from etcray.member.leases.expiry import LeaseKeeper
 from etcray.raft import leader, membership
 from etcray.raft.messages import AppendResponse, Message, VoteResponse
 from etcray.raft.read_index import ReadState

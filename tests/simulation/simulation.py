@@ -20,7 +20,7 @@ import msgspec
 from etcray.protocol.spec import Timing, Upkeep
 from etcray.raft.ready import Role
 from etcray_storage import versions
-from etcray_storage.mvcc.change import Change
+from etcray_storage.mvcc.memory.change import Change
 from etcray_storage.proto.kv_pb2 import KeyValue
 from tests.consistency.history import Delete, DeleteAnswer, Event, Operation, Txn, TxnAnswer
 from tests.consistency.history import Outcome as Status

@@ -19,21 +19,21 @@ from typing import Any
 
 import etcray.member.member  # so that every module of a member is loaded
 import etcray_storage.log.writer
-from etcray.member import disk_use
-from etcray.member.leader_log import LeaderLog
+from etcray.member.consensus.leader_log import LeaderLog
+from etcray.member.maintenance import disk_use
 from etcray.raft.config import RaftConfig
 from etcray.raft.raft import Raft
 from etcray.support.event_log import EventLog
 from etcray.support.tick_clock import wall_ms
-from etcray_storage.data_directory import DataDirectory
-from etcray_storage.disk_space import Ballast
+from etcray_storage.files.data_directory import DataDirectory
+from etcray_storage.files.disk_space import Ballast
 from etcray_storage.log import Log
 from etcray_storage.machine.machine import StateMachine
-from etcray_storage.mvcc.install import prepare_install
-from etcray_storage.mvcc.pieces import read_ahead
-from etcray_storage.mvcc.snapshot import SnapshotReceiver
-from etcray_storage.mvcc.snapshot_stream import StreamReceiver, parts_of
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.snapshots.install import prepare_install
+from etcray_storage.mvcc.snapshots.snapshot import SnapshotReceiver
+from etcray_storage.mvcc.snapshots.snapshot_stream import StreamReceiver, parts_of
+from etcray_storage.mvcc.tables.pieces import read_ahead
+from etcray_storage.mvcc.tables.tables import Tables
 from tests.simulation import files, leader_log, primitives, snapshot_files
 
 __all__ = ["etcray", "etcray_storage", "substituted"]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from etcray.member.event_ring import columns_of
+from etcray.member.feeds.event_ring import columns_of
 from etcray.protocol import member as api
 from etcray.transport.link import MemberUnreachableError
 from tests.simulation.checker import Checker

@@ -15,7 +15,7 @@ from etcray_storage.commands import ReadKind
 from etcray_storage.errors import COMPACTED
 from etcray_storage.loading import load_machine
 from etcray_storage.machine.members import ListedMember
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.proto import rpc_pb2 as rpc
 
 Pair = tuple[bytes, int, int, int, bytes, int]

@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from etcray.member import backups
 from etcray.member.member import Member
+from etcray.member.snapshots import backups
 from etcray.protocol.member import BackupPiece, BackupRequest, Outcome, encode
-from etcray_storage import disk_space
 from etcray_storage.bbolt import buckets
 from etcray_storage.bbolt.reader import Database
 from etcray_storage.bbolt.saving import SaveFailedError
 from etcray_storage.errors import StorageFullError
+from etcray_storage.files import disk_space
 from etcray_storage.limits import DISK_FREE_LOW_BYTES
 from tests.member.local_cluster import LocalCluster, put_batch, wait_for
 

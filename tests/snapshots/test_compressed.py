@@ -99,7 +99,7 @@ def test_random_damage_is_an_error_or_harmless(database, tmp_path, pack) -> None
 
 
 def test_decompression_stops_before_the_disk_is_full(database, tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr("etcray_storage.disk_space.free_bytes", lambda _: 1_000)
+    monkeypatch.setattr("etcray_storage.files.disk_space.free_bytes", lambda _: 1_000)
     with pytest.raises(StorageFullError, match="unpack"):
         restore_from(gzip.compress(database), tmp_path)
     assert not any((tmp_path / "tables").iterdir())

@@ -8,15 +8,15 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from etcray.config.options import LaunchOptions
 from etcray.errors import OptionsError
 from etcray.launching import restoring
 from etcray.launching.launch import launch
-from etcray.launching.options import LaunchOptions
 from etcray.launching.restoring import BackupMoment
 from etcray.protocol.spec import ClusterSpec, NodePin, Timing
 from etcray.runtime import state_file
-from etcray_storage.data_directory import DataDirectory
 from etcray_storage.errors import DataDirectoryError, QuarantinedError
+from etcray_storage.files.data_directory import DataDirectory
 from tests.cluster.test_launch_checks import make_spec
 from tests.member.local_cluster import LocalCluster, wait_for
 from tests.snapshots.test_restore import pair, write

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import msgspec
 from google.protobuf.message import Message
 
-from etcray.member.values import Values
+from etcray.member.reads.values import Values
 from etcray.support.waiters import run
 from etcray_storage import versions
 from etcray_storage.commands import (
@@ -37,7 +37,7 @@ from etcray_storage.limits import CACHE_BYTES
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.flush import Flush
-from etcray_storage.mvcc.key_index import reference_of
+from etcray_storage.mvcc.memory.key_index import reference_of
 from etcray_storage.mvcc.rows import Point, RevisionRow, StateItem
 from etcray_storage.proto.rpc_pb2 import (
     AlarmRequest,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from etcray_storage.disk_space import free_bytes
+from etcray_storage.files.disk_space import free_bytes
 from etcray_storage.limits import MIB
 
 

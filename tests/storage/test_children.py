@@ -7,8 +7,8 @@ from random import Random
 
 from etcray_storage import wire
 from etcray_storage.commands import Child, Children, Level
-from etcray_storage.mvcc.children import SIZES_READ_MAX, find_children
-from etcray_storage.mvcc.key_index import KeyIndex
+from etcray_storage.mvcc.memory.children import SIZES_READ_MAX, find_children
+from etcray_storage.mvcc.memory.key_index import KeyIndex
 
 
 def filled(pairs: dict[bytes, bytes]) -> KeyIndex:

@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 from etcray_storage import wire
 from etcray_storage.mvcc import pair as pairs
-from etcray_storage.mvcc.change import COPIED_BYTES_MAX, LOOKS_MAX, Change, ChangeWriter, RecentChanges
 from etcray_storage.mvcc.columns import CHUNK_BYTES, CHUNK_ROWS, Rows, RowWriter
+from etcray_storage.mvcc.memory.change import COPIED_BYTES_MAX, LOOKS_MAX, Change, ChangeWriter, RecentChanges
 from etcray_storage.mvcc.rows import Point, RevisionRow
-from etcray_storage.mvcc.staged import as_arrow
+from etcray_storage.mvcc.tables.staged import as_arrow
 from etcray_storage.proto.kv_pb2 import KeyValue
 from tests.watch.truth import fields, packed
 

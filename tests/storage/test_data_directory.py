@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from etcray_storage.data_directory import DataDirectory, read_identity
-from etcray_storage.disk_space import Ballast
 from etcray_storage.errors import (
     DataDirectoryError,
     DataDirectoryInUseError,
     QuarantinedError,
     StorageFatalError,
 )
+from etcray_storage.files.data_directory import DataDirectory, read_identity
+from etcray_storage.files.disk_space import Ballast
 from etcray_storage.types import ClusterId, MemberId
 from tests.this_thread import patch_in_this_thread
 
@@ -65,7 +65,7 @@ def test_second_open_is_refused_and_names_the_process(tmp_path: Path) -> None:
 
 def test_lock_ends_with_a_killed_process_and_holds_until_then(tmp_path: Path) -> None:
     code = (
-        "import sys, pathlib; from etcray_storage.data_directory import DataDirectory, read_identity\n"
+        "import sys, pathlib; from etcray_storage.files.data_directory import DataDirectory, read_identity\n"
         f"d = DataDirectory.open(pathlib.Path(sys.argv[1]), {CLUSTER}, {MEMBER}, 'default', 'node-1')\n"
         "print('open', flush=True); sys.stdin.read()"
     )

@@ -20,7 +20,7 @@ from etcray_storage.errors import (
     StorageCorruptError,
     StorageFullError,
 )
-from etcray_storage.file_errors import refusal
+from etcray_storage.files.file_errors import refusal
 from tests.storage.duckdb_files import (
     cut_in_half,
     flip_bits,

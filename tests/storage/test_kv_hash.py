@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from etcray_storage import errors
 from etcray_storage.errors import EtcdError
-from etcray_storage.mvcc.kv_hash import KvHash, hash_revisions
 from etcray_storage.mvcc.rows import RevisionRow
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.tables.kv_hash import KvHash, hash_revisions
+from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import Model, delete, flush, install_snapshot, put, puts, write_as_it_is
 
 

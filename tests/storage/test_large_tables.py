@@ -15,11 +15,11 @@ import pytest
 from etcray_storage import engine as engine_module
 from etcray_storage.engine import Engine
 from etcray_storage.limits import MIB
-from etcray_storage.mvcc import schema
-from etcray_storage.mvcc import tables as tables_module
 from etcray_storage.mvcc.rows import Point, RevisionRow
-from etcray_storage.mvcc.snapshot_stream import parts_of
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.snapshots.snapshot_stream import parts_of
+from etcray_storage.mvcc.tables import schema
+from etcray_storage.mvcc.tables import tables as tables_module
+from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import (
     flush,
     install_snapshot,

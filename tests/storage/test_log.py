@@ -18,13 +18,13 @@ import pytest
 
 from etcray_storage import limits
 from etcray_storage.errors import DataDirectoryError, StorageFatalError, StorageFullError
+from etcray_storage.files.syncing import sync_directory
 from etcray_storage.log import CompactedError, Log, Record
 from etcray_storage.log import log as log_module
 from etcray_storage.log.high_water_mark import HighWaterMarkFile
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.preallocation import PreallocatedFile
 from etcray_storage.log.record import Checksum, Sequence
-from etcray_storage.syncing import sync_directory
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
 from tests.this_thread import patch_in_this_thread
 

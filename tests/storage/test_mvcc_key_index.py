@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from etcray_storage import wire
-from etcray_storage.mvcc.key_index import UNBOUNDED, KeyIndex
+from etcray_storage.mvcc.memory.key_index import UNBOUNDED, KeyIndex
 from etcray_storage.mvcc.rows import RevisionRow
 from tests.storage.tables_model import loaded
 

@@ -13,7 +13,7 @@ import pytest
 from etcray.protocol.spec import TXN_OPS_MAX
 from etcray_storage.commands import Batch, CommandKind, ReadKind
 from etcray_storage.machine import plain, validate
-from etcray_storage.mvcc.key_index import AHEAD
+from etcray_storage.mvcc.memory.key_index import AHEAD
 from etcray_storage.proto.rpc_pb2 import (
     CompactionRequest,
     Compare,

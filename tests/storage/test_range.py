@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from etcray_storage import errors
-from etcray_storage.mvcc.change import LOOKS_MAX
+from etcray_storage.mvcc.memory.change import LOOKS_MAX
+from etcray_storage.mvcc.memory.store import RECENT_BYTES
 from etcray_storage.mvcc.rows import Point
-from etcray_storage.mvcc.store import RECENT_BYTES
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
 
 from .machine_driver import MachineDriver

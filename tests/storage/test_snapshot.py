@@ -17,10 +17,15 @@ import pytest
 
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.limits import SNAPSHOT_CHUNK_BYTES
-from etcray_storage.mvcc import snapshot
-from etcray_storage.mvcc.install import prepare_install
-from etcray_storage.mvcc.snapshot import SNAPSHOT_BYTES_MAX, SnapshotFile, SnapshotReceiver, file_sha256
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.snapshots import snapshot
+from etcray_storage.mvcc.snapshots.install import prepare_install
+from etcray_storage.mvcc.snapshots.snapshot import (
+    SNAPSHOT_BYTES_MAX,
+    SnapshotFile,
+    SnapshotReceiver,
+    file_sha256,
+)
+from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import MEMBERSHIP, Model, flush, install_snapshot, names, puts, read_history
 
 

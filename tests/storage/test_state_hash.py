@@ -29,7 +29,7 @@ from etcray_storage.commands import (
 from etcray_storage.loading import load_machine
 from etcray_storage.machine import state_hash
 from etcray_storage.machine.machine import StateMachine
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest, PutRequest
 from etcray_storage.types import Entry, EntryKind, MemberId
 from tests.storage.tables_model import install_snapshot

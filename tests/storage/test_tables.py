@@ -11,11 +11,11 @@ import pytest
 from etcray_storage import errors
 from etcray_storage.engine import Engine
 from etcray_storage.errors import DataDirectoryError, EtcdError, StorageCorruptError, StorageFullError
-from etcray_storage.mvcc import schema
-from etcray_storage.mvcc.feed import STAGED_PIECE_BYTES, read_feed
 from etcray_storage.mvcc.rows import Point, StateItem
-from etcray_storage.mvcc.staged import SMALL_INSERT_ROWS
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.tables import schema
+from etcray_storage.mvcc.tables.feed import STAGED_PIECE_BYTES, read_feed
+from etcray_storage.mvcc.tables.staged import SMALL_INSERT_ROWS
+from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.types import MemberId, Membership
 from tests.storage.tables_model import (
     MEMBERSHIP,
@@ -131,7 +131,7 @@ def test_staged_rows_are_found_before_during_and_after_the_write(
         check()
 
     monkeypatch.setattr(schema, "insert_meta", insert_meta_between_checks)
-    monkeypatch.setattr("etcray_storage.mvcc.tables.sync_directory", check)
+    monkeypatch.setattr("etcray_storage.mvcc.tables.tables.sync_directory", check)
     tables.write()
     check()
     assert tables.applied_index == 3
@@ -271,7 +271,7 @@ def test_nothing_is_dropped_under_a_feed_that_reads(tmp_path: Path, monkeypatch:
             dropped.append(tables.drop_cache())
             return read_feed(*arguments)
 
-        monkeypatch.setattr("etcray_storage.mvcc.tables.read_feed", read_meanwhile)
+        monkeypatch.setattr("etcray_storage.mvcc.tables.tables.read_feed", read_meanwhile)
         fed = tables.feed(1, 4, 1_000)
         assert fed is not None
         assert (fed.through, dropped, tables.drop_cache()) == (4, [False], True)

@@ -23,10 +23,11 @@ from hypothesis.stateful import (
 
 from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageFullError
-from etcray_storage.mvcc import generations, install, schema, table_file
-from etcray_storage.mvcc import tables as tables_module
-from etcray_storage.mvcc.tables import Tables
-from etcray_storage.syncing import sync_directory, sync_file
+from etcray_storage.files.syncing import sync_directory, sync_file
+from etcray_storage.mvcc.snapshots import install
+from etcray_storage.mvcc.tables import generations, schema, table_file
+from etcray_storage.mvcc.tables import tables as tables_module
+from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.images import Images
 from tests.storage.tables_model import Model, install_snapshot, names, puts, read_history
 
@@ -35,7 +36,7 @@ pytestmark = pytest.mark.slow
 CHILD = """
 import sys
 from pathlib import Path
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import puts
 tables = Tables.open(Path(sys.argv[1]))
 sizes = [1, 700, 3, 90, 2500]

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from etcray_storage.errors import StorageFullError
-from etcray_storage.mvcc import space
-from etcray_storage.mvcc import tables as tables_module
-from etcray_storage.mvcc.generations import wal_path
-from etcray_storage.mvcc.rewrite import Rewrite
 from etcray_storage.mvcc.rows import Point, StateItem
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.tables import space
+from etcray_storage.mvcc.tables import tables as tables_module
+from etcray_storage.mvcc.tables.generations import wal_path
+from etcray_storage.mvcc.tables.rewrite import Rewrite
+from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import delete, flush, names, put, puts, read_history
 
 

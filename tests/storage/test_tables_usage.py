@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from etcray_storage.mvcc.columns import ROW_BYTES
-from etcray_storage.mvcc.install import prepare_install
-from etcray_storage.mvcc.rewrite import Rewrite
 from etcray_storage.mvcc.rows import RevisionRow
-from etcray_storage.mvcc.schema import REVISIONS
-from etcray_storage.mvcc.space import Space
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.snapshots.install import prepare_install
+from etcray_storage.mvcc.tables.rewrite import Rewrite
+from etcray_storage.mvcc.tables.schema import REVISIONS
+from etcray_storage.mvcc.tables.space import Space
+from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import Model, delete, flush, open_compressing_all, put
 
 ARCHIVES = sorted((Path(__file__).parents[1] / "upgrade").glob("stored_by_*.tar.xz"))
@@ -69,7 +69,7 @@ def test_the_count_equals_the_model_whatever_happens_to_the_files(tmp_path: Path
 def test_large_tables_count_as_their_file_until_they_are_counted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray_storage.mvcc.tables.COUNTED_AT_OPEN_BYTES", 0)
+    monkeypatch.setattr("etcray_storage.mvcc.tables.tables.COUNTED_AT_OPEN_BYTES", 0)
     model = Model(1)
     for _ in range(2):
         tables = Tables.open(tmp_path)

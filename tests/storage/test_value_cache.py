@@ -18,8 +18,8 @@ from etcray_storage.commands import (
     encode_prefix_quotas,
 )
 from etcray_storage.errors import StorageCorruptError, error_by_number
-from etcray_storage.mvcc import references
-from etcray_storage.mvcc.cache import ENTRY_BYTES
+from etcray_storage.mvcc.memory import references
+from etcray_storage.mvcc.memory.cache import ENTRY_BYTES
 from etcray_storage.proto.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
 from tests.storage.machine_driver import MachineDriver, with_rows
 from tests.storage.test_machine_property import everything, ranges, writes

@@ -15,10 +15,10 @@ from etcray_storage.limits import VERIFY_STEP_BYTES, VERIFY_STEP_ROWS
 from etcray_storage.log import Log, Record, verification
 from etcray_storage.log.verification import Verifier as LogVerifier
 from etcray_storage.machine.machine import StateMachine
-from etcray_storage.mvcc import verification as tables_verification
 from etcray_storage.mvcc.rows import RevisionRow
-from etcray_storage.mvcc.tables import Tables
-from etcray_storage.mvcc.verification import Verifier as TablesVerifier
+from etcray_storage.mvcc.tables import verification as tables_verification
+from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.mvcc.tables.verification import Verifier as TablesVerifier
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
 from tests.storage.machine_driver import MEMBERS, SESSION, MachineDriver
 from tests.storage.tables_model import delete, flush, put, puts, read_history, rows_of, write_as_it_is

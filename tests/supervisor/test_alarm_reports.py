@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from etcray.cli.screen import changes, describe, headline
+from etcray.cli.cluster.screen import changes, describe, headline
 from etcray.protocol.alarm_reports import report_alarms, warn_of_history, warn_of_space
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import MemberStatus

@@ -11,10 +11,10 @@ from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.spec import ClientApi, ClusterSpec, GatewayPlan, Placement, compose_members
 from etcray.runtime import autoscaler, ray_private
 from etcray.runtime.autoscaler import NodeUsage
-from etcray.supervisor import autoscaling
-from etcray.supervisor.autoscaling import GATEWAY_IDLE_SECONDS, Autoscaling
-from etcray.supervisor.gateways import GatewayKeeper
-from etcray.supervisor.machines import Machines
+from etcray.supervisor.gateways.controller import GatewayKeeper
+from etcray.supervisor.placement import autoscaling
+from etcray.supervisor.placement.autoscaling import GATEWAY_IDLE_SECONDS, Autoscaling
+from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
 from etcray.supervisor.watched import WatchedGateway, members_of, watched_of

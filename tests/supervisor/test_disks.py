@@ -16,17 +16,17 @@ from etcray.member.member import Member
 from etcray.protocol.member import PeerView, encode
 from etcray.protocol.spec import HistorySpec, MinimumState, NodePin, Timing, decode_spec
 from etcray.runtime import ray_runtime, state_file
-from etcray.supervisor import disks
 from etcray.supervisor import keeper as keeping
-from etcray.supervisor.disks import DiskSearch
 from etcray.supervisor.keeper import Keeper
-from etcray.supervisor.locating import SearchingError, locate
-from etcray.supervisor.minimum_state import raised
+from etcray.supervisor.membership.minimum_state import raised
+from etcray.supervisor.placement import disks
+from etcray.supervisor.placement.disks import DiskSearch
+from etcray.supervisor.placement.locating import SearchingError, locate
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
 from etcray.supervisor.watched import Watched, WatchedHistory, WatchedMember
-from etcray_storage.data_directory import DataDirectory
 from etcray_storage.errors import QuarantinedError
+from etcray_storage.files.data_directory import DataDirectory
 from tests.member.local_cluster import make_spec, wait_for
 from tests.supervisor.test_keeper import SlowActor, done
 

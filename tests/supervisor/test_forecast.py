@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcray.protocol.goals import Add, Forecast, Goal, Lead, Promote, Remove, Replace, Resize, Update
-from etcray.supervisor.forecast import foresee
+from etcray.supervisor.membership.forecast import foresee
 from tests.supervisor.model import Model, id_of
 
 

@@ -13,8 +13,8 @@ from etcray.protocol.member import encode
 from etcray.protocol.spec import MinimumState, NodePin, Timing, decode_spec
 from etcray.runtime import ray_runtime
 from etcray.supervisor.keeper import Keeper, News
-from etcray.supervisor.machines import Machines
-from etcray.supervisor.membership import FOUNDERS_SECONDS, MembershipKeeper, Wish
+from etcray.supervisor.membership.controller import FOUNDERS_SECONDS, MembershipKeeper, Wish
+from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.watched import members_of, watched_of
 from etcray_storage.errors import DataDirectoryError

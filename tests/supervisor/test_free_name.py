@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcray.errors import MembershipError
-from etcray.launching.cluster_membership import free_name
+from etcray.operations.cluster_membership import free_name
 from etcray.protocol.status import ClusterStatus, SupervisorReport
 from etcray_storage.types import ClusterId, MemberId
 

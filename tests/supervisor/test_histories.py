@@ -6,22 +6,22 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from etcray.cli.screen import describe
+from etcray.cli.cluster.screen import describe
+from etcray.config.option_table import LaunchOptions
+from etcray.config.options import check_options
+from etcray.config.settings import changes
 from etcray.errors import OptionsError
 from etcray.gateway import history_channel
+from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.history_channel import RayHistoryChannel
-from etcray.gateway.sql import SqlApi
-from etcray.launching.option_table import LaunchOptions
-from etcray.launching.options import check_options
-from etcray.launching.reconfiguring import reconfigured
-from etcray.launching.settings import changes
 from etcray.member.member import Member
+from etcray.operations.reconfiguring import reconfigured
 from etcray.protocol.history import CopyStatus, HistoryStatus, QueryReply, QueryRequest, encode
 from etcray.protocol.spec import HistorySpec, NodePin, Timing
 from etcray.supervisor import keeper as keeping
-from etcray.supervisor.histories import HistoryKeeper
+from etcray.supervisor.history.controller import HistoryKeeper
 from etcray.supervisor.keeper import Keeper, News
-from etcray.supervisor.machines import Machines
+from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.report import make_report
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.watched import members_of, watched_of

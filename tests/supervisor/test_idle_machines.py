@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from etcray.supervisor.idle_machines import BACKOFF_MAX, SETTLE_SECONDS, IdleMachines, Machine
+from etcray.supervisor.gateways.idle_machines import BACKOFF_MAX, SETTLE_SECONDS, IdleMachines, Machine
 
 HEAD = Machine(is_in_use=True, is_serving=True)
 UNUSED = Machine(is_serving=True)

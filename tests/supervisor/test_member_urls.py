@@ -8,7 +8,7 @@ import pytest
 
 from etcray.gateway.services.client_urls import deal
 from etcray.protocol.spec import GatewaySpec, NodePin
-from etcray.supervisor.gateway_plan import urls_in_member_order
+from etcray.supervisor.gateways.gateway_plan import urls_in_member_order
 
 
 def pin(host):

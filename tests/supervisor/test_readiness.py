@@ -7,7 +7,7 @@ import io
 import msgspec
 import pytest
 
-from etcray.cli import screen
+from etcray.cli.cluster import screen
 from etcray.errors import NotReadyError
 from etcray.launching.readiness import OTHER_MEMBERS_SECONDS, STILL_SECONDS, Waiting, describe_missing
 from etcray.protocol.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport

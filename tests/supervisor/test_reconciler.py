@@ -20,8 +20,8 @@ from etcray.protocol.goals import (
     StopActor,
     Update,
 )
-from etcray.supervisor.facts import Seen
-from etcray.supervisor.reconciler import Plan, plan
+from etcray.supervisor.membership.facts import Seen
+from etcray.supervisor.membership.reconciler import Plan, plan
 from etcray_storage.commands import CommandKind, MemberPublish
 from etcray_storage.types import NOBODY, MemberId
 from tests.supervisor.model import DEADLINE, URLS, Model, id_of

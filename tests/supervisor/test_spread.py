@@ -9,10 +9,10 @@ from dataclasses import replace
 import pytest
 
 from etcray.protocol.goals import HandOver, Lead, Replace, Resize
-from etcray.supervisor.facts import Node
-from etcray.supervisor.forecast import foresee
-from etcray.supervisor.reconciler import Plan, plan
-from etcray.supervisor.spread import quorum_warning
+from etcray.supervisor.membership.facts import Node
+from etcray.supervisor.membership.forecast import foresee
+from etcray.supervisor.membership.reconciler import Plan, plan
+from etcray.supervisor.placement.spread import quorum_warning
 from tests.supervisor.model import DEADLINE, Model, id_of
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from etcray.config.upkeep import chosen
 from etcray.errors import OptionsError
-from etcray.launching.upkeep import chosen
 from etcray.protocol.spec import DEFAULT_UPKEEP, NO_UPKEEP, Upkeep
 from etcray.support.quantities import OFF
 

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 import ray
 
-from etcray.cli.screen import describe
+from etcray.cli.cluster.screen import describe
 from etcray.protocol.status import GatewayReport, SupervisorReport
 from etcray.runtime import ray_runtime
 from tests.supervisor.test_alarm_reports import cluster_status

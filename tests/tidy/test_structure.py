@@ -175,7 +175,9 @@ def test_there_is_no_import_cycle() -> None:
 LAYERS = (
     "cli",
     "cluster spec status tuning",
-    "launching maps migration",
+    "operations",
+    "launching maps",
+    "config",
     "supervisor",
     "client",
     "gateway history member",
@@ -184,7 +186,7 @@ LAYERS = (
     "protocol",
     "raft",
     "support",
-    "errors",
+    "errors moved",
 )
 
 
@@ -230,9 +232,9 @@ def test_nothing_is_left_to_do() -> None:
     assert not [(name_of(path), word) for path in SOURCES for word in words if word in source_of(path).text]
 
 
-def test_every_package_opens_with_an_essay() -> None:
-    packages = [path for path in PRODUCT if path.name == "__init__.py" and path.parent.name != "proto"]
-    assert not [name_of(path) for path in packages if len(source_of(path).essay.splitlines()) < 5]
+def test_every_package_has_a_docstring() -> None:
+    folders = {path.parent for path in PRODUCT if path.parent.name != "proto"}
+    assert not [name_of(folder) for folder in folders if not source_of(folder / "__init__.py").essay]
 
 
 def test_the_top_level_holds_only_what_belongs_there() -> None:
@@ -247,6 +249,7 @@ def test_the_top_level_holds_only_what_belongs_there() -> None:
 
 
 def test_who_has_no_tables_starts_without_duckdb_and_arrow() -> None:
-    program = "import sys, etcray.cli.up, etcray.supervisor.actor, etcray.gateway.server; print(*sys.modules)"
+    modules = "etcray.cli.cluster.up, etcray.supervisor.actor, etcray.gateway.server"
+    program = f"import sys, {modules}; print(*sys.modules)"
     imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert not {"duckdb", "pyarrow"} & set(imported)

@@ -9,10 +9,10 @@ import pytest
 
 from etcray import Client, Cluster
 from etcray.client import UnavailableError
-from etcray.launching.client_tls import ClientTlsOptions
-from etcray.launching.ray_directory import OPEN_DIRECTORY
+from etcray.config.client_tls import ClientTlsOptions
 from etcray.runtime import run_file
 from etcray.runtime.authority import found
+from etcray.runtime.ray_directory import OPEN_DIRECTORY
 from tests.etcd_tools import distributions, run_etcdctl
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcray.client import Client, UnavailableError
-from etcray.gateway.http.tls_context import server_context
+from etcray.gateway.tls.context import server_context
 from etcray.protocol.spec import ClientTls
 from etcray.support.tls_files import TlsFileError
 from tests.gateway.serving import ServingGateway

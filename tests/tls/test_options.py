@@ -10,11 +10,9 @@ import pytest
 import typer.main
 
 from etcray.cli.client_options import At
+from etcray.cli.cluster.up_options import launch_options
 from etcray.cli.main import app
-from etcray.cli.up_options import launch_options
-from etcray.errors import OptionsError
-from etcray.launching import ray_protection
-from etcray.launching.client_tls import (
+from etcray.config.client_tls import (
     ClientTlsOptions,
     authority_for,
     check_listen,
@@ -23,10 +21,11 @@ from etcray.launching.client_tls import (
     secured,
     settings,
 )
-from etcray.launching.gateways import compose_gateways
-from etcray.launching.ray_connection import RaySession
+from etcray.config.gateways import compose_gateways
+from etcray.errors import OptionsError
 from etcray.protocol.spec import ClientTls, ClusterSpec, MemberSpec, NodePin, client_urls
-from etcray.runtime import ray_private
+from etcray.runtime import ray_private, ray_protection
+from etcray.runtime.ray_connection import RaySession
 from etcray_storage.types import ClusterId, MemberId
 from tests.gateway.serving import ServingGateway
 from tests.tls.authority import Identity

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from etcray.client import Client, UnavailableError
-from etcray.client.tls import Tls, TlsOptions
-from etcray.gateway.http import tls_reload, tls_validity
-from etcray.gateway.http.tls_reload import ServerTls
-from etcray.launching.client_tls import notes
+from etcray.client.core.tls import Tls, TlsOptions
+from etcray.config.client_tls import notes
+from etcray.gateway.tls import reload, validity
+from etcray.gateway.tls.reload import ServerTls
 from etcray.protocol.spec import ClientTls, ClusterSpec
 from etcray_storage.types import ClusterId
 from tests.gateway.local_member import MEMBER_ID
@@ -62,7 +62,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    monkeypatch.setattr(tls_reload, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(reload, "LOOK_SECONDS", 0.0)
     site = Site(tmp_path)
     with site.gateway:
         yield site
@@ -172,11 +172,11 @@ def test_expiry_is_logged_before_and_after_and_repeated(tmp_path: Path) -> None:
 def test_dates_are_read_from_every_certificate_of_a_chain(authority: Authority, tmp_path: Path) -> None:
     late = authority.issue("century", days=36_500, rsa_bits=1024)  # dates after 2049 have another encoding
     chain = Path(joined(tmp_path / "chain.pem", late.cert, authority.cert)).read_bytes()
-    found = [*tls_validity.warnings("chain", chain, "CERTIFICATE", time.time() + 3 * DAY)]
+    found = [*validity.warnings("chain", chain, "CERTIFICATE", time.time() + 3 * DAY)]
     assert [text[: text.index(" on ")] for text in found] == ["chain (number 2 of 2) expired"]
-    assert len([*tls_validity.warnings("chain", chain, "CERTIFICATE", time.time() + 36_501 * DAY)]) == 2
+    assert len([*validity.warnings("chain", chain, "CERTIFICATE", time.time() + 36_501 * DAY)]) == 2
     damaged = b"-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----\n"
-    assert [*tls_validity.warnings("it", damaged, "CERTIFICATE", 0)] == ["cannot read when it expires"]
+    assert [*validity.warnings("it", damaged, "CERTIFICATE", 0)] == ["cannot read when it expires"]
 
 
 def test_up_warns_of_an_expired_server_certificate(authority: Authority, server: Identity) -> None:

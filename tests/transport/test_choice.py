@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from etcray.config import transports
+from etcray.config.options import LaunchOptions, in_force
 from etcray.errors import OptionsError
-from etcray.launching import transports
 from etcray.launching.launch import checked
-from etcray.launching.options import LaunchOptions, in_force
 from etcray.protocol.spec import ClientTls, Transport, decode_spec
 from tests.transport.stream_cluster import make_stream_spec
 

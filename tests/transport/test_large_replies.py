@@ -14,7 +14,7 @@ from ray.exceptions import GetTimeoutError, RayError
 from etcray.gateway import history_channel
 from etcray.gateway.history_channel import RayHistoryChannel
 from etcray.history import actor as history_actor
-from etcray.history.peer_link import PeerUnreachableError
+from etcray.history.replication.peer_link import PeerUnreachableError
 from etcray.member.actor import MemberActor
 from etcray.protocol.methods import Kind
 from etcray.transport import large_replies

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 import pytest
 
-from etcray.member.fence import Fence, SelfReport
-from etcray.member.peer_links import PeerLinks
-from etcray.member.peers import Peers
+from etcray.member.consensus.fence import Fence, SelfReport
+from etcray.member.consensus.peer_links import PeerLinks
+from etcray.member.consensus.peers import Peers
 from etcray.protocol.envelope import decode_envelope
 from etcray.protocol.member import StreamAddress
 from etcray.protocol.methods import Kind

@@ -22,10 +22,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from etcray import Client, Cluster
 from etcray.client import Put
-from etcray.launching.client_auth import ClientAuthOptions
-from etcray.launching.client_tls import ClientTlsOptions
-from etcray.launching.history_options import BackupOptions
-from etcray.launching.options import LaunchOptions
+from etcray.config.client_auth import ClientAuthOptions
+from etcray.config.client_tls import ClientTlsOptions
+from etcray.config.history_options import BackupOptions
+from etcray.config.options import LaunchOptions
 from etcray_bench.etcd import stands_still
 from tests.member.local_cluster import wait_for
 from tests.upgrade import objects

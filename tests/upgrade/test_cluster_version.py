@@ -7,8 +7,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from etcray.member import cluster_version
-from etcray.member.fence import Fence
+from etcray.member.consensus import cluster_version
+from etcray.member.consensus.fence import Fence
 from etcray.protocol.envelope import decode_envelope, encode
 from etcray.protocol.spec import Timing, Transport, Upkeep, decode_spec
 from etcray.runtime import state_file

@@ -15,7 +15,7 @@ import duckdb
 import pytest
 
 from etcray_storage.log import Log
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.log_workload import all_entries, fill, small
 from tests.storage.tables_model import puts, read_history
 

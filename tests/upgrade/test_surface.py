@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from etcray.errors import OptionsError
+from etcray.moved import MOVED
 from etcray.tuning import without_effect
 from tests.upgrade.modules import lines_of
 from tests.upgrade.surface import REQUIRED, surface
@@ -75,3 +77,8 @@ def test_without_effect_lists_unused_choices_and_checks_the_transport() -> None:
     assert len(without_effect(None, "members", ["connections_lent"])) == 2
     with pytest.raises(OptionsError, match="--transport"):
         without_effect("pigeons", None, [])
+
+
+@pytest.mark.parametrize("old", MOVED)
+def test_a_moved_module_is_the_same_module_by_its_old_name(old: str) -> None:
+    assert import_module(old) is import_module(MOVED[old])

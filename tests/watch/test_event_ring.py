@@ -8,9 +8,9 @@ from collections.abc import Callable
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcray.member.event_ring import EventRing, RingAnswer
+from etcray.member.feeds.event_ring import EventRing, RingAnswer
 from etcray.support.waiters import run
-from etcray_storage.mvcc.change import Change, Changes
+from etcray_storage.mvcc.memory.change import Change, Changes
 
 from .truth import fields, packed
 

@@ -10,13 +10,13 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from etcray.member.history import History, read_history
+from etcray.member.feeds.history import History, read_history
 from etcray.protocol.member import HistoryRequest
 from etcray_storage.machine.machine import StateMachine
-from etcray_storage.mvcc.change import Change
-from etcray_storage.mvcc.events import in_range
-from etcray_storage.mvcc.store import Store
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.memory.change import Change
+from etcray_storage.mvcc.memory.store import Store
+from etcray_storage.mvcc.tables.events import in_range
+from etcray_storage.mvcc.tables.tables import Tables
 
 KEYS = [b"a", b"a1", b"b", b"c"]
 RANGES = [(b"a", b""), (b"b", b""), (b"a", b"b"), (b"a", b"\0"), (b"\0", b"\0"), (b"a1", b"c")]

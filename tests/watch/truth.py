@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from etcray.member.event_ring import NO_EVENTS, Columns, EventRing, columns_of
+from etcray.member.feeds.event_ring import NO_EVENTS, Columns, EventRing, columns_of
 from etcray.protocol import member as api
 from etcray.support.waiters import run
-from etcray_storage.mvcc.change import Change, Changes, ChangeWriter
-from etcray_storage.mvcc.events import in_range
+from etcray_storage.mvcc.memory.change import Change, Changes, ChangeWriter
+from etcray_storage.mvcc.tables.events import in_range
 from etcray_storage.proto.kv_pb2 import Event, KeyValue
 from etcray_storage.types import MemberId, Term
 

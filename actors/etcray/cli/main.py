@@ -10,25 +10,17 @@ from typing import Annotated, Any, Final, NoReturn
 import typer
 from typer.core import TyperGroup
 
-from etcray.cli import (
-    backup_commands,
-    config_commands,
-    history_commands,
-    kv_commands,
-    lease,
-    lock,
-    log_commands,
-    maps,
-    member,
-    queue,
-    recover,
-    users,
-)
+from etcray.cli import auth
 from etcray.cli.client_options import DEFAULT_ENDPOINTS, Endpoints, Login
-from etcray.cli.configuration import WORDS, UpCommand
+from etcray.cli.cluster import config_commands, log_commands
+from etcray.cli.cluster.up_options import UpFlags, launch_options
+from etcray.cli.history import commands
+from etcray.cli.keys import commands as kv_commands
+from etcray.cli.keys import lease, lock, maps, queue
+from etcray.cli.operations import backup_commands, member, recover
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import Address, Answering, ConfigFile, Json, Running
-from etcray.cli.up_options import UpFlags, launch_options
+from etcray.config.sources import WORDS, UpCommand
 from etcray.errors import ClusterError, OptionsError
 from etcray.support.clean_output import ray_messages_on_stderr
 from etcray.support.terminal import say
@@ -105,7 +97,7 @@ def up(
     from etcray.launching.platforms import check_platform
 
     check_platform()
-    from etcray.cli import up as command
+    from etcray.cli.cluster import up as command
 
     options = launch_options(vars(flags))
     if detach:
@@ -118,7 +110,7 @@ def up(
 def status(*, at: Running) -> None:
     """Show the members, gateways, history and supervisor of a cluster. Exits with 3 if it runs but does not
     serve, with 1 if it is not found."""
-    from etcray.cli import clusters
+    from etcray.cli.cluster import clusters
 
     clusters.status(at)
 
@@ -126,7 +118,7 @@ def status(*, at: Running) -> None:
 @app.command("list")
 def list_clusters(address: Address = None, *, at: Answering) -> None:
     """List the running clusters: those of the Ray cluster at --address, or all that this machine knows."""
-    from etcray.cli import clusters
+    from etcray.cli.cluster import clusters
 
     clusters.list_clusters(address, at)
 
@@ -134,7 +126,7 @@ def list_clusters(address: Address = None, *, at: Answering) -> None:
 @app.command()
 def down(*, at: Running) -> None:
     """Stop a running cluster cleanly. Its data stays."""
-    from etcray.cli import clusters
+    from etcray.cli.cluster import clusters
 
     clusters.down(at)
 
@@ -142,7 +134,7 @@ def down(*, at: Running) -> None:
 @app.command()
 def console(endpoints: Endpoints = DEFAULT_ENDPOINTS, *, login: Login) -> None:
     """Open the web console in a browser."""
-    from etcray.cli import console as program
+    from etcray.cli.cluster import console as program
 
     program.open_console(endpoints, is_secure=login.is_secure)
 
@@ -152,14 +144,14 @@ for part in (
     kv_commands,
     lease,
     lock,
-    history_commands,
+    commands,
     member,
     maps,
     queue,
     recover,
     config_commands,
     log_commands,
-    users,
+    auth,
 ):
     app.add_typer(part.app)
 

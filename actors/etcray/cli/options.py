@@ -123,7 +123,7 @@ class Running(Answering):
         """Raises OptionsError if none was given and several clusters run."""
         if self.given_name is not None:
             return self.given_name
-        from etcray.launching.listing import DEFAULT_NAME, only_name
+        from etcray.operations.listing import DEFAULT_NAME, only_name
 
         with redirect_stdout(sys.stderr):
             name = only_name(self.address)

@@ -50,20 +50,19 @@ grpcio is not used: it is not fork-safe, and its errors do not say whether a req
 fragmentation is not supported: the events of one revision arrive in one message.
 """
 
-from etcray.client.asynchronous import AsyncClient, AsyncTxn
-from etcray.client.asynchronous_auth import AsyncAuth
-from etcray.client.asynchronous_changes import AsyncChanges
-from etcray.client.asynchronous_lease import AsyncGrantedLease, AsyncSession
-from etcray.client.asynchronous_lock import AsyncElection, AsyncLock
-from etcray.client.asynchronous_watch import AsyncWatch
-from etcray.client.blocking import Client, Txn
-from etcray.client.blocking_auth import Auth
-from etcray.client.blocking_changes import Changes
-from etcray.client.blocking_lease import GrantedLease, Session
-from etcray.client.blocking_lock import Election, Lock
-from etcray.client.blocking_watch import Watch
+from etcray.client.aio.auth import AsyncAuth
+from etcray.client.aio.change_feed import AsyncChanges
+from etcray.client.aio.client import AsyncClient, AsyncTxn
+from etcray.client.aio.containers import AsyncCounter, AsyncDict, AsyncDictWatch, AsyncState
+from etcray.client.aio.lease import AsyncGrantedLease, AsyncSession
+from etcray.client.aio.lock import AsyncElection, AsyncLock
+from etcray.client.aio.queue import AsyncMessage, AsyncQueue
+from etcray.client.aio.synchronization import AsyncBarrier, AsyncPermit, AsyncSemaphore
+from etcray.client.aio.watch import AsyncWatch
 from etcray.client.changes import Change
 from etcray.client.compare import CreateRevision, Lease, ModRevision, Value, Version
+from etcray.client.core.requests import Delete, Nested, Put, Range
+from etcray.client.core.watching import WatchBatch, WatchEvent, WatchOptions
 from etcray.client.errors import (
     AccessDeniedError,
     CompactedError,
@@ -85,16 +84,17 @@ from etcray.client.errors import (
     UnavailableError,
     WatchCancelledError,
 )
-from etcray.client.objects.asynchronous_queue import AsyncMessage, AsyncQueue
-from etcray.client.objects.asynchronous_sync import AsyncBarrier, AsyncPermit, AsyncSemaphore
-from etcray.client.objects.asynchronous_values import AsyncCounter, AsyncDict, AsyncDictWatch, AsyncState
-from etcray.client.objects.blocking_queue import Message, Queue
-from etcray.client.objects.blocking_sync import Barrier, Permit, Semaphore
-from etcray.client.objects.blocking_values import Counter, Dict, DictWatch, State
+from etcray.client.generated.auth import Auth
+from etcray.client.generated.change_feed import Changes
+from etcray.client.generated.client import Client, Txn
+from etcray.client.generated.containers import Counter, Dict, DictWatch, State
+from etcray.client.generated.lease import GrantedLease, Session
+from etcray.client.generated.lock import Election, Lock
+from etcray.client.generated.queue import Message, Queue
+from etcray.client.generated.synchronization import Barrier, Permit, Semaphore
 from etcray.client.objects.errors import BarrierBrokenError, CodecError, FencedError, ValueTooLargeError
 from etcray.client.objects.queue_items import DeadLetter, QueueStats
 from etcray.client.objects.updates import DictChange
-from etcray.client.requests import Delete, Nested, Put, Range
 from etcray.client.results import (
     CompactResult,
     DeleteResult,
@@ -107,8 +107,8 @@ from etcray.client.results import (
     TxnResult,
 )
 from etcray.client.sql import SqlResult
+from etcray.client.sync.watch import Watch
 from etcray.client.users import AuthStatus, Permission, Role, User
-from etcray.client.watching import WatchBatch, WatchEvent, WatchOptions
 
 __all__ = [
     "AccessDeniedError",

@@ -10,7 +10,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Final, Generic, TypeVar
 
-from etcray.client.keeping import LeaseOrId, id_of
+from etcray.client.core.keeping import LeaseOrId, id_of
 from etcray.client.values import Data, key_interval, to_bytes
 from etcray_storage.proto import rpc_pb2
 

@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from etcray.client import forks
+from etcray.client.core import forks
+from etcray.client.core.http2 import Metadata
+from etcray.client.core.retry import EndpointRound, pause_seconds
+from etcray.client.core.sockets import authority
+from etcray.client.core.tls import Tls, explain
 from etcray.client.errors import CallError, EtcrayError, Reach, SqlError, UnavailableError, error_for
-from etcray.client.http2 import Metadata
-from etcray.client.retry import EndpointRound, pause_seconds
-from etcray.client.sockets import authority
 from etcray.client.time_zone import local_time_zone
-from etcray.client.tls import Tls, explain
 from etcray.sql.parameters import Parameter as Parameter
 from etcray.sql.parameters import Parameters as Parameters
 from etcray.sql.parameters import to_json

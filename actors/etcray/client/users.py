@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 from google.protobuf.message import Message
 
-from etcray.client.calls import Call, Result
+from etcray.client.core.calls import Call, Result
 from etcray.client.values import Data, key_interval
 from etcray_storage.proto import auth_pb2, rpc_pb2
 

@@ -9,10 +9,10 @@ from typing import Final
 
 import msgspec
 
+from etcray.client.core.http2 import Metadata
+from etcray.client.core.tls import Tls
 from etcray.client.errors import EtcrayError, UnavailableError
-from etcray.client.http2 import Metadata
 from etcray.client.sql import answer_of, connect
-from etcray.client.tls import Tls
 
 SECONDS_MAX: Final = 2.0
 """For one gateway to answer."""

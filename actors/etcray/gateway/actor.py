@@ -22,9 +22,9 @@ from etcray.errors import OptionsError
 from etcray.gateway.history_channel import RayHistoryChannel
 from etcray.gateway.leader_contact import keep_contact
 from etcray.gateway.operations.feed import SupervisorUnreachableError
-from etcray.gateway.own_certificate import ensure, hosts_of
 from etcray.gateway.request_limits import LIMITS
 from etcray.gateway.request_notes import RequestNotes
+from etcray.gateway.tls.own_certificate import ensure, hosts_of
 from etcray.protocol.gateway import GatewayStatus
 from etcray.protocol.spec import (
     ClusterSpec,

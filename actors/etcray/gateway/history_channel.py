@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from etcray.gateway.sql import HistoryUnreachableError
+from etcray.gateway.api.sql import HistoryUnreachableError
 from etcray.transport.large_replies import Assembly, call_in_pieces
 
 PROBE_SECONDS: Final = 2.0

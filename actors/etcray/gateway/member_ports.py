@@ -17,13 +17,13 @@ from etcray.gateway.http.http2_streams import Stream
 from etcray.gateway.http.listener import HttpServer, Traffic
 from etcray.gateway.http.messages import Exchange, HttpRequest, HttpResponse
 from etcray.gateway.http.request_head import RequestHead
-from etcray.gateway.http.tls_reload import ServerTls
 from etcray.gateway.json.gateway import JsonGateway
 from etcray.gateway.metrics.pages import PATH as METRICS
 from etcray.gateway.metrics.pages import MetricsPages
 from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.services.context import ServiceContext
 from etcray.gateway.services.maintenance import MaintenanceService
+from etcray.gateway.tls.reload import ServerTls
 from etcray_storage.errors import ListenError
 from etcray_storage.types import MemberId
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from etcray.gateway.grpc.tally import Tally
 from etcray.gateway.http.listener import Traffic
-from etcray.gateway.http.tls_reload import ServerTls
+from etcray.gateway.tls.reload import ServerTls
 from etcray.support.event_log import Note
 from etcray_storage.errors import Code
 

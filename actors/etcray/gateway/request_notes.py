@@ -14,8 +14,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
+from etcray.gateway.api.sql import HistoryChannel, HistoryUnreachableError
 from etcray.gateway.audit import Answered
-from etcray.gateway.sql import HistoryChannel, HistoryUnreachableError
 from etcray.protocol.history import Asked, RequestsNote, encode
 from etcray.support.event_log import Note
 from etcray_storage.errors import Code

@@ -7,16 +7,18 @@ import random
 from collections.abc import Mapping
 from contextlib import suppress
 
+from etcray.gateway.api.health_checks import HealthChecks, add_health, tell_version
+from etcray.gateway.api.sql import SqlApi
+from etcray.gateway.api.tree import TreeApi
+from etcray.gateway.api.watchers import WatchersApi
 from etcray.gateway.audit import Listener, heard, telling
 from etcray.gateway.auth.callers import Callers
 from etcray.gateway.auth.json_web_tokens import web_tokens
 from etcray.gateway.auth.passwords import Passwords
 from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.gateway.grpc.router import PlainHandler, Router
-from etcray.gateway.health_checks import HealthChecks, add_health, tell_version
 from etcray.gateway.http.listener import HttpServer, Traffic
 from etcray.gateway.http.origins import Origins
-from etcray.gateway.http.tls_reload import ServerTls
 from etcray.gateway.json.gateway import JsonGateway
 from etcray.gateway.member_ports import MemberPorts
 from etcray.gateway.metrics.pages import MetricsPages
@@ -37,11 +39,9 @@ from etcray.gateway.services.lock_queue import LockQueue
 from etcray.gateway.services.maintenance import MaintenanceService
 from etcray.gateway.services.range_stream import RangeStreamService
 from etcray.gateway.services.watch import WatchService
-from etcray.gateway.sql import SqlApi
-from etcray.gateway.tree import TreeApi
+from etcray.gateway.tls.reload import ServerTls
 from etcray.gateway.watch.feed import WatchFeed
 from etcray.gateway.watch.hub import PROGRESS_SECONDS
-from etcray.gateway.watchers import WatchersApi
 from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.spec import DEFAULT_AUTH, DEFAULT_TIMING, ClientAuth, ClientTls, ListenAddress, Timing
 from etcray.protocol.tuning import DEFAULT_TUNING, Tuning

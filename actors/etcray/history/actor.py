@@ -39,7 +39,7 @@ class _RayPeer:
     def __call__(self, data: bytes, seconds: float) -> bytes:
         import ray
 
-        from etcray.history.peer_link import PeerUnreachableError
+        from etcray.history.replication.peer_link import PeerUnreachableError
 
         deadline, assembly = time.monotonic() + seconds, Assembly()
         self.unanswered = [call for call in self.unanswered if not ray.wait([call], timeout=0)[0]]

@@ -11,14 +11,14 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray.history.backups import Backups
 from etcray.history.cluster_reads import ClusterReads
-from etcray.history.copying import Copying
-from etcray.history.erasing import follow_spec
-from etcray.history.following import Following
+from etcray.history.ingest.following import Following
 from etcray.history.links import MemberLinks
-from etcray.history.peers import Peers
-from etcray.history.syncing import Syncing
+from etcray.history.maintenance.backups import Backups
+from etcray.history.maintenance.erasing import follow_spec
+from etcray.history.replication.copying import Copying
+from etcray.history.replication.peers import Peers
+from etcray.history.replication.syncing import Syncing
 from etcray.protocol.history import RequestsNote
 from etcray.protocol.history_copies import copy_name, copy_number
 from etcray.protocol.spec import ClusterSpec

@@ -26,13 +26,13 @@ from typing import Final
 import msgspec
 
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
-from etcray.history.erasing import erase_running, finish_erasures, follow_spec
 from etcray.history.links import MemberLinks
+from etcray.history.maintenance.erasing import erase_running, finish_erasures, follow_spec
+from etcray.history.maintenance.pruning import new_pruning, prune_running
 from etcray.history.member_logs import LogFetch
 from etcray.history.opened import Opened
-from etcray.history.peer_link import Exchange, PeerServer
-from etcray.history.peers import NoteRequests, Peers, decode_peer_request
-from etcray.history.pruning import new_pruning, prune_running
+from etcray.history.replication.peer_link import Exchange, PeerServer
+from etcray.history.replication.peers import NoteRequests, Peers, decode_peer_request
 from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import (
     EVERYTHING,
@@ -51,7 +51,7 @@ from etcray.support.event_log import FILE_NAME, own_output
 from etcray.support.quantities import show_key
 from etcray.transport.direct.handshake import credentials_of
 from etcray.transport.link import Link
-from etcray_storage.disk_space import directory_bytes, free_bytes
+from etcray_storage.files.disk_space import directory_bytes, free_bytes
 from etcray_storage.history.parts import may_be_damage
 from etcray_storage.history.receiving import extent_in
 from etcray_storage.history.removal import remove_store

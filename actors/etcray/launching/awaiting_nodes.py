@@ -15,7 +15,7 @@ from typing import Final
 from etcray.errors import NotReadyError
 from etcray.runtime import autoscaler, ray_runtime
 from etcray.runtime.ray_private import MissingNameError
-from etcray.supervisor.placement import suited
+from etcray.supervisor.placement.matching import suited
 
 WAIT_SECONDS: Final = 600.0
 OTHER_NODES_SECONDS: Final = 10.0

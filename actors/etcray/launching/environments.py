@@ -22,12 +22,12 @@ from importlib import import_module, metadata
 from pathlib import Path
 from typing import Any, Final
 
+from etcray.config.option_table import LaunchOptions
+from etcray.config.placement_options import chosen
 from etcray.errors import NodeError, OptionsError
-from etcray.launching.option_table import LaunchOptions
-from etcray.launching.placement_options import chosen
 from etcray.protocol.spec import Placement
 from etcray.runtime import ray_runtime
-from etcray.supervisor.placement import pin_of, suited
+from etcray.supervisor.placement.matching import pin_of, suited
 from etcray.support.release import VERSION
 
 Environment = dict[str, Any]

@@ -13,9 +13,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
+from etcray.config.gateways import parse_listen
+from etcray.config.option_table import LaunchOptions
 from etcray.errors import OptionsError
-from etcray.launching.gateways import parse_listen
-from etcray.launching.option_table import LaunchOptions
 from etcray.runtime import run_file, state_file
 from etcray_storage.errors import DataDirectoryError
 

@@ -8,10 +8,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from etcray.errors import ClusterError, ClusterNotFoundError
-from etcray.launching import ray_connection
 from etcray.protocol.spec import gateway_actor_name, supervisor_actor_name
 from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
-from etcray.runtime import ray_runtime, run_file
+from etcray.runtime import ray_connection, ray_runtime, run_file
 from etcray.support.own_address import is_loopback
 from etcray_storage.types import MemberId
 
@@ -81,7 +80,7 @@ def client_urls(status: ClusterStatus) -> dict[MemberId, tuple[str, ...]]:
 
 @dataclass(frozen=True)
 class GatewayFinder:
-    """Finds the gateways of a cluster in the Ray that this process is connected to; see `client.gateways`."""
+    """Finds the gateways of a cluster in this process's Ray; see `client.core.gateways`."""
 
     name: str
     cluster_id: int

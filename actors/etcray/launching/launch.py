@@ -23,30 +23,17 @@ from typing import Any, Final
 
 import msgspec
 
-from etcray.errors import ClusterRunningError
-from etcray.launching import (
-    client_auth,
-    client_tls,
-    environments,
-    existing_data,
-    ray_connection,
-    ray_directory,
-    ray_protection,
-    restoring,
-    survivors,
-    transports,
-)
-from etcray.launching.awaiting_nodes import wait_for_nodes
-from etcray.launching.gateways import (
+from etcray.config import client_auth, client_tls, transports
+from etcray.config.gateways import (
     check_extra_addresses,
     check_ports,
     parse_client_urls,
     parse_listen,
     plan_gateways,
 )
-from etcray.launching.gateways import notes as gateway_notes
-from etcray.launching.option_table import NODES_DEFAULT, LaunchOptions
-from etcray.launching.options import (
+from etcray.config.gateways import notes as gateway_notes
+from etcray.config.option_table import NODES_DEFAULT, LaunchOptions
+from etcray.config.options import (
     check_against_stored,
     check_options,
     in_force,
@@ -54,11 +41,12 @@ from etcray.launching.options import (
     restore_options,
     restore_source,
 )
-from etcray.launching.periodic import Periodic
-from etcray.launching.placement_options import chosen
+from etcray.config.placement_options import chosen
+from etcray.config.settings import changes
+from etcray.errors import ClusterRunningError
+from etcray.launching import environments, existing_data, restoring, survivors
+from etcray.launching.awaiting_nodes import wait_for_nodes
 from etcray.launching.platforms import check_platform
-from etcray.launching.ray_connection import RaySession
-from etcray.launching.settings import changes
 from etcray.protocol.spec import (
     ClusterSpec,
     GatewaySpec,
@@ -71,10 +59,12 @@ from etcray.protocol.spec import (
     supervisor_actor_name,
 )
 from etcray.protocol.tuning import WRITTEN_WARNING, Durability
-from etcray.runtime import ray_runtime, run_file, state_file
+from etcray.runtime import ray_connection, ray_directory, ray_protection, ray_runtime, run_file, state_file
+from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.run_file import RunRecord
-from etcray.supervisor.placement import pin_of, place_members, suited
+from etcray.supervisor.placement.matching import pin_of, place_members, suited
 from etcray.support.job_paths import lasting
+from etcray.support.periodic import Periodic
 from etcray.support.processes import boot_id, process_started, wait_until_gone
 
 SUPERVISOR_CONCURRENCY: Final = 16

@@ -16,12 +16,12 @@ from typing import Any, Final
 
 import msgspec
 
+from etcray.config.option_table import LaunchOptions
+from etcray.config.options import check_options
 from etcray.errors import ClusterError, NodeError, OptionsError, RayError
-from etcray.launching import environments, launch, ray_connection
-from etcray.launching.option_table import LaunchOptions
-from etcray.launching.options import check_options
+from etcray.launching import environments, launch
 from etcray.protocol.spec import Placement
-from etcray.runtime import ray_runtime, run_file, state_file
+from etcray.runtime import ray_connection, ray_runtime, run_file, state_file
 from etcray_storage.errors import OperatingError
 
 TELL_SECONDS: Final = 10.0

@@ -15,8 +15,8 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from etcray.client import sockets
-from etcray.client.tls import Tls, TlsOptions
+from etcray.client.core import sockets
+from etcray.client.core.tls import Tls, TlsOptions
 from etcray.errors import ClusterRunningError, RayError
 from etcray.protocol.spec import ClusterSpec, member_actor_name
 from etcray.runtime import ray_runtime, run_file, state_file

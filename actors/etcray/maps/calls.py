@@ -179,7 +179,7 @@ class Programs:
         acknowledged or dead. Workers that die are replaced. Returns the final state, and warns of dead
         letters. `function` may be a class, and the options are those of `map`."""
         from etcray.client import Queue
-        from etcray.client.objects import steps
+        from etcray.client.core import steps
         from etcray.maps import draining
         from etcray.maps.options import check_function
 

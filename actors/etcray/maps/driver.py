@@ -19,9 +19,9 @@ from rich.console import Console
 from rich.text import Text
 
 from etcray.client import Client, EtcrayError, ExhaustedError, Put
-from etcray.client.objects import steps
-from etcray.client.objects.blocking_base import run
-from etcray.client.requests import Operation
+from etcray.client.core import steps
+from etcray.client.core.requests import Operation
+from etcray.client.generated.object_base import run
 from etcray.maps import jobs, records, results, task
 from etcray.maps.errors import MapError
 from etcray.maps.inputs import Inputs, Piece

@@ -16,10 +16,10 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from etcray.client import Client, Delete, EtcrayError, ModRevision, Put, calls
-from etcray.client.objects import steps
-from etcray.client.objects.blocking_base import run
-from etcray.client.objects.steps import Steps, Wait, when
+from etcray.client import Client, Delete, EtcrayError, ModRevision, Put
+from etcray.client.core import calls, steps
+from etcray.client.core.steps import Steps, Wait, when
+from etcray.client.generated.object_base import run
 from etcray.maps import fingerprints, format1, records, sources, space
 from etcray.maps.errors import MapChangedError, MapError
 from etcray.maps.fingerprints import ITEM_DIGEST_BYTES

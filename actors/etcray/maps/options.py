@@ -9,7 +9,8 @@ from functools import partial
 from os import PathLike
 from typing import Any, Final, Literal, get_args
 
-from etcray.client.objects import codecs, steps
+from etcray.client.core import steps
+from etcray.client.objects import codecs
 
 OnChange = Literal["error", "restart", "keep"]
 OnError = Literal["raise", "collect"]

@@ -24,9 +24,9 @@ from typing import Final, TypeVar
 import msgspec
 
 from etcray.client.compare import Condition, CreateRevision, ModRevision
-from etcray.client.objects import steps
-from etcray.client.objects.steps import Context, Steps, as_range, when
-from etcray.client.requests import Delete, Nested, Operation, Put, Range
+from etcray.client.core import steps
+from etcray.client.core.requests import Delete, Nested, Operation, Put, Range
+from etcray.client.core.steps import Context, Steps, as_range, when
 from etcray.client.results import KeyValue, RangeResult
 from etcray.client.values import prefix_end
 from etcray.maps.errors import MapError

@@ -14,8 +14,9 @@ from typing import Any, Final
 import msgspec
 
 from etcray.client import Client, CodecError, Range
-from etcray.client.objects import codecs, pickling, steps
-from etcray.client.objects.blocking_base import run
+from etcray.client.core import steps
+from etcray.client.generated.object_base import run
+from etcray.client.objects import codecs, pickling
 from etcray.client.values import prefix_end
 from etcray.maps import records
 from etcray.maps.errors import MapError

@@ -7,10 +7,10 @@ import warnings
 from contextlib import suppress
 from typing import Final
 
-from etcray.client import AccessDeniedError, Client, CompactedError, Delete, Range, StatusResult, calls
-from etcray.client.objects import steps
-from etcray.client.objects.blocking_base import run
-from etcray.client.objects.steps import when
+from etcray.client import AccessDeniedError, Client, CompactedError, Delete, Range, StatusResult
+from etcray.client.core import calls, steps
+from etcray.client.core.steps import when
+from etcray.client.generated.object_base import run
 from etcray.client.values import prefix_end
 from etcray.maps import records, results
 from etcray.maps.errors import MapError

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NoReturn
 
 from etcray.client import Client, CodecError, ExhaustedError, NotAnsweredError, UnavailableError
+from etcray.client.generated.object_base import run
 from etcray.client.objects import codecs
-from etcray.client.objects.blocking_base import run
 from etcray.maps import records, results
 from etcray.maps.errors import MapError
 from etcray.maps.records import Job, Timing

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from etcray.member.feeds.row_feed import RowFeed
 from etcray.member.owner import Owner
-from etcray.member.row_feed import RowFeed
 from etcray.protocol.counts import MemberCounts, PeerCounts, durations
 from etcray.support.process_usage import own_usage
 from etcray_storage.histogram import Histogram

@@ -18,9 +18,9 @@ from typing import Any, Final
 
 import msgspec
 
-from etcray.member.log_reads import log_entries
+from etcray.member.consensus.peer_links import PeerLinks
+from etcray.member.feeds.log_reads import log_entries
 from etcray.member.opened import OpenMember
-from etcray.member.peer_links import PeerLinks
 from etcray.protocol import member as api
 from etcray.protocol.log_entries import LogEntriesReply
 from etcray.protocol.member import (
@@ -43,8 +43,8 @@ from etcray.support.waiters import Steps, run
 from etcray.transport.calls import WRITE_SECONDS_MAX, CallServer
 from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Address, Listener, MemberUnreachableError
-from etcray_storage.disk_space import free_bytes
 from etcray_storage.errors import STORAGE_FAILURES, DataDirectoryError, EtcdError, StorageFullError
+from etcray_storage.files.disk_space import free_bytes
 from etcray_storage.mvcc.rows import TablesClosedError
 from etcray_storage.progress import Job
 from etcray_storage.types import NOBODY, Incarnation, Index, MemberId, Membership, Term

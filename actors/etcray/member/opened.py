@@ -13,29 +13,29 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from etcray.member import disk_use
-from etcray.member.applier import Applier
-from etcray.member.backups import Backups
+from etcray.member.consensus.applier import Applier
+from etcray.member.consensus.driver import Driver
+from etcray.member.consensus.leader_log import LeaderLog
+from etcray.member.consensus.peer_links import PeerLinks
 from etcray.member.counts import count
-from etcray.member.driver import Driver
 from etcray.member.event_notes import EventNotes
-from etcray.member.flusher import Flusher, Maintainer
-from etcray.member.leader_log import LeaderLog
-from etcray.member.peer_links import PeerLinks
+from etcray.member.feeds.row_feed import RowFeed
+from etcray.member.feeds.watching import WatchServer
+from etcray.member.maintenance import disk_use
+from etcray.member.maintenance.flusher import Flusher, Maintainer
 from etcray.member.recovery import RecoveredMember, founders_of, hold_to_minimum, open_directory, recover
 from etcray.member.replica import Replica, Surroundings
-from etcray.member.row_feed import RowFeed
-from etcray.member.snapshot_installer import SnapshotInstaller
-from etcray.member.snapshot_sender import SnapshotSender
-from etcray.member.watching import WatchServer
+from etcray.member.snapshots.backups import Backups
+from etcray.member.snapshots.installer import SnapshotInstaller
+from etcray.member.snapshots.sender import SnapshotSender
 from etcray.protocol.member import MemberStatus, PeerView
 from etcray.protocol.spec import ClusterSpec, MemberSpec, Transport
 from etcray.raft.config import RaftConfig
 from etcray.support.tick_clock import TickClock, wall_ms
 from etcray.support.waiters import Waiter, run
 from etcray_storage import versions
-from etcray_storage.disk_space import Ballast
 from etcray_storage.errors import OperatingError, StorageCorruptError, StorageFullError
+from etcray_storage.files.disk_space import Ballast
 from etcray_storage.histogram import Histogram, disk_histogram
 from etcray_storage.limits import (
     BALLAST_BYTES,
@@ -47,9 +47,9 @@ from etcray_storage.limits import (
 )
 from etcray_storage.log import SEGMENT_FORMAT_COLUMNS, LogWriter
 from etcray_storage.mvcc.rows import RevisionRow
-from etcray_storage.mvcc.space import NOTHING_UNREAD, QUOTA_TIGHT_SHARE
-from etcray_storage.mvcc.tables import Tables
-from etcray_storage.mvcc.verification import Verifier
+from etcray_storage.mvcc.tables.space import NOTHING_UNREAD, QUOTA_TIGHT_SHARE
+from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.mvcc.tables.verification import Verifier
 from etcray_storage.progress import Job
 from etcray_storage.proto.rpc_pb2 import CORRUPT
 from etcray_storage.types import Index, MemberId

@@ -5,13 +5,13 @@ from __future__ import annotations
 import threading
 from typing import Protocol
 
-from etcray.member.applier import Applier
-from etcray.member.flusher import Maintainer
-from etcray.member.peer_links import PeerLinks
+from etcray.member.consensus.applier import Applier
+from etcray.member.consensus.peer_links import PeerLinks
+from etcray.member.maintenance.flusher import Maintainer
 from etcray.member.replica import Replica
 from etcray.protocol.spec import ClusterSpec
-from etcray_storage.data_directory import DataDirectory
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.files.data_directory import DataDirectory
+from etcray_storage.mvcc.tables.tables import Tables
 
 
 class Owner(Protocol):

@@ -20,18 +20,18 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from itertools import count
 
-from etcray.member.alarms import AlarmKeeper
-from etcray.member.applier import Applier
-from etcray.member.calls import Calls
-from etcray.member.cluster_version import PeerVersions
-from etcray.member.compactor import Compactor
-from etcray.member.driver import Driver, RecordWriter
-from etcray.member.exchange import Exchange
-from etcray.member.fence import Fence, SelfReport
-from etcray.member.leases import LeaseKeeper
-from etcray.member.own_commands import OwnCommands
-from etcray.member.peers import Peers, Streams
-from etcray.member.reports import PeerReports, StateHashes
+from etcray.member.consensus.applier import Applier
+from etcray.member.consensus.calls import Calls
+from etcray.member.consensus.cluster_version import PeerVersions
+from etcray.member.consensus.driver import Driver, RecordWriter
+from etcray.member.consensus.exchange import Exchange
+from etcray.member.consensus.fence import Fence, SelfReport
+from etcray.member.consensus.own_commands import OwnCommands
+from etcray.member.consensus.peers import Peers, Streams
+from etcray.member.leases.expiry import LeaseKeeper
+from etcray.member.maintenance.alarms import AlarmKeeper
+from etcray.member.maintenance.compactor import Compactor
+from etcray.member.maintenance.reports import PeerReports, StateHashes
 from etcray.protocol.envelope import Envelope
 from etcray.protocol.spec import NO_UPKEEP, Upkeep
 from etcray.raft.config import RaftConfig

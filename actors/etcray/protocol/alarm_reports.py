@@ -10,7 +10,7 @@ from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import BACKUPS, HISTORY, MEMBERS, OTHER, QUOTA_ENOUGH_PERCENT, MemberStatus
 from etcray.protocol.status import AlarmReport
 from etcray.support.quantities import show_bytes, show_key, show_size
-from etcray_storage.disk_space import DISK_FREE_WARNING_BYTES, is_nearly_full
+from etcray_storage.files.disk_space import DISK_FREE_WARNING_BYTES, is_nearly_full
 from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmType
 from etcray_storage.types import MemberId

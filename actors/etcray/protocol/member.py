@@ -353,7 +353,7 @@ class HistoryRowsReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     between may be missing, and if no member has them, the copy has to begin with the base of this revision.
     Another one than a base's revision means that this base is not to be had here any more."""
     rows: bytes
-    """An Arrow record batch without its schema, which is `mvcc.schema.REVISIONS_ARROW`; empty if there
+    """An Arrow record batch without its schema, which is `mvcc.tables.schema.REVISIONS_ARROW`; empty if there
     are no rows."""
     is_open: bool = False
     """Everybody may read everything: users did not count at `revision`."""

@@ -25,10 +25,10 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from etcray.errors import CommandFailedError
+from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import Lineage
 from etcray_storage.query import exported
-from etcray_storage.syncing import sync_directory, sync_file
 
 FORMAT: Final = 1
 DATABASE: Final = "_history.duckdb"

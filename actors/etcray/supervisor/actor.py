@@ -12,13 +12,13 @@ import msgspec
 from etcray.protocol.goals import Forecast, decode_goal, encode_forecast
 from etcray.protocol.spec import cluster_directory, decode_spec, encode_spec
 from etcray.protocol.status import ClusterStatus, encode_status
-from etcray.supervisor.autoscaling import Autoscaling
-from etcray.supervisor.forecast import foresee
-from etcray.supervisor.gateways import GatewayKeeper
-from etcray.supervisor.histories import HistoryKeeper
+from etcray.supervisor.gateways.controller import GatewayKeeper
+from etcray.supervisor.history.controller import HistoryKeeper
 from etcray.supervisor.keeper import Keeper, News
-from etcray.supervisor.machines import Machines
-from etcray.supervisor.membership import MembershipKeeper, Wish
+from etcray.supervisor.membership.controller import MembershipKeeper, Wish
+from etcray.supervisor.membership.forecast import foresee
+from etcray.supervisor.placement.autoscaling import Autoscaling
+from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.ray_metrics import RayMetrics
 from etcray.supervisor.report import make_report
 from etcray.supervisor.settings import Request, SettingsKeeper, settings_in

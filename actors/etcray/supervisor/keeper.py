@@ -27,10 +27,10 @@ from etcray.protocol.spec import ClusterSpec, GatewaySpec, Transport
 from etcray.protocol.tuning import Durability
 from etcray.runtime import ray_runtime
 from etcray.runtime.ray_runtime import Failure, failure_of, problem_of
-from etcray.supervisor.gateway_plan import urls_in_member_order
-from etcray.supervisor.locating import SearchingError, locate
-from etcray.supervisor.minimum_state import raised
-from etcray.supervisor.placement import pin_of
+from etcray.supervisor.gateways.gateway_plan import urls_in_member_order
+from etcray.supervisor.membership.minimum_state import raised
+from etcray.supervisor.placement.locating import SearchingError, locate
+from etcray.supervisor.placement.matching import pin_of
 from etcray.supervisor.supervision import REFUSED_PAUSE_SECONDS, Charge, Phase, Supervision
 from etcray.supervisor.watched import (
     ActorFactory,

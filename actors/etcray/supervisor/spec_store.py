@@ -31,8 +31,8 @@ from etcray.protocol.spec import (
 )
 from etcray.runtime import ray_runtime, state_file
 from etcray.supervisor.book import read_copy, write_copy
-from etcray.supervisor.gateway_plan import gateways_on
-from etcray.supervisor.placement import pins_of
+from etcray.supervisor.gateways.gateway_plan import gateways_on
+from etcray.supervisor.placement.matching import pins_of
 from etcray.supervisor.watched import WatchedMember
 from etcray_storage.errors import DataDirectoryError
 

@@ -35,8 +35,8 @@ from etcray.protocol.spec import (
 )
 from etcray.protocol.status import ActorReport, GatewayReport, HistoryReport, MemberReport
 from etcray.runtime.ray_runtime import call_if_present
-from etcray.supervisor.disks import Copy, DiskSearch
-from etcray.supervisor.placement import check_directory
+from etcray.supervisor.placement.disks import Copy, DiskSearch
+from etcray.supervisor.placement.matching import check_directory
 from etcray.transport.link import Address
 from etcray.transport.ray import RayAddress
 from etcray_storage.limits import WATCH_POLLS_MAX

@@ -14,7 +14,8 @@ from functools import partial
 from itertools import cycle
 from typing import Any, Final
 
-from etcray.client import EtcrayError, calls
+from etcray.client import EtcrayError
+from etcray.client.core import calls
 from etcray_bench.load import (
     Checked,
     Load,

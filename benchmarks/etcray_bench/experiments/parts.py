@@ -22,7 +22,7 @@ from etcray_storage.log.log import Log
 from etcray_storage.log.record import Record
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
-from etcray_storage.mvcc.tables import Tables
+from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.proto.rpc_pb2 import PutRequest
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
 

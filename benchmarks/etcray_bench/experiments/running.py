@@ -11,7 +11,7 @@ from pathlib import Path
 from threading import current_thread, main_thread
 from typing import Final
 
-from etcray.client.retry import parse_endpoints
+from etcray.client.core.retry import parse_endpoints
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments import files, variables
 from etcray_bench.experiments.checking import parse_settings

@@ -13,10 +13,10 @@ from typing import Any, Final, get_args
 
 import msgspec
 
+from etcray.config import option_table
+from etcray.config.option_types import SWITCH, Option
+from etcray.config.options import check_options, timed
 from etcray.errors import OptionsError
-from etcray.launching import option_table
-from etcray.launching.option_types import SWITCH, Option
-from etcray.launching.options import check_options, timed
 from etcray.protocol.spec import DEFAULT_TIMING
 from etcray.protocol.tuning import DEFAULT_TUNING, KNOBS
 from etcray.support.quantities import OFF, parse_bytes

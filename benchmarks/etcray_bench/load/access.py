@@ -11,8 +11,8 @@ from functools import cache
 from typing import Any, Final
 
 from etcray.client import Client, EtcrayError
-from etcray.client.sockets import authority, host_and_port
-from etcray.client.tls import Tls, TlsOptions
+from etcray.client.core.sockets import authority, host_and_port
+from etcray.client.core.tls import Tls, TlsOptions
 from etcray_bench.load.connection import Connection
 from etcray_bench.load.errors import ConnectError
 

@@ -6,7 +6,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from etcray.client.retry import parse_endpoints
+from etcray.client.core.retry import parse_endpoints
 from etcray.errors import OptionsError
 
 Distribution = Literal["sequential", "uniform", "zipfian", "latest"]

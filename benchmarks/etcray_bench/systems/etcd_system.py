@@ -7,7 +7,7 @@ from pathlib import Path
 from signal import Signals
 
 from etcray.client import Client, EtcrayError
-from etcray.launching.option_table import OPTIONS
+from etcray.config.option_table import OPTIONS
 from etcray_bench.etcd import EtcdCluster
 from etcray_bench.systems.spec import SystemSpec
 from etcray_bench.systems.system import Process, System, SystemFailedError, answers

@@ -25,17 +25,16 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 import msgspec
 
 from etcray import Cluster
-from etcray.launching import ray_connection
-from etcray.launching.client_tls import files_for_own_clients
-from etcray.launching.gateways import free_ports
+from etcray.config.client_tls import files_for_own_clients
+from etcray.config.gateways import free_ports
+from etcray.config.option_table import LaunchOptions, options_from
 from etcray.launching.launch import FACTORIES, Factories
-from etcray.launching.option_table import LaunchOptions, options_from
 from etcray.protocol.spec import GatewaySpec
 from etcray.protocol.status import ClusterStatus
-from etcray.runtime import ray_runtime
+from etcray.runtime import ray_connection, ray_runtime
 from etcray.runtime.log_places import Everywhere
-from etcray.supervisor.gateway_plan import compose_gateway
-from etcray.supervisor.placement import ANY, pin_of, suited
+from etcray.supervisor.gateways.gateway_plan import compose_gateway
+from etcray.supervisor.placement.matching import ANY, pin_of, suited
 from etcray_bench.systems import agents
 from etcray_bench.systems.hosted import answer_lines, own_stdout, packed, say, say_error
 from etcray_bench.systems.spec import SystemSpec

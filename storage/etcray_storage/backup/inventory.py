@@ -16,8 +16,8 @@ import msgspec
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError
+from etcray_storage.files.syncing import sync_directory
 from etcray_storage.history.manifest import PARTS, read_checked, write_checked
-from etcray_storage.syncing import sync_directory
 
 NAME: Final = "etcray-files.json"
 

@@ -27,7 +27,7 @@ from etcray_storage.backup.files import Found, Users
 from etcray_storage.backup.writing import copy_part
 from etcray_storage.bbolt.restore import FirstState, attached_leases
 from etcray_storage.commands import SECRET_BYTES
-from etcray_storage.disk_space import check_free_space
+from etcray_storage.files.disk_space import check_free_space
 from etcray_storage.history.erasing import erase_due
 from etcray_storage.history.manifest import FORMAT, PARTS, Manifest, Part
 from etcray_storage.history.parts import write_part
@@ -36,9 +36,9 @@ from etcray_storage.history.rows import ROWS_SCHEMA, Compaction, HistoryBatch
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.members import ListedMember
-from etcray_storage.mvcc.generations import Builder, work_directory
-from etcray_storage.mvcc.layout import scan
-from etcray_storage.mvcc.schema import is_needed
+from etcray_storage.mvcc.tables.generations import Builder, work_directory
+from etcray_storage.mvcc.tables.layout import scan
+from etcray_storage.mvcc.tables.schema import is_needed
 from etcray_storage.proto.auth_pb2 import Role, User
 
 LEASE_SECONDS: Final = 600

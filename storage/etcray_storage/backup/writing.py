@@ -25,15 +25,15 @@ from etcray_storage.backup.files import (
     read_backups,
 )
 from etcray_storage.backup.inventory import Inventory
-from etcray_storage.disk_space import check_free_space
 from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, StorageCorruptError
+from etcray_storage.files.disk_space import check_free_space
+from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.history.manifest import PARTS, Part, publish, write_checked
 from etcray_storage.history.merge import in_groups_by_key
 from etcray_storage.history.parts import write_part
 from etcray_storage.history.store import Snapshot
 from etcray_storage.limits import MIB
-from etcray_storage.syncing import sync_directory, sync_file
 
 _LOCK: Final = "LOCK"
 

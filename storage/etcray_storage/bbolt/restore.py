@@ -44,9 +44,15 @@ from etcray_storage.limits import LEASE_TTL_SECONDS_MAX, MIB
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
-from etcray_storage.mvcc.generations import Builder, publish
 from etcray_storage.mvcc.rows import NoRows, RevisionRow
-from etcray_storage.mvcc.schema import REVISIONS_ARROW, Meta, insert_items, insert_meta, needed_revisions
+from etcray_storage.mvcc.tables.generations import Builder, publish
+from etcray_storage.mvcc.tables.schema import (
+    REVISIONS_ARROW,
+    Meta,
+    insert_items,
+    insert_meta,
+    needed_revisions,
+)
 from etcray_storage.proto.auth_pb2 import Role, User
 from etcray_storage.proto.rpc_pb2 import AlarmRequest, LeaseGrantRequest
 from etcray_storage.types import Entry, EntryKind, Index, Term

@@ -15,9 +15,9 @@ from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError
+from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.rows import Compaction, Gap
-from etcray_storage.syncing import sync_directory, sync_file
 
 FORMAT: Final = 2
 """Format 2 added erasures, and with them NULL values. A history without any is still written as format 1."""

@@ -29,11 +29,11 @@ from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError
+from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.history.manifest import PARTS, Manifest, Part, publish
 from etcray_storage.history.merge import row_sizes, spans
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.limits import HISTORY_ROW_GROUP_ROWS, MIB
-from etcray_storage.syncing import sync_directory, sync_file
 
 HISTORY_ROW_GROUP_BYTES: Final = 4 * MIB
 """Or fewer, if they are large: a reader holds a group of each part in memory."""

@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage.disk_space import Ballast, free_bytes
 from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.files.disk_space import Ballast, free_bytes
 from etcray_storage.history.manifest import read_checked, write_checked
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore

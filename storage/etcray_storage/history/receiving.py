@@ -16,10 +16,11 @@ from typing import Final
 import msgspec
 from zlib_ng import zlib_ng as zlib
 
-from etcray_storage.disk_space import check_free_space
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageFullError
 from etcray_storage.extents import EVERYTHING, Extent
+from etcray_storage.files.disk_space import check_free_space
+from etcray_storage.files.syncing import sync_file
 from etcray_storage.history.copying import Offer, after_transfer, extent_of
 from etcray_storage.history.manifest import PARTS, Part, publish
 from etcray_storage.history.parts import row_groups, write_part
@@ -27,7 +28,6 @@ from etcray_storage.history.rows import ROWS_SCHEMA, Gap
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.history.tail import above
 from etcray_storage.limits import MIB
-from etcray_storage.syncing import sync_file
 
 PIECE_BYTES: Final = 2 * MIB
 """What either side holds in memory of a part."""

@@ -18,9 +18,9 @@ import pyarrow as pa
 import pyarrow.parquet as parquet
 
 from etcray_storage.engine import translated
+from etcray_storage.files.syncing import sync_file
 from etcray_storage.history.rows import REQUESTS_SCHEMA, Requests
 from etcray_storage.limits import MIB
-from etcray_storage.syncing import sync_file
 
 REQUESTS: Final = "requests"
 """The directory, beside that of the parts."""

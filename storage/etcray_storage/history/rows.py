@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from etcray_storage.mvcc.schema import REVISIONS_ARROW
+from etcray_storage.mvcc.tables.schema import REVISIONS_ARROW
 
 ROWS_SCHEMA: Final = REVISIONS_ARROW
 """One row per changed key of a revision, with the meaning of `mvcc.rows.RevisionRow`: the columns in which

@@ -9,7 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from etcray_storage.disk_space import DISK_FREE_WARNING_BYTES, free_bytes
+from etcray_storage.files.disk_space import DISK_FREE_WARNING_BYTES, free_bytes
 
 SPILL: Final = "spill"
 _FILES: Final = "duckdb_temp_*"

@@ -22,6 +22,7 @@ from etcray_storage.errors import (
     StorageCorruptError,
     StorageFullError,
 )
+from etcray_storage.files.syncing import sync_directory
 from etcray_storage.history.base import BaseBuilder
 from etcray_storage.history.erasures import Erasure, at_position, redacted
 from etcray_storage.history.imports import Mark, imported, marks_in_part
@@ -34,7 +35,6 @@ from etcray_storage.history.spill import SPILL, remove_spill_files
 from etcray_storage.history.tail import Tail, above
 from etcray_storage.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
 from etcray_storage.lineage import Ancestor, Lineage
-from etcray_storage.syncing import sync_directory
 
 HISTORY_COMPACTIONS_MAX: Final = 10_000
 """Compactions that the history remembers, newest first."""

@@ -29,9 +29,9 @@ from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.history.imports import marks_in
 from etcray_storage.history.rows import ROWS_SCHEMA, Compaction
-from etcray_storage.syncing import sync_directory, sync_file
 
 _SIZES: Final = struct.Struct("<IIQ")
 """Begins a frame: the checksum of what follows, the bytes of the head, and of the rows."""

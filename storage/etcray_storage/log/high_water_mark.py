@@ -28,9 +28,9 @@ import msgspec
 from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError
+from etcray_storage.files.syncing import sync_directory
 from etcray_storage.log.record import Checksum, Sequence
 from etcray_storage.log.segment import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS
-from etcray_storage.syncing import sync_directory
 from etcray_storage.types import Index, Term
 
 _SLOT: Final = struct.Struct(">9QQ")

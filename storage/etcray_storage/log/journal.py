@@ -23,6 +23,7 @@ from typing import Final
 import msgspec
 
 from etcray_storage.engine import translated
+from etcray_storage.files.syncing import write_at
 from etcray_storage.log.preallocation import PreallocatedFile
 from etcray_storage.log.record import (
     ROW_BYTES_MIN,
@@ -33,7 +34,6 @@ from etcray_storage.log.record import (
     encode_numbers,
     row_checksum,
 )
-from etcray_storage.syncing import write_at
 
 _FILE_NAME: Final = re.compile(r"log-(\d{12})\.journal")
 _LENGTH: Final = struct.Struct(">I")

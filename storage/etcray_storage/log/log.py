@@ -18,6 +18,7 @@ from typing import Final
 
 from etcray_storage import limits
 from etcray_storage.errors import StorageBusyError, StorageCorruptError, StorageFatalError, StorageFullError
+from etcray_storage.files.syncing import sync_directory
 from etcray_storage.log.high_water_mark import HighWaterMarkFile
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.positions import Place, entries_at
@@ -46,7 +47,6 @@ from etcray_storage.log.segment import (
 )
 from etcray_storage.log.segment_writer import SegmentWriter
 from etcray_storage.log.verification import Verifier
-from etcray_storage.syncing import sync_directory
 from etcray_storage.types import Entry, HardState, Index, Term
 
 LOG_PREALLOCATE_ROWS: Final = 64

@@ -20,7 +20,7 @@ from typing import Final
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageFullError
-from etcray_storage.syncing import write_at
+from etcray_storage.files.syncing import write_at
 
 _NAME: Final = "room"
 

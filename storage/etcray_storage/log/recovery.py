@@ -15,7 +15,8 @@ from typing import NoReturn
 import msgspec
 
 from etcray_storage.errors import DataDirectoryError, OperatingError, StorageCorruptError
-from etcray_storage.file_errors import refusal
+from etcray_storage.files.file_errors import refusal
+from etcray_storage.files.syncing import sync_directory
 from etcray_storage.log.high_water_mark import HighWaterMark, HighWaterMarkFile
 from etcray_storage.log.journal import Journal, journal_numbers, journal_path
 from etcray_storage.log.positions import Positions
@@ -38,7 +39,6 @@ from etcray_storage.log.segment import (
     segment_numbers,
     segment_path,
 )
-from etcray_storage.syncing import sync_directory
 from etcray_storage.types import HardState, Index, Term
 
 _MARK_NAME = "tip"

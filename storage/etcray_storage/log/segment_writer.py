@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from etcray_storage.engine import NO_WAL, Engine
 from etcray_storage.errors import StorageCorruptError
+from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.limits import KIB, MIB
 from etcray_storage.log.columns import ENTRY_SCHEMA, arrow_table, entry_row
 from etcray_storage.log.journal import Journal
@@ -26,7 +27,6 @@ from etcray_storage.log.segment import (
     remove_database,
     segment_path,
 )
-from etcray_storage.syncing import sync_directory, sync_file
 
 _PIECE_BYTES: Final = 1 * MIB
 """Read from the journal at once, so that the intermediate copies reuse their memory."""

@@ -25,7 +25,7 @@ from etcray_storage.machine import plain
 from etcray_storage.machine.auth import Auth, Rights
 from etcray_storage.machine.key_set import OPEN_END
 from etcray_storage.machine.plain import PlainOperation, PlainTxn
-from etcray_storage.mvcc.store import Store
+from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.rpc_pb2 import (
     AlarmRequest,
     AuthRoleGetRequest,

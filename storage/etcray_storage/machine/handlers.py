@@ -58,10 +58,10 @@ from etcray_storage.machine.plain import PlainOperation, PlainTxn
 from etcray_storage.machine.quotas import Quotas
 from etcray_storage.machine.txn import execute_txn
 from etcray_storage.machine.version import Version
-from etcray_storage.mvcc import references
-from etcray_storage.mvcc.children import find_children
-from etcray_storage.mvcc.range import Selection, execute_range, select
-from etcray_storage.mvcc.store import Store
+from etcray_storage.mvcc.memory import references
+from etcray_storage.mvcc.memory.children import find_children
+from etcray_storage.mvcc.memory.range import Selection, execute_range, select
+from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.rpc_pb2 import (
     AlarmRequest,
     AuthDisableRequest,

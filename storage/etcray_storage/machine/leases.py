@@ -2,7 +2,7 @@
 """Leases: which there are, for how long they were granted, and what ends with them.
 
 Nobody here knows what time it is. That a lease has ended is decided by the leader, by its own clock
-(`etcray.member.lessor`), and arrives as a command, `LeaseExpiry`, like everything else that changes the
+(`etcray.member.leases`), and arrives as a command, `LeaseExpiry`, like everything else that changes the
 state. What is agreed on is only: a lease exists, its granted TTL, and how much of it was left when the
 leader last put that on record (`LeaseCheckpoint`).
 
@@ -28,8 +28,8 @@ from etcray_storage import errors, wire
 from etcray_storage.commands import LeaseCheckpoint, LeaseExpiry
 from etcray_storage.errors import error_by_number
 from etcray_storage.limits import LEASE_TTL_SECONDS_MAX
+from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.mvcc.rows import StateItem
-from etcray_storage.mvcc.store import Store
 from etcray_storage.proto.rpc_pb2 import LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest
 from etcray_storage.types import Index
 

@@ -52,12 +52,12 @@ from etcray_storage.machine.sessions import Sessions, refusal
 from etcray_storage.machine.state_hash import StateHash
 from etcray_storage.machine.version import Version
 from etcray_storage.mvcc import pair as pairs
-from etcray_storage.mvcc import references
-from etcray_storage.mvcc.change import NO_CHANGES, Changes
 from etcray_storage.mvcc.flush import Flush
-from etcray_storage.mvcc.range import Selection
+from etcray_storage.mvcc.memory import references
+from etcray_storage.mvcc.memory.change import NO_CHANGES, Changes
+from etcray_storage.mvcc.memory.range import Selection
+from etcray_storage.mvcc.memory.store import WHOLE, Store
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem, ValueReader
-from etcray_storage.mvcc.store import WHOLE, Store
 from etcray_storage.types import Entry, EntryKind, Index, MemberId, Membership, Term
 
 _PUT: Final = int(CommandKind.PUT)
@@ -203,8 +203,8 @@ class StateMachine:
         decoded gets an answer without session, sequence and commands, and changes nothing.
 
         From cluster version ANSWER_REFERENCES on, answers hold references in place of all values (see
-        `mvcc.references`), whatever is cached. So they are equal on all members, and only the member that
-        responds to the client reads the values."""
+        `mvcc.memory.references`), whatever is cached. So they are equal on all members, and only the member
+        that responds to the client reads the values."""
         assert entry.index == self.applied_index + 1, f"entry {entry.index} after {self.applied_index}"
         assert entry.term >= self.applied_term, f"term {entry.term} after {self.applied_term}"
         self.applied_index = entry.index
@@ -305,7 +305,7 @@ class StateMachine:
 
         With `loaded`, rows come from there instead of the tables: what it raises comes out of here, and
         the same read may then be tried again. With `inline_bytes`, the body holds no more bytes of values,
-        and only cached ones; it is marked if any is missing (see `mvcc.references`)."""
+        and only cached ones; it is marked if any is missing (see `mvcc.memory.references`)."""
         self._begin_read(loaded, inline_bytes)
         try:
             number, body = self._handlers.read(kind, request)

@@ -9,8 +9,8 @@ from __future__ import annotations
 from etcray_storage import errors, wire
 from etcray_storage.errors import error_by_number
 from etcray_storage.machine.leases import Leases
-from etcray_storage.mvcc.key_index import KeyRecord
-from etcray_storage.mvcc.store import Store
+from etcray_storage.mvcc.memory.key_index import KeyRecord
+from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, PutRequest
 
 

@@ -19,7 +19,7 @@ from etcray_storage import errors, wire
 from etcray_storage.errors import error_by_number
 from etcray_storage.machine.leases import Leases
 from etcray_storage.mvcc import pair as pairs
-from etcray_storage.mvcc.store import Store
+from etcray_storage.mvcc.memory.store import Store
 
 RANGE: Final = 1
 PUT: Final = 2

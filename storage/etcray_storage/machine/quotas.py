@@ -19,8 +19,8 @@ from etcray_storage.errors import error_by_number
 from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.machine.plain import PUT, PlainTxn
 from etcray_storage.mvcc import pair as pairs
+from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.mvcc.rows import StateItem
-from etcray_storage.mvcc.store import Store
 from etcray_storage.proto.rpc_pb2 import PutRequest, RequestOp, TxnRequest
 
 PART = "quota"

@@ -29,7 +29,7 @@ import msgspec
 from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.commands import BatchAnswer
-from etcray_storage.mvcc.change import Changes
+from etcray_storage.mvcc.memory.change import Changes
 from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.types import Entry
 

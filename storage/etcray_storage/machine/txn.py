@@ -21,10 +21,10 @@ from etcray_storage.machine.budget import Budget
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.operations import check_put_applies, execute_delete_range, execute_put
 from etcray_storage.mvcc import pair as pairs
-from etcray_storage.mvcc.key_index import KeyRecord
-from etcray_storage.mvcc.range import execute_range
-from etcray_storage.mvcc.references import in_pieces
-from etcray_storage.mvcc.store import Store
+from etcray_storage.mvcc.memory.key_index import KeyRecord
+from etcray_storage.mvcc.memory.range import execute_range
+from etcray_storage.mvcc.memory.references import in_pieces
+from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,

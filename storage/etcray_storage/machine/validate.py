@@ -19,7 +19,7 @@ from typing import NoReturn
 
 from etcray_storage import errors
 from etcray_storage.errors import EtcdError, error_by_number
-from etcray_storage.mvcc.key_index import UNBOUNDED
+from etcray_storage.mvcc.memory.key_index import UNBOUNDED
 from etcray_storage.proto.rpc_pb2 import (
     DeleteRangeRequest,
     PutRequest,

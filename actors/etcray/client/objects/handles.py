@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from functools import lru_cache
 from typing import Any, Final, Generic, NoReturn, TypeVar
 
-from etcray.client.objects.steps import Receipts
+from etcray.client.core.steps import Receipts
 
 V = TypeVar("V")
 

@@ -19,14 +19,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcray.client import calls
 from etcray.client.compare import CreateRevision, Version
+from etcray.client.core import calls, steps
+from etcray.client.core.keeping import OwnedLease
+from etcray.client.core.requests import Put, Range
+from etcray.client.core.steps import WAIT_SECONDS_MAX, Context, Steps, Wait, as_range, when
 from etcray.client.errors import LockTimeoutError, PreconditionError
-from etcray.client.keeping import OwnedLease
-from etcray.client.objects import steps
-from etcray.client.objects.steps import WAIT_SECONDS_MAX, Context, Steps, Wait, as_range, when
 from etcray.client.objects.updates import count_in
-from etcray.client.requests import Put, Range
 from etcray.client.results import PutResult, RangeResult
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code

@@ -10,7 +10,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from etcray.client.compare import Condition, CreateRevision
-from etcray.client.objects import codecs, steps
+from etcray.client.core import steps
+from etcray.client.core.requests import Delete, Operation, Put, Range, TxnParts
+from etcray.client.core.steps import BATCH_ITEMS_MAX, Context, Pause, Steps, as_txn
+from etcray.client.objects import codecs
 from etcray.client.objects.errors import FencedError
 from etcray.client.objects.queue_items import (
     CONSUMER_GONE,
@@ -30,8 +33,6 @@ from etcray.client.objects.queue_items import (
     time_in,
     unpacked,
 )
-from etcray.client.objects.steps import BATCH_ITEMS_MAX, Context, Pause, Steps, as_txn
-from etcray.client.requests import Delete, Operation, Put, Range, TxnParts
 from etcray.client.results import KeyValue
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code

@@ -18,11 +18,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from etcray.client import calls
 from etcray.client.compare import CreateRevision
+from etcray.client.core import calls, steps
+from etcray.client.core.keeping import OwnedLease
+from etcray.client.core.requests import Put, Range, TxnParts
+from etcray.client.core.steps import BATCH_ITEMS_MAX, Context, Steps, Wait, as_range, as_txn
 from etcray.client.errors import CompactedError
-from etcray.client.keeping import OwnedLease
-from etcray.client.objects import queue_calls, steps
+from etcray.client.objects import queue_calls
 from etcray.client.objects.codecs import VALUE_BYTES_MAX
 from etcray.client.objects.queue_items import (
     CONSUMER_GONE,
@@ -39,8 +41,6 @@ from etcray.client.objects.queue_items import (
     time_in,
     unpacked,
 )
-from etcray.client.objects.steps import BATCH_ITEMS_MAX, Context, Steps, Wait, as_range, as_txn
-from etcray.client.requests import Put, Range, TxnParts
 from etcray.client.results import KeyValue, RangeResult
 from etcray.client.values import prefix_end
 

@@ -26,9 +26,9 @@ import msgspec
 from msgspec.structs import replace
 
 from etcray.client.compare import ModRevision
+from etcray.client.core.requests import Delete, Nested, Operation, Put
+from etcray.client.core.steps import when
 from etcray.client.objects import codecs
-from etcray.client.objects.steps import when
-from etcray.client.requests import Delete, Nested, Operation, Put
 from etcray.client.results import KeyValue
 
 QUEUES: Final = b"/etcray/queues/"

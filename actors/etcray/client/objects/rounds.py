@@ -15,15 +15,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcray.client import calls
 from etcray.client.compare import Condition, CreateRevision, Version
+from etcray.client.core import calls, steps
+from etcray.client.core.keeping import OwnedLease
+from etcray.client.core.requests import Delete, Put, Range, TxnParts
+from etcray.client.core.steps import WAIT_SECONDS_MAX, Context, Steps, Wait, as_range, when
 from etcray.client.errors import PreconditionError
-from etcray.client.keeping import OwnedLease
-from etcray.client.objects import steps
 from etcray.client.objects.errors import BarrierBrokenError
-from etcray.client.objects.steps import WAIT_SECONDS_MAX, Context, Steps, Wait, as_range, when
 from etcray.client.objects.updates import count_in
-from etcray.client.requests import Delete, Put, Range, TxnParts
 from etcray.client.results import KeyValue
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code

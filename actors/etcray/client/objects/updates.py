@@ -9,8 +9,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
-from etcray.client import calls
 from etcray.client.compare import Condition, ModRevision
+from etcray.client.core import calls, steps
+from etcray.client.core.requests import Delete, Operation, Put, Range, TxnParts
+from etcray.client.core.steps import RECEIPTS, Context, Pause, Steps, as_range, when
 from etcray.client.errors import (
     AccessDeniedError,
     CompactedError,
@@ -18,10 +20,7 @@ from etcray.client.errors import (
     ExhaustedError,
     PreconditionError,
 )
-from etcray.client.objects import steps
 from etcray.client.objects.errors import CodecError, FencedError
-from etcray.client.objects.steps import RECEIPTS, Context, Pause, Steps, as_range, when
-from etcray.client.requests import Delete, Operation, Put, Range, TxnParts
 from etcray.client.results import KeyValue
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code

@@ -1,6 +1,6 @@
 """Fetches large answers in pieces, and passes them on at the client's pace.
 
-A member does not put a large body into its reply. It holds it (`member.held_answers`) and names a number.
+A member does not put a large body into its reply. It holds it (`held_answers`) and names a number.
 The gateway asks for the size, which a gRPC message begins with, and then for one piece after the other. It
 fetches the next piece while the client reads the last one, so a response of any size takes two pieces of
 memory here. Each piece is an ordinary call, and other requests pass between them.

@@ -16,7 +16,7 @@ from etcray.gateway.http.http2 import Application, Http2, speaks_http2
 from etcray.gateway.http.messages import ConnectionProtocol
 from etcray.gateway.http.peer import Peer
 from etcray.gateway.http.tls import HandshakeQueue, SecureConnection
-from etcray.gateway.http.tls_reload import ServerTls
+from etcray.gateway.tls.reload import ServerTls
 from etcray.protocol.spec import endpoint_of
 from etcray_storage.errors import ListenError
 

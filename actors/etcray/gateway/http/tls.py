@@ -16,8 +16,8 @@ from contextlib import suppress
 from typing import Any, Final, cast
 
 from etcray.gateway.auth import limits
-from etcray.gateway.http.tls_context import common_name_in, is_named, names_in
-from etcray.gateway.http.tls_reload import ServerTls
+from etcray.gateway.tls.context import common_name_in, is_named, names_in
+from etcray.gateway.tls.reload import ServerTls
 from etcray.protocol import http2_frames as frames
 from etcray_storage.limits import KIB
 

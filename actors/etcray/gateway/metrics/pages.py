@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from etcray.gateway.api.sql import HistoryUnreachableError, SqlApi
 from etcray.gateway.grpc.tally import Tally
 from etcray.gateway.http.listener import Traffic
 from etcray.gateway.http.messages import HttpRequest, HttpResponse, json_response, text_response
@@ -17,7 +18,6 @@ from etcray.gateway.metrics.targets import list_targets
 from etcray.gateway.metrics.text import CONTENT_TYPE, Page
 from etcray.gateway.services.context import ServiceContext
 from etcray.gateway.services.maintenance import MaintenanceService
-from etcray.gateway.sql import HistoryUnreachableError, SqlApi
 from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.history import decode_status
 from etcray.protocol.member import MemberStatus

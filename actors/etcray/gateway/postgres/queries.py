@@ -11,11 +11,11 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.audit import Answered, Listener
 from etcray.gateway.postgres import messages
 from etcray.gateway.postgres.messages import Column, PostgresError, RowWriter
 from etcray.gateway.postgres.settings import time_zone
-from etcray.gateway.sql import SqlApi
 from etcray.protocol.history import QueryReply, QueryRequest
 from etcray_storage.commands import By
 from etcray_storage.errors import INVALID_AUTH_TOKEN, USER_EMPTY, Code, EtcdError

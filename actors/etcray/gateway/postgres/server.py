@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.audit import Listener
 from etcray.gateway.auth.limits import LOGIN_BYTES_MAX
 from etcray.gateway.auth.passwords import Passwords
 from etcray.gateway.http.listener import HEAD_SECONDS_MAX, Traffic, listen_advice
 from etcray.gateway.http.tls import HandshakeQueue, SecureConnection
-from etcray.gateway.http.tls_reload import ServerTls
 from etcray.gateway.postgres import messages
 from etcray.gateway.postgres.messages import INT32, UINT32, Fields, PostgresError, message
 from etcray.gateway.postgres.queries import Queries, Shared, audit, refusal
@@ -26,7 +26,7 @@ from etcray.gateway.postgres.session import Session
 from etcray.gateway.postgres.settings import Settings
 from etcray.gateway.postgres.stream import Stream
 from etcray.gateway.services.context import ServiceContext
-from etcray.gateway.sql import SqlApi
+from etcray.gateway.tls.reload import ServerTls
 from etcray.protocol.spec import ListenAddress
 from etcray_storage.commands import By
 from etcray_storage.errors import Code, EtcdError, ListenError

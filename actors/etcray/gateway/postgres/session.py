@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
+from etcray.gateway.api.sql import SQL_BODY_BYTES_MAX
 from etcray.gateway.postgres import messages
 from etcray.gateway.postgres.commands import ALL_ROWS, EMPTY, Command, checked_name, commands
 from etcray.gateway.postgres.copying import CopyFormat, CopyWriter
@@ -28,7 +29,6 @@ from etcray.gateway.postgres.parameters import example, parameter, parameter_typ
 from etcray.gateway.postgres.queries import Queries, Rows, TextRows, text_columns
 from etcray.gateway.postgres.settings import SETTINGS, Settings
 from etcray.gateway.postgres.stream import Stream
-from etcray.gateway.sql import SQL_BODY_BYTES_MAX
 from etcray_storage.limits import KIB
 from etcray_storage.query.postgres_types import TEXT
 

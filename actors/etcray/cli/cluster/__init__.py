@@ -1,0 +1,1 @@
+"""Commands that start, configure, observe and stop a cluster."""

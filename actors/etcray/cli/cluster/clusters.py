@@ -1,0 +1,101 @@
+"""`etcray list`, `etcray status` and `etcray down`."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import time
+from contextlib import redirect_stdout
+from typing import Final
+
+import msgspec
+import typer
+
+from etcray.cli.cluster.screen import ENDPOINTS_SHOWN, describe
+from etcray.cli.options import Answering, Running
+from etcray.cli.output import columns
+from etcray.errors import ClusterNotFoundError, CommandFailedError, NodeError, NotReadyError, RayError
+from etcray.launching import survivors
+from etcray.operations import listing
+from etcray.protocol.status import as_json
+from etcray.runtime import run_file
+from etcray.runtime.run_file import RunRecord
+
+DOWN_SECONDS: Final = 90.0
+EXIT_NOT_SERVING: Final = 3
+
+
+def list_clusters(address: str | None, at: Answering) -> None:
+    """Raises RayError."""
+    with redirect_stdout(sys.stderr):
+        found = listing.clusters(address, lambda warning: typer.echo(warning, err=True))
+    rows = [
+        (
+            one.name,
+            one.state,
+            f"{one.serving_members}/{one.members or '?'}",
+            ",".join(one.endpoints[:ENDPOINTS_SHOWN]) + ",..." * (len(one.endpoints) > ENDPOINTS_SHOWN)
+            or "-",
+            one.data_directory or "-",
+            one.ray_address or "-",
+        )
+        for one in found
+    ]
+    titles = ("NAME", "STATE", "MEMBERS", "ENDPOINTS", "DATA", "RAY")
+    lines = columns([titles, *rows]) if rows else ["no cluster is running"]
+    at.answer({"clusters": msgspec.to_builtins(found)}, lines)
+
+
+def status(at: Running) -> None:
+    """Exits with `EXIT_NOT_SERVING` if the cluster has no leader, or no gateway that reaches it. Raises
+    ClusterNotFoundError if none of that name runs, within Ray or outside it."""
+    record = run_file.read(at.name)
+    try:
+        with at.connected() as cluster:
+            report = cluster.status()
+    except (ClusterNotFoundError, NodeError, RayError) as error:
+        if (left := survivors.of_name(at.name)) is None:
+            raise
+        if not isinstance(error, ClusterNotFoundError):
+            typer.echo(f"warning: {error}", err=True)
+        content = {"name": at.name, "supervised": False, "serving": left.has_quorum, "warning": left.summary}
+        content |= {"endpoints": left.endpoints, "members": [{"name": name} for name in left.members]}
+        at.answer(content, [left.summary, survivors.ADVICE])
+        raise typer.Exit(0 if left.has_quorum else EXIT_NOT_SERVING) from None
+    directory = record.data_directory if record is not None else ""
+    at.answer({"data_directory": directory, **as_json(report)}, describe(report, directory))
+    cut_off = [gateway.is_cut_off for gateway in report.gateways if gateway.phase == "serving"]
+    if not report.serving or (cut_off and all(cut_off)):
+        raise typer.Exit(EXIT_NOT_SERVING)
+
+
+def down(at: Running) -> None:
+    """Let the launching command stop its cluster; or do it here, if a program launched it, or if it
+    runs in a Ray where its launcher has gone. Raises ClusterNotFoundError, NotReadyError."""
+    record = run_file.read(at.name)
+    if at.address is None and record is not None and record.is_command and record.launcher_lives:
+        _end_launcher(record)
+    else:
+        try:
+            with at.connected() as cluster:
+                cluster.stop()
+        except (ClusterNotFoundError, RayError) as error:
+            if (left := survivors.of_name(at.name)) is None:
+                raise
+            raise CommandFailedError(f"{left.summary}. `ray stop` on those machines stops it") from error
+        if record is not None and not record.launcher_lives:
+            run_file.remove(at.name)
+    at.answer({"name": at.name, "stopped": True}, [f"cluster {at.name} is stopped"])
+
+
+def _end_launcher(record: RunRecord) -> None:
+    os.kill(record.process_id, signal.SIGTERM)
+    deadline = time.monotonic() + DOWN_SECONDS
+    while record.launcher_lives:
+        if time.monotonic() > deadline:
+            raise NotReadyError(
+                f"process {record.process_id} has not stopped its cluster in {DOWN_SECONDS:.0f} s; "
+                f"its log is in {record.data_directory}"
+            )
+        time.sleep(0.05)

@@ -1,0 +1,137 @@
+"""`etcray config`: show the settings that `up` would use, and change those of a running cluster."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from typing import Annotated, Any, Final
+
+import typer
+
+from etcray.cli.cluster.up_options import launch_options
+from etcray.cli.option_classes import Commands
+from etcray.cli.options import ConfigFile, DataDirectory, Json, Name, Running
+from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, options_from
+from etcray.config.sources import AROUND, Setting
+from etcray.errors import OptionsError
+from etcray.support.job_paths import lasting
+
+app = Commands()
+config_app = Commands(help="Show or change the configuration of a cluster.", no_args_is_help=True)
+app.add_typer(config_app, name="config")
+
+CHANGEABLE: Final = ", ".join(row.name for row in OPTIONS.values() if row.changeable)
+
+
+@config_app.command()
+def show(
+    context: typer.Context,
+    name: Name = UNSET.name,
+    data_dir: DataDirectory = UNSET.data_dir,
+    config_file: ConfigFile = None,
+    json: Json = False,
+) -> None:
+    """Show the settings that `etcray up` would use, and the source of each.
+
+    A source is the environment, the configuration file, the stored settings or the default. Settings that
+    `up` would reject are rejected here too.
+    """
+    from rich.console import Console
+    from rich.table import Table
+
+    from etcray.cli.output import print_json
+    from etcray.runtime import state_file
+
+    root = context.find_root()
+    chosen = {
+        "config-file": (config_file, None),
+        "name": (name, UNSET.name),
+        "data-dir": (data_dir, UNSET.data_dir),
+    }
+    words = [f"--{option}={value}" for option, (value, default) in chosen.items() if value != default]
+    up = root.command.commands["up"].make_context("up", words, parent=root)  # type: ignore[attr-defined]
+    settings = in_force(up)
+    if json:
+        print_json({option: {"value": s.value, "from": s.source} for option, s in settings.items()})
+        check(up.params)
+        return
+    table = Table(box=None, pad_edge=False, header_style="dim")
+    for title in ("option", "value", "from"):
+        table.add_column(title, overflow="fold")
+    stored = {
+        setting.source for setting in settings.values() if setting.source.endswith(state_file.FILE_NAME)
+    }
+    for option, setting in settings.items():
+        table.add_row(f"--{option}", setting.value, "stored" if setting.source in stored else setting.source)
+    width = None if sys.stdout.isatty() else 1_000  # whole lines for grep
+    console = Console(width=width, highlight=False, markup=False, emoji=False)
+    console.print(table)
+    for path in stored:
+        console.print(f"\nstored: in {path}", soft_wrap=True)
+    check(up.params)
+
+
+@config_app.command("set", context_settings={"ignore_unknown_options": True})
+def change(
+    settings: Annotated[
+        list[str], typer.Argument(metavar="NAME=VALUE", help=f"Names: {CHANGEABLE}.", show_default=False)
+    ],
+    *,
+    at: Running,
+) -> None:
+    """Change quotas, compaction, retention or backups of a running cluster, without a restart.
+
+    Names and values are those of `etcray up`, as in `etcray config set quota-backend-bytes=8G`. The change is
+    stored, so later starts keep it unless their options say otherwise.
+    """
+    from etcray.operations.reconfiguring import check_changeable
+
+    options = parse_settings(settings)
+    check_changeable(options)
+    with at.connected() as cluster:
+        lines = cluster.configure_with(options)
+    at.answer({"changes": lines}, lines or ["nothing changed"])
+
+
+def parse_settings(words: Iterable[str]) -> LaunchOptions:
+    """Each as NAME=VALUE or NAME VALUE, with or without dashes. Raises OptionsError."""
+    values: dict[str, Any] = {}
+    rest = iter(words)
+    for word in rest:
+        name, equals, value = word.lstrip("-").partition("=")
+        row = OPTIONS.get(name)
+        if row is None or not row.changeable:
+            problem = "is not an option" if row is None else "cannot be changed at run time"
+            raise OptionsError(f"{name!r} {problem}. These can be changed: {CHANGEABLE}")
+        if not (value := value if equals else next(rest, "")):
+            raise OptionsError(f"{name} needs a value")
+        values[row.keyword] = [*values.get(row.keyword, ()), value] if row.type.is_repeated else value
+    return options_from(values)
+
+
+def in_force(up: typer.Context) -> dict[str, Setting]:
+    """By option, for that call of `up`. Raises DataDirectoryError."""
+    from etcray.config.settings import settings_of
+    from etcray.runtime import state_file
+
+    name, data_dir = up.params["name"] or UNSET.name, up.params["data_dir"] or UNSET.data_dir
+    directory = lasting(data_dir) / name
+    found = {row.name: Setting(row.default or "-", "default") for row in OPTIONS.values() if not row.hidden}
+    if (stored := state_file.read(directory)) is not None:
+        source = str(directory / state_file.FILE_NAME)
+        found |= {option: Setting(value or "-", source) for option, value in settings_of(stored).items()}
+    found |= up.meta[AROUND]
+    for option, value in (("name", name), ("data-dir", data_dir)):
+        if found[option].value != value:
+            found[option] = Setting(value, f"--{option}")
+    return found
+
+
+def check(parameters: dict[str, Any]) -> None:
+    """Raises what `up` with these parameters would before it starts anything."""
+    from etcray.config.options import check_options
+    from etcray.launching.launch import checked
+
+    options = launch_options(parameters)
+    check_options(options)
+    checked(options, lasting(options.data_dir) / options.name)

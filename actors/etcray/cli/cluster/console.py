@@ -1,0 +1,44 @@
+"""The console: find a gateway that listens, and have the browser show its page."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+import webbrowser
+from typing import Final
+
+from etcray.client.core.retry import parse_endpoints
+from etcray.errors import ClusterError, OptionsError
+from etcray.support.terminal import say
+
+CONNECT_SECONDS_MAX: Final = 3.0
+
+
+def open_console(endpoints: str, *, is_secure: bool = False) -> None:
+    """Where there is no screen, as on a server, the address alone is printed."""
+    address = find_console(endpoints, is_secure=is_secure)
+    say(address)
+    if sys.platform == "linux" and not {"DISPLAY", "WAYLAND_DISPLAY", "BROWSER"} & os.environ.keys():
+        say("No display found: open that address in a browser that can reach it.", sys.stderr)
+    elif not webbrowser.open(address):
+        say("No browser found: open that address manually.", sys.stderr)
+
+
+def find_console(endpoints: str, *, is_secure: bool) -> str:
+    """Of the first gateway that listens. Raises OptionsError, ClusterError."""
+    try:
+        addresses = parse_endpoints(endpoints, is_secure=is_secure)
+    except ValueError as error:
+        raise OptionsError(f"--endpoints: {error}") from error
+    for address in addresses:
+        host, _, port = address.removeprefix("https://").rpartition(":")
+        try:
+            socket.create_connection((host.strip("[]"), int(port)), CONNECT_SECONDS_MAX).close()
+        except (OSError, ValueError):
+            continue
+        return f"{address if address.startswith('https://') else f'http://{address}'}/"
+    raise ClusterError(
+        f"nothing is listening at {endpoints}. Is the cluster running? Start one with `etcray up`, or set "
+        "--endpoints"
+    )

@@ -1,0 +1,282 @@
+"""`etcray up`: run a cluster in the foreground, or start the same command in the background.
+
+Ctrl-C, SIGTERM and SIGHUP stop the cluster cleanly. During start-up they take effect at the next step;
+starting Ray is one step. Further signals are ignored.
+
+If the raylet or GCS of the cluster's own Ray dies, Ray and the cluster are started again in this process. If
+that keeps happening, the command fails, and leaves the rest to the service manager.
+
+What Ray prints on the driver's standard output goes to `up.log` in the cluster's directory, as does all
+output of a detached cluster.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from collections import deque
+from pathlib import Path
+from types import FrameType
+from typing import Final
+
+import typer
+
+from etcray.cli.cluster.screen import Screen, headline, open_screen
+from etcray.cli.output import print_json
+from etcray.cluster import Cluster
+from etcray.config.option_table import OPTIONS, RESTORING, UNSET, LaunchOptions, value_of, with_value
+from etcray.config.options import check_options
+from etcray.errors import ClusterNotFoundError, NotReadyError, OptionsError
+from etcray.launching import ray_client
+from etcray.launching.platforms import check_platform
+from etcray.launching.systemd import Notifier
+from etcray.protocol.status import ClusterStatus
+from etcray.runtime import run_file, state_file
+from etcray.runtime.ray_connection import RayDiedError
+from etcray.support.job_paths import lasting
+from etcray_storage.compiled import is_compiled
+
+LOG_NAME: Final = "up.log"
+REFRESH_SECONDS: Final = 0.5
+SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+RAY_RESTARTS_MAX: Final = 3
+RAY_RESTARTS_SECONDS: Final = 600.0
+"""Ray is restarted at most `RAY_RESTARTS_MAX` times within this time."""
+ERROR_LINES_MAX: Final = 20
+"""Shown of a detached command that crashed."""
+EXIT_USAGE: Final = 2
+
+_STEP: Final = re.compile(r"\d\d:\d\d:\d\d ")
+_ERROR: Final = "Error: "
+
+
+class _StopRequested(Exception):
+    """A signal came before the cluster was up."""
+
+
+class _Signals:
+    """Remembers that a stop signal came."""
+
+    def __init__(self) -> None:
+        self.came = False
+        self.install(ray_runs=False)
+
+    def install(self, *, ray_runs: bool) -> None:
+        """Call it again after Ray has started, because Ray replaces the SIGTERM handler.
+
+        A closing terminal sends SIGHUP to all processes, and children inherit ignored signals. So SIGHUP is
+        ignored while Ray's processes start, and handled afterwards."""
+        for number in SIGNALS:
+            signal.signal(number, self._on_signal)
+        if not ray_runs:
+            signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+    def check(self) -> None:
+        if self.came:
+            raise _StopRequested
+
+    def wait(self, seconds: float) -> bool:
+        """True once a signal has come; at the latest after so long."""
+        deadline = time.monotonic() + seconds
+        while not self.came and time.monotonic() < deadline:
+            time.sleep(min(0.05, seconds))
+        return self.came
+
+    def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
+        self.came = True
+
+
+def cluster_directory(options: LaunchOptions) -> Path:
+    """Where `LOG_NAME` is."""
+    if ray_client.is_used(options.address):
+        return ray_client.local_directory(options.name)
+    return lasting(options.data_dir) / options.name
+
+
+def _shown_directory(options: LaunchOptions) -> str:
+    if ray_client.is_used(options.address):
+        return str(Path("~", options.data_dir, options.name))
+    return str(cluster_directory(options))
+
+
+def run(options: LaunchOptions, as_json: bool) -> None:
+    """In the foreground. Returns after a clean stop; raises ClusterError or OperatingError."""
+    check_platform()
+    check_options(options)
+    directory = cluster_directory(options)
+    state_file.make_directory(directory)
+    signals = _Signals()
+    terminal = sys.stdout
+    with open(directory / LOG_NAME, "a", buffering=1, opener=run_file.for_owner) as log:
+        screen = open_screen(terminal, _shown_directory(options), as_json=as_json)
+        if terminal.isatty() or as_json:
+            sys.stdout = log
+        try:
+            _run(options, screen, signals, Notifier())
+        except _StopRequested:
+            screen.step("stopped before the cluster was up")
+        finally:
+            screen.close()
+            sys.stdout = terminal
+
+
+def _run(options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Notifier) -> None:
+    if not is_compiled():
+        screen.step("not compiled: puts take more CPU; `pip install .` compiles if there is a C compiler")
+    restarts: deque[float] = deque(maxlen=RAY_RESTARTS_MAX)
+    while (died := _serve(options, screen, signals, systemd)) is not None:
+        if len(restarts) == RAY_RESTARTS_MAX and time.monotonic() < restarts[0] + RAY_RESTARTS_SECONDS:
+            minutes = RAY_RESTARTS_SECONDS / 60
+            raise NotReadyError(
+                f"Ray's {died.process} died, after {RAY_RESTARTS_MAX} restarts of Ray within {minutes:.0f} "
+                "minutes. The data is intact; check the machine's memory and its kernel log"
+            ) from died
+        restarts.append(time.monotonic())
+        options = _continuing(options)
+        signals.install(ray_runs=False)
+    screen.step("stopped")
+
+
+def _continuing(options: LaunchOptions) -> LaunchOptions:
+    """Without what applies to the first start only: a restore, and settings that may have changed since."""
+    first_only = ("nodes", "replicas", *RESTORING)
+    for row in OPTIONS.values():
+        if row.changeable or row.name in first_only:
+            options = with_value(options, row.path, value_of(UNSET, row))
+    return options
+
+
+def _serve(
+    options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Notifier
+) -> RayDiedError | None:
+    """Launch the cluster, show it until it has to end, and stop it. Returns the error if its Ray died."""
+
+    def tell(step: str) -> None:
+        signals.check()
+        screen.step(step)
+
+    def watch(status: ClusterStatus | None) -> None:
+        signals.check()
+        if status is not None:
+            screen.show(status)
+
+    cluster = Cluster.launch_with(options, tell=tell)
+    signals.install(ray_runs=True)
+    died = None
+    try:
+        systemd.ready(headline(cluster.wait_ready(watch=watch)))
+        while not signals.wait(REFRESH_SECONDS):
+            if (status := cluster.look()) is not None:
+                screen.show(status)
+                systemd.status(headline(status))
+    except RayDiedError as error:
+        # A signal to the whole process group ends Ray too, and may reach this process a moment later.
+        died = None if signals.wait(REFRESH_SECONDS) else error
+    except ClusterNotFoundError:
+        screen.step("the cluster was stopped by another process")
+    finally:
+        if died is None:
+            systemd.stopping()
+            screen.step("stopping: members are flushing their data")
+        else:
+            systemd.status(f"Ray's {died.process} died")
+            screen.step(f"warning: Ray's {died.process} died; stopping the cluster to start it again")
+        cluster.stop()
+    return died
+
+
+# --- in the background ------------------------------------------------------------------------
+
+
+def run_detached(options: LaunchOptions, as_json: bool, words: list[str]) -> None:
+    """Start `etcray up` with these words in a session of its own, and return when its cluster serves.
+
+    Its progress and warnings are copied to standard error. If it fails, raises its error: OptionsError or
+    NotReadyError, for the same exit code."""
+    check_platform()
+    check_options(options)
+    directory = cluster_directory(options)
+    state_file.make_directory(directory)
+    path = directory / LOG_NAME
+    with open(path, "ab", opener=run_file.for_owner) as log:
+        begin = log.tell()
+        child = subprocess.Popen(
+            [sys.executable, "-m", "etcray.cli", "up", *words],
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+            env={**os.environ, "PYTHONUNBUFFERED": "1"},
+        )
+    try:
+        endpoints = _wait_for_record(child, options.name, path, begin)
+    except BaseException:  # Ctrl-C, too: the child has a session of its own, and does not hear of it
+        child.terminate()
+        child.wait()
+        raise
+    content = {
+        "name": options.name,
+        "process_id": child.pid,
+        "endpoints": list(endpoints),
+        "log": str(path),
+        "data_directory": _shown_directory(options),
+    }
+    # The child goes on after this process: its exit code is never collected.
+    child.returncode = 0
+    if as_json:
+        print_json(content)
+        return
+    typer.echo(f"cluster {options.name} serves on {','.join(endpoints)} (pid {child.pid}, log {path})")
+    of_name = "" if options.name == "default" else f" --name {options.name}"
+    typer.echo(f"`etcray status{of_name}` shows it, `etcray down{of_name}` stops it")
+
+
+def _wait_for_record(child: subprocess.Popen[bytes], name: str, log: Path, begin: int) -> tuple[str, ...]:
+    """The child limits the waiting."""
+    with log.open(errors="replace") as file:
+        file.seek(begin)
+        output = _ChildOutput()
+        while child.poll() is None:
+            record = run_file.read(name)
+            output.add(file.read())
+            # A record from before a reboot can have the child's process ID.
+            if record and record.process_id == child.pid and record.launcher_lives and record.endpoints:
+                return record.endpoints
+            time.sleep(0.05)
+        output.add(file.read(), is_last=True)
+    problem = output.problem or f"the background process ended with exit code {child.returncode}"
+    raise OptionsError(problem) if child.returncode == EXIT_USAGE else NotReadyError(problem)
+
+
+class _ChildOutput:
+    """Copies a child's lines to standard error, from its first step up to its error message. What comes
+    before the first step is about the options, and this process has printed it too."""
+
+    def __init__(self) -> None:
+        self._unfinished = ""
+        self._is_copying = False
+        self._has_failed = False
+        self._withheld: deque[str] = deque(maxlen=ERROR_LINES_MAX)
+
+    def add(self, text: str, *, is_last: bool = False) -> None:
+        *lines, self._unfinished = (self._unfinished + text).split("\n")
+        for line in [*lines, self._unfinished] if is_last and self._unfinished else lines:
+            if line.startswith(_ERROR):
+                self._has_failed, self._is_copying = True, False
+                self._withheld.clear()
+            elif _STEP.match(line) and not self._has_failed:
+                self._is_copying = True
+                self._withheld.clear()
+            if self._is_copying:
+                print(line, file=sys.stderr, flush=True)
+            else:
+                self._withheld.append(line.removeprefix(_ERROR))
+
+    @property
+    def problem(self) -> str:
+        """Its error message, or what it printed if it crashed before its first step."""
+        return "\n".join(self._withheld).strip()

@@ -1,0 +1,256 @@
+"""The command line of the history: `sql`, `log`, `diff`, and `history ...`. As in `main`: names, options and
+help; what the commands do is imported when they run."""
+
+from __future__ import annotations
+
+import sys
+from typing import Annotated
+
+import typer
+
+from etcray.cli.client_options import PatientAt
+from etcray.cli.option_classes import Commands
+from etcray.cli.options import DataDirectory, Key, Prefix, Running
+from etcray.errors import OptionsError
+from etcray.support.job_paths import to_read
+
+Stale = Annotated[
+    bool,
+    typer.Option("--stale", help="Do not wait for the history to catch up; the result may be stale."),
+]
+Output = Annotated[
+    str | None,
+    typer.Option(
+        "--output",
+        "-o",
+        metavar="FILE",
+        help="Write to this file instead of standard output.",
+        show_default=False,
+    ),
+]
+RowsMax = Annotated[int, typer.Option("--rows-max", help="Fail if the result has more rows.")]
+
+app = Commands()
+history_app = Commands(
+    help="Inspect, export, prune and erase the history, and restore values from it.", no_args_is_help=True
+)
+app.add_typer(history_app, name="history")
+
+
+@app.command()
+def sql(
+    query: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="QUERY",
+            help="SQL query; - reads it from standard input. If omitted, starts an interactive prompt.",
+            show_default=False,
+        ),
+    ] = None,
+    parameter: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--param",
+            "-p",
+            metavar="[NAME=]VALUE",
+            help="Value for ? or $NAME in the query; may be repeated.",
+        ),
+    ] = None,
+    output_format: Annotated[
+        str | None,
+        typer.Option(
+            "--format",
+            "-f",
+            help="table, json, csv, parquet or arrow. Default: by the extension of --output, or table.",
+            show_default=False,
+        ),
+    ] = None,
+    output: Output = None,
+    stale: Stale = False,
+    rows_max: RowsMax = 100_000,
+    *,
+    at: PatientAt,
+) -> None:
+    """Query the history in DuckDB's SQL. SHOW TABLES and DESCRIBE show the tables.
+
+    Timestamps without a zone are in the local time zone (TZ); the result shows how they were interpreted.
+
+    In CSV, text that a spreadsheet would treat as a formula is prefixed with '. To get the exact text back,
+    remove the first ' from each cell that begins with one or more ' followed by =, +, -, @, a tab or a
+    carriage return.
+    """
+    from etcray.cli.history import sql as program
+    from etcray.cli.history import sql_prompt, tables
+
+    asked = program.Asked(stale=stale, rows_max=rows_max, timeout_seconds=at.command_timeout)
+    if query is None and sys.stdin.isatty() and output is None:
+        sql_prompt.run(at, asked)
+        return
+    text = sys.stdin.read() if query in (None, "-") else str(query)
+    chosen = "json" if at.json else output_format or tables.format_of(output)
+    program.run(text, parameter or [], chosen, output, at, asked)
+
+
+@app.command()
+def log(
+    key: Key,
+    prefix: Prefix = False,
+    limit: Annotated[
+        int, typer.Option("--limit", "-n", help="Show only this many of the newest changes; 0 shows all.")
+    ] = 0,
+    values: Annotated[bool, typer.Option("--values", help="Do not truncate values.")] = False,
+    stale: Stale = False,
+    follow: Annotated[
+        bool,
+        typer.Option(
+            "--follow",
+            "-f",
+            help="Show the changes of all keys that start with KEY, oldest first and with their previous "
+            "values, then wait for more.",
+        ),
+    ] = False,
+    since: Annotated[
+        int | None,
+        typer.Option("--since", metavar="REVISION", min=0, help="With --follow: start after this revision."),
+    ] = None,
+    *,
+    at: PatientAt,
+) -> None:
+    """Show the changes of a key, newest first, with their time and author."""
+    from etcray.cli.history import follow as history_follow
+    from etcray.cli.history import key_log
+
+    if follow:
+        history_follow.follow(key, at, since=since, limit=limit, full=values, stale=stale)
+    elif since is not None:
+        raise OptionsError("--since needs --follow")
+    else:
+        key_log.log(key, at, prefix=prefix, limit=limit, full=values, stale=stale)
+
+
+@app.command()
+def diff(
+    from_revision: Annotated[int, typer.Argument(metavar="REVISION1", show_default=False)],
+    to_revision: Annotated[
+        int | None,
+        typer.Argument(metavar="REVISION2", help="Default: the current revision.", show_default=False),
+    ] = None,
+    prefix: Annotated[str, typer.Option("--prefix", help="Only keys with this prefix.")] = "",
+    stat: Annotated[
+        bool, typer.Option("--stat", help="Show only the changed keys and their number.")
+    ] = False,
+    stale: Stale = False,
+    *,
+    at: PatientAt,
+) -> None:
+    """Show the differences between two revisions."""
+    from etcray.cli.history import key_log
+
+    key_log.diff(from_revision, to_revision, at, prefix=prefix, stat=stat, stale=stale)
+
+
+@history_app.command()
+def status(*, at: Running) -> None:
+    """Show the history's revisions, size, gaps and retention."""
+    from etcray.cli.history import status as history_status
+
+    history_status.status(at)
+
+
+@history_app.command()
+def prune(
+    keep: Annotated[
+        str | None,
+        typer.Option(
+            "--keep", metavar="SIZE", help="Keep the newest revisions that fit in this, such as 10G."
+        ),
+    ] = None,
+    everything: Annotated[
+        bool,
+        typer.Option(
+            "--all", help="Drop every revision that the members have compacted. Needs no free space."
+        ),
+    ] = False,
+    data_dir: DataDirectory = "./etcray-data",
+    *,
+    at: Running,
+) -> None:
+    """Free disk space by dropping the oldest revisions from the history, for good.
+
+    Current keys are not affected. It works on a full disk. If the history is not running, it is pruned in
+    --data-dir on this machine. To limit the history from now on, use `etcray up --history-retention-bytes`.
+    """
+    from etcray.cli.history import prune as history_prune
+
+    history_prune.prune(keep, everything, str(to_read(data_dir)), at.or_stored_in(data_dir))
+
+
+@history_app.command()
+def erase(
+    key: Key,
+    prefix: Prefix = False,
+    before: Annotated[
+        str | None,
+        typer.Option(
+            "--before",
+            metavar="REVISION|TIME",
+            help="Only values written before this revision, or this time: '2026-12-20 11:55'.",
+        ),
+    ] = None,
+    data_dir: DataDirectory = "./etcray-data",
+    *,
+    at: Running,
+) -> None:
+    """Remove the past values of a key from the history, for good.
+
+    The current value stays, and so does who changed the key and when. The output says where copies remain,
+    and how to remove them. If the history is not running, it is changed in --data-dir on this machine.
+    """
+    from etcray.cli.history import erase as history_erase
+
+    history_erase.erase(key, prefix, before, str(to_read(data_dir)), at.or_stored_in(data_dir))
+
+
+@history_app.command()
+def export(
+    directory: Annotated[str, typer.Argument(metavar="DIRECTORY", show_default=False)],
+    from_revision: Annotated[
+        int | None,
+        typer.Option(
+            "--from", help="The first revision. Default: all that DIRECTORY lacks.", show_default=False
+        ),
+    ] = None,
+    to_revision: Annotated[
+        int | None,
+        typer.Option("--to", help="The last revision. Default: the current one.", show_default=False),
+    ] = None,
+    rows_per_file: Annotated[
+        int, typer.Option("--rows-per-file", help="Approximate number of rows per file.")
+    ] = 500_000,
+    *,
+    at: PatientAt,
+) -> None:
+    """Export the history as Parquet files, with a database that the DuckDB shell opens.
+
+    `duckdb DIRECTORY/_history.duckdb` has the same tables and functions as `etcray sql`. Run the command
+    again to add new revisions, and to remove values that were erased since.
+    """
+    from etcray.cli.history import export as history_export
+
+    history_export.export(directory, from_revision, to_revision, rows_per_file, at)
+
+
+@history_app.command()
+def restore(
+    key_at_revision: Annotated[str, typer.Argument(metavar="KEY@REVISION", show_default=False)],
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be written.")] = False,
+    delete: Annotated[
+        bool, typer.Option("--delete", help="If the key did not exist then, delete it.")
+    ] = False,
+    *,
+    at: PatientAt,
+) -> None:
+    """Write a key's value from a past revision again. Fails if the key is modified concurrently."""
+    from etcray.cli.history import restore as history_restore
+
+    history_restore.restore(key_at_revision, at, dry_run=dry_run, delete=delete)

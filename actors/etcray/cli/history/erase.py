@@ -1,0 +1,143 @@
+"""`etcray history erase`: remove past values from the history, whether or not it runs."""
+
+from __future__ import annotations
+
+import getpass
+import os
+import shlex
+import socket
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+
+import msgspec
+
+from etcray.cli.history.prune import ask_history, stopped_history, sync_copies
+from etcray.cli.options import Running
+from etcray.cluster import CONFIGURE_SECONDS, Cluster
+from etcray.errors import ClusterNotFoundError, CommandFailedError, OptionsError
+from etcray.operations.backing_up import wait_for_history
+from etcray.operations.reconfiguring import store_erasure
+from etcray.protocol.erasing import EraseReply, EraseRequest, decode_erase_reply
+from etcray.protocol.history import SyncReply, encode
+from etcray.protocol.spec import supervisor_actor_name
+from etcray.protocol.status import HistoryReport
+from etcray.runtime import ray_runtime
+from etcray.support.quantities import show_key
+from etcray.support.terminal import say
+
+
+def erase(key: str, prefix: bool, before: str | None, data_dir: str, at: Running) -> None:
+    """Raises OptionsError, CommandFailedError or DataDirectoryError."""
+    request = make_request(key, prefix, before)
+    by_actor = None
+    with suppress(ClusterNotFoundError), at.connected() as cluster:
+        by_actor = _by_actor(request, cluster)
+    reply = by_actor or _in_directory(request, data_dir, at.name)
+    if reply.problem:
+        raise CommandFailedError(reply.problem)
+    at.answer(msgspec.to_builtins(reply), lines(request, reply, at.name, is_running=by_actor is not None))
+
+
+def _by_actor(request: EraseRequest, cluster: Cluster) -> EraseReply | None:
+    """None if the history is not running."""
+    wait_for_history(cluster.status)
+    answer = ask_history(cluster, "erase", encode(request))
+    if answer is None:
+        return None
+    reply = decode_erase_reply(answer)
+    if not reply.problem:
+        supervisor = ray_runtime.find_actor(supervisor_actor_name(cluster.name))
+        if problem := store_erasure(supervisor, request, reply, CONFIGURE_SECONDS):
+            say(
+                f"Warning: the erasure is not in the cluster's settings ({problem}). It will not be repeated "
+                "if the history loses its directory before the members compact",
+                sys.stderr,
+            )
+        places = [place for copy, synced in sync_copies(cluster) for place in _places(copy, synced)]
+        reply = msgspec.structs.replace(reply, other_places=places)
+    return reply
+
+
+def _places(copy: HistoryReport, synced: SyncReply) -> Iterator[str]:
+    if synced.problem:
+        yield f"{copy.directory} on {copy.node}, until that copy has repeated the erasure: {synced.problem}"
+    yield from _files(synced)
+
+
+def _files(reply: EraseReply | SyncReply) -> Iterator[str]:
+    for path in reply.set_aside:
+        yield f"{path} on {reply.host}, an earlier history, until you delete it"
+    for path in reply.files_in_use:
+        yield f"{path} on {reply.host}, until the query or backup that reads it ends"
+
+
+def make_request(key: str, prefix: bool, before: str | None) -> EraseRequest:
+    """Raises OptionsError."""
+    if not key:
+        raise OptionsError("KEY must not be empty. `etcray history prune --all` drops the whole history")
+    request = EraseRequest(key=os.fsencode(key), is_prefix=prefix, requested_by=_user())
+    if before is None:
+        return request
+    try:
+        if not before.isdecimal():
+            time_ms = int(datetime.fromisoformat(before).timestamp() * 1000)
+            return msgspec.structs.replace(request, before_ms=time_ms)
+        if 0 < int(before) < 2**63:
+            return msgspec.structs.replace(request, before_revision=int(before))
+    except (ValueError, OverflowError):
+        pass
+    raise OptionsError(f"--before takes a revision, or a time such as '2026-12-20 11:55', not {before!r}")
+
+
+def _user() -> str:
+    try:
+        name = getpass.getuser()
+    except (KeyError, OSError):  # a container's user may have no name
+        name = str(os.getuid())
+    return f"{name}@{socket.gethostname()}"
+
+
+def _in_directory(request: EraseRequest, data_dir: str, name: str) -> EraseReply:
+    from etcray.history.maintenance.erasing import erase_directory
+
+    directories, spec = stopped_history(Path(data_dir).expanduser(), name)
+    replies = [erase_directory(request, directory, f"{spec.cluster_id:x}") for directory in directories]
+    reply = max(replies, key=lambda reply: (bool(reply.problem), reply.revision))
+    here, plan = {directory.name for directory in directories}, spec.history and spec.history.backups
+    places = [
+        f"{copy.name} on {copy.pin.name}, until it runs together with a copy of this machine"
+        for copy in spec.history_copies
+        if copy.name not in here and copy.pin is not None
+    ]
+    return msgspec.structs.replace(
+        reply, backup_directory=plan.directory if plan else "", other_places=places
+    )
+
+
+def lines(request: EraseRequest, reply: EraseReply, name: str, *, is_running: bool) -> Iterator[str]:
+    what = f"{'under' if request.is_prefix else 'of'} {show_key(request.key)}"
+    erased = _values(reply.erased_values, "past")
+    yield f"erased {erased} {what}, written before revision {reply.before_revision}"
+    if reply.kept_values:
+        yield f"kept {_values(reply.kept_values, 'current')}: overwrite or delete a key before you erase it"
+    if not is_running:
+        yield (
+            f"the history is not running, and has only revisions up to {reply.revision}: if the key changed "
+            "later, erase it again when the history runs"
+        )
+    named = "" if name == "default" else f" --name {shlex.quote(name)}"
+    directory = shlex.quote(reply.backup_directory or "DIR")
+    compaction = f"etcdctl compact {reply.revision}; etcdctl defrag --cluster"
+    yield "Copies remain in:"
+    yield f"  the members' tables and Raft logs, until you run: {compaction}"
+    yield f"  older backups, until you run, for each directory: etcray backup{named} {directory} --keep 1"
+    yield "  exports, until you run `etcray history export` on them again"
+    yield "  snapshot files, and directories of removed members, until you delete them"
+    yield from (f"  {place}" for place in dict.fromkeys([*_files(reply), *reply.other_places]))
+
+
+def _values(count: int, kind: str) -> str:
+    return f"{count:,} {kind} value{'' if count == 1 else 's'}"

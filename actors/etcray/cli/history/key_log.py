@@ -1,0 +1,218 @@
+"""`etcray log KEY` and `etcray diff REVISION1 REVISION2`."""
+
+from __future__ import annotations
+
+import difflib
+import itertools
+import json
+import os
+import sys
+from typing import Any, Final
+
+from etcray.cli.client_options import At
+from etcray.cli.history.sql import Asked, ask, warn_of_gaps
+from etcray.cli.output import print_json
+from etcray.client.values import FROM_KEY_END, prefix_end
+from etcray.errors import OptionsError
+from etcray.sql.values import json_value, text_of
+from etcray.support.terminal import say
+from etcray_storage.kubernetes import MAGIC, object_json
+
+ROWS_MAX: Final = 1_000_000
+VALUE_CHARACTERS: Final = 60
+"""Shown of a value without --values."""
+PATHS_MAX: Final = 4
+"""Changed paths shown for a change of a Kubernetes object."""
+ERASED: Final = "(erased)"
+
+# A pattern, because the history of an earlier version has no column lease_expired.
+_LOG: Final = """SELECT mod_revision, sub_revision, committed_at, op, key, version, lease, author,
+    COLUMNS('^(value|lease_expired)$')
+    FROM history WHERE {condition} ORDER BY mod_revision DESC, sub_revision DESC"""
+
+_MANAGERS: Final = """SELECT mod_revision, field_manager, changed_paths FROM kubernetes_history
+    WHERE key = ? AND mod_revision >= ?"""
+
+_DIFF: Final = """SELECT key, change, old_value, new_value, old_mod_revision, new_mod_revision
+    FROM changes({first}, {last}) WHERE {condition} ORDER BY key"""
+
+
+def log(key: str, at: At, *, prefix: bool, limit: int, full: bool, stale: bool) -> None:
+    """Every change of a key, or of all keys with a prefix, the newest first."""
+    if limit < 0:
+        raise OptionsError(f"--limit must not be negative, got {limit}")
+    condition, parameters = key_condition(os.fsencode(key), prefix=prefix)
+    query = _LOG.format(condition=condition) + (f" LIMIT {limit}" if limit else "")
+    rows, revision = _rows(query, parameters, at, stale)
+    if at.json:
+        print_json({"revision": revision, "changes": [log_json(row) for row in rows]})
+        return
+    notes = {} if prefix or full else _kubernetes_notes(rows, at, stale)
+    for row in rows:
+        say(log_line(row, with_key=prefix, full=full) + notes.get(row["mod_revision"], ""))
+    if not rows:
+        say(f"no changes to {text_of(os.fsencode(key))} up to revision {revision}", sys.stderr)
+
+
+def diff(first: int, last: int | None, at: At, *, prefix: str, stat: bool, stale: bool) -> None:
+    """The keys that differ between two revisions."""
+    if first < 1 or (last is not None and last < first):
+        raise OptionsError(
+            f"REVISION1 must be at least 1 and REVISION2 must not be lower; got {first} and {last}"
+        )
+    condition, parameters = key_condition(os.fsencode(prefix), prefix=True)
+    if last is None:
+        _, last = _rows("SELECT 1", [], at, stale)
+    rows, _ = _rows(_DIFF.format(first=first, last=last, condition=condition), parameters, at, stale)
+    if at.json:
+        print_json(
+            {"from_revision": first, "to_revision": last, "changes": [_diff_json(row) for row in rows]}
+        )
+        return
+    for row in rows:
+        for line in [_diff_head(row)] if stat else _diff_lines(row):
+            say(line)
+    counts = {
+        change: sum(1 for row in rows if row["change"] == change)
+        for change in ("added", "changed", "removed")
+    }
+    told = ", ".join(f"{count} {change}" for change, count in counts.items())
+    print(f"revision {first} to {last}: {told}", file=sys.stderr)
+
+
+def key_condition(key: bytes, *, prefix: bool) -> tuple[str, list[Any]]:
+    """For a WHERE, with its parameters; an empty prefix is every key."""
+    if not prefix:
+        return "key = ?", [key]
+    if not key:
+        return "true", []
+    end = prefix_end(key)
+    return ("key >= ?", [key]) if end == FROM_KEY_END else ("key >= ? AND key < ?", [key, end])
+
+
+def _rows(query: str, parameters: list[Any], at: At, stale: bool) -> tuple[list[dict[str, Any]], int]:
+    with at.client() as client:
+        result = ask(client, query, parameters, Asked(stale, ROWS_MAX, client.timeout))
+    warn_of_gaps(result)
+    return result.arrow().to_pylist(), result.revision
+
+
+def _kubernetes_notes(rows: list[dict[str, Any]], at: At, stale: bool) -> dict[int, str]:
+    """By revision, who changed what in one Kubernetes object: its versions all begin alike."""
+    if not any("lease_expired" in row and _kubernetes_object(row["value"], 0) for row in rows):
+        return {}
+    notes = {}
+    for row in _rows(_MANAGERS, [rows[-1]["key"], rows[-1]["mod_revision"]], at, stale)[0]:
+        paths = [path.removeprefix("$.") for path in row["changed_paths"] or ()]
+        more = f" and {len(paths) - PATHS_MAX} more" if len(paths) > PATHS_MAX else ""
+        by = f"  by {row['field_manager']}" if row["field_manager"] else ""
+        notes[row["mod_revision"]] = by + (f"  changed {', '.join(paths[:PATHS_MAX])}{more}" if paths else "")
+    return notes
+
+
+def _kubernetes_object(value: bytes | None, revision: int | None) -> dict[str, Any] | None:
+    """Built-in kinds are stored as protobuf, and custom resources as JSON. A manifest that somebody stored
+    lacks the fields that the API server adds, and is shown as it is."""
+    if not value or not (value.startswith(MAGIC) or b'"apiVersion"' in value):
+        return None
+    try:
+        found = json.loads(object_json(value, revision or 0) or value)
+    except (RecursionError, ValueError):  # not JSON, or beyond the limits of Python's parser
+        return None
+    match found:
+        case {"apiVersion": str(), "kind": str(), "metadata": {"managedFields": _} | {"uid": _}}:
+            return dict(found)
+    return dict(found) if value.startswith(MAGIC) else None
+
+
+def _as_kubectl_shows(value: bytes | None, revision: int | None, indent: int | None = None) -> bytes | None:
+    """A Kubernetes object as JSON, with sorted names and without managedFields. Other values as they are."""
+    found = _kubernetes_object(value, revision)
+    if found is None:
+        return value
+    found.get("metadata", {}).pop("managedFields", None)
+    return json.dumps(found, indent=indent, sort_keys=True, ensure_ascii=False).encode(errors="replace")
+
+
+def log_line(row: dict[str, Any], *, with_key: bool, full: bool) -> str:
+    parts = [
+        f"{row['mod_revision']:>8}",
+        f"{row['committed_at'].isoformat(sep=' ', timespec='milliseconds')}",
+    ]
+    if row["author"]:
+        parts.append(row["author"])
+    if with_key:
+        parts.append(text_of(row["key"]))
+    if row["op"] == "delete":
+        return "  ".join([*parts, "deleted (lease expired)" if row.get("lease_expired") else "deleted"])
+    parts.append(f"v{row['version']}")
+    if row["lease"]:
+        parts.append(f"lease {row['lease']:x}")
+    return "  ".join([*parts, shown_value(row["value"], row["mod_revision"], full=full)])
+
+
+def shown_value(value: bytes | None, revision: int | None = None, *, full: bool) -> str:
+    """The value of a put, for one line of `log`."""
+    shown = _as_kubectl_shows(value, revision)
+    text = ERASED if shown is None else text_of(shown)
+    return text if full else _beginning(text)
+
+
+def _beginning(text: str) -> str:
+    line = text.replace("\n", "⏎")
+    return line if len(line) <= VALUE_CHARACTERS else f"{line[: VALUE_CHARACTERS - 1]}…"
+
+
+def log_json(row: dict[str, Any]) -> dict[str, Any]:
+    texts = {**_texts(row, "key"), **_texts(row, "value")}
+    if "previous_value" not in row:
+        return {**json_value({**row, **texts}), **_decoded(row, "")}
+    texts |= _texts(row, "previous_value")
+    return {**json_value({**row, **texts}), **_decoded(row, ""), **_decoded(row, "previous_")}
+
+
+def _diff_json(row: dict[str, Any]) -> dict[str, Any]:
+    texts = {**_texts(row, "key"), **_texts(row, "old_value"), **_texts(row, "new_value")}
+    return {**json_value({**row, **texts}), **_decoded(row, "old_"), **_decoded(row, "new_")}
+
+
+def _decoded(row: dict[str, Any], side: str) -> dict[str, Any]:
+    found = _kubernetes_object(row[f"{side}value"], row[f"{side}mod_revision"])
+    return {} if found is None else {f"{side}value_json": found}
+
+
+def _texts(row: dict[str, Any], name: str) -> dict[str, Any]:
+    """As in all JSON of this command line: text where it is UTF-8, else null and the bytes in base64."""
+    raw = row[name]
+    try:
+        return {name: None if raw is None else raw.decode()}
+    except UnicodeDecodeError:
+        return {name: None, f"{name}_base64": raw}
+
+
+_MARKS: Final = {"added": "+", "changed": "~", "removed": "-"}
+
+
+def _diff_head(row: dict[str, Any]) -> str:
+    return f"{_MARKS[row['change']]} {text_of(row['key'])}"
+
+
+def _diff_lines(row: dict[str, Any]) -> list[str]:
+    sides = [(row[f"{side}_value"], row[f"{side}_mod_revision"]) for side in ("old", "new")]
+    before, after = (_as_kubectl_shows(value, revision, indent=4) for value, revision in sides)
+    old_erased, new_erased = ([ERASED] if value is None and revision else [] for value, revision in sides)
+    lines = [*(f"- {line}" for line in old_erased), *changed_lines(before, after)]
+    lines += [f"+ {line}" for line in new_erased]
+    return [_diff_head(row), *(f"    {line}" for line in lines)]
+
+
+def changed_lines(before: bytes | None, after: bytes | None) -> list[str]:
+    """Each with its mark. For binary values only the sizes, because they may fill many screens."""
+    try:
+        old, new = ([] if value is None else value.decode().splitlines() for value in (before, after))
+    except UnicodeDecodeError:
+        sizes = {"-": before, "+": after}
+        return [f"{mark} {len(value):,} bytes" for mark, value in sizes.items() if value is not None]
+    # Without context; the first two lines are the names of files.
+    lines = itertools.islice(difflib.unified_diff(old, new, n=0, lineterm=""), 2, None)
+    return [f"{line[0]} {line[1:]}" for line in lines if line[0] != "@"]

@@ -1,0 +1,118 @@
+"""`etcray history prune`: free disk space by dropping old revisions, whether or not the history runs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from etcray.cli.options import Running
+from etcray.cluster import Cluster
+from etcray.errors import ClusterNotFoundError, CommandFailedError, OptionsError
+from etcray.protocol.history import (
+    SILENT_SECONDS,
+    PruneReply,
+    SyncReply,
+    decode_prune_reply,
+    decode_sync_reply,
+)
+from etcray.protocol.history_copies import copy_directories
+from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, history_actor_name
+from etcray.protocol.status import HistoryReport
+from etcray.runtime import ray_runtime, state_file
+from etcray.support.quantities import parse_bytes, show_size
+
+
+def prune(keep: str | None, everything: bool, data_dir: str, at: Running) -> None:
+    """Raises OptionsError, CommandFailedError or DataDirectoryError."""
+    if everything == (keep is not None):
+        raise OptionsError("give either --keep SIZE or --all")
+    keep_bytes = None if keep is None else parse_bytes(keep)
+    answer, others = None, []
+    with suppress(ClusterNotFoundError), at.connected() as cluster:
+        answer = ask_history(cluster, "prune", keep_bytes)
+        if answer is not None and not decode_prune_reply(answer).problem:
+            others = [line for copy, synced in sync_copies(cluster) for line in _of_copy(copy, synced)]
+    if answer is None:
+        reply = _in_directory(keep_bytes, Path(data_dir).expanduser(), at.name)
+    else:
+        reply = decode_prune_reply(answer)
+    if reply.problem:
+        raise CommandFailedError(reply.problem)
+    at.answer(msgspec.to_builtins(reply), [*_lines(reply, keep_bytes), *others])
+
+
+def ask_history(cluster: Cluster, method: str, argument: object) -> bytes | None:
+    """Call the active copy. None if none is running."""
+    report = cluster.status().history
+    history = report and ray_runtime.find_actor(history_actor_name(cluster.name, report.name))
+    if report is None or report.phase != "serving" or history is None:
+        return None
+    if ray_runtime.answer_of(ray_runtime.has_method(history, method)) is False:
+        raise CommandFailedError("the history runs an older version: `etcray restart` upgrades it")
+    answer: bytes | None = ray_runtime.answer_of(getattr(history, method).remote(argument))
+    if answer is None:
+        raise CommandFailedError("the history stopped before it had finished. Try again in a moment")
+    return answer
+
+
+def sync_copies(cluster: Cluster) -> list[tuple[HistoryReport, SyncReply]]:
+    """Have every copy repeat the erasures and prunings of the others. Empty if there is only one."""
+    status = cluster.status()
+    copies = [*status.histories, *status.lost_histories]
+    return [(copy, _sync(cluster.name, copy)) for copy in copies] if len(copies) > 1 else []
+
+
+def _sync(cluster: str, copy: HistoryReport) -> SyncReply:
+    is_running = copy.phase == "serving" and copy.silent_seconds < SILENT_SECONDS
+    handle = ray_runtime.find_actor(history_actor_name(cluster, copy.name)) if is_running else None
+    answer = None if handle is None else ray_runtime.answer_of(handle.sync.remote())
+    return SyncReply(problem="it is not running") if answer is None else decode_sync_reply(answer)
+
+
+def _of_copy(copy: HistoryReport, synced: SyncReply) -> Iterator[str]:
+    if synced.problem:
+        yield f"{copy.name} on {copy.node} is pruned later: {synced.problem}"
+
+
+def _in_directory(keep_bytes: int | None, data_dir: Path, name: str) -> PruneReply:
+    """The store's lock refuses this if a history actor has the directory open after all."""
+    from etcray.history.maintenance.pruning import prune_directory
+
+    directories, spec = stopped_history(data_dir, name)
+    replies = [prune_directory(directory, f"{spec.cluster_id:x}", keep_bytes) for directory in directories]
+    return next((reply for reply in replies if reply.problem), replies[0])
+
+
+def stopped_history(data_dir: Path, name: str) -> tuple[list[Path], ClusterSpec]:
+    """The directories of its copies on this machine, and its cluster. Raises CommandFailedError if there is
+    none."""
+    directory = data_dir / name
+    found = copy_directories(directory)
+    spec = state_file.load(directory, name) if found else None
+    names = {copy.name for copy in spec.history_copies} if spec is not None else set()
+    found = [path for path in found if path.name in (names or {HISTORY_NAME})]
+    if spec is None or not found:
+        raise CommandFailedError(
+            f"no history of cluster {name!r} is running, and there is none in {directory}: check --name, or "
+            "run this on the history's machine with the cluster's --data-dir"
+        )
+    return found, spec
+
+
+def _lines(reply: PruneReply, keep_bytes: int | None) -> Iterator[str]:
+    yield (
+        f"the history took {show_size(reply.before_bytes)} and now takes {show_size(reply.size_bytes)}; "
+        f"{show_size(reply.free_bytes)} are free on its disk"
+    )
+    if keep_bytes is None:
+        yield "it starts again with the revisions that the members have not compacted"
+        return
+    yield f"its first revision is {reply.first_revision}"
+    if reply.size_bytes > keep_bytes:
+        yield (
+            "that is more than --keep: its newest file, the state before that file, audit records and files "
+            "that a running query or backup reads are kept"
+        )

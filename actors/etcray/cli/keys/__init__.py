@@ -1,0 +1,1 @@
+"""Commands on keys, leases, locks, queues and jobs."""

@@ -1,0 +1,187 @@
+"""The command line of keys: get, put, del, txn and watch. As in `main`: names, options and help; what the
+commands do is imported when they run.
+
+A line of a transaction, or of a dialogue with `watch`, has the options of these commands, too (`read_line`).
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import cache
+from typing import Annotated, Any
+
+import typer
+from typer.core import TyperCommand, TyperGroup
+
+from etcray.cli.client_options import At
+from etcray.cli.option_classes import Commands
+from etcray.cli.options import (
+    Consistency,
+    FromKey,
+    Key,
+    Order,
+    Prefix,
+    PrevKv,
+    RangeEnd,
+    SortBy,
+)
+from etcray.errors import OptionsError
+
+app = Commands()
+
+
+@app.command()
+def get(
+    context: typer.Context,
+    key: Key,
+    range_end: RangeEnd = None,
+    prefix: Prefix = False,
+    from_key: FromKey = False,
+    rev: Annotated[int, typer.Option("--rev", help="Read at this revision; 0 means the latest.")] = 0,
+    limit: Annotated[int, typer.Option("--limit", help="Maximum number of results; 0 means no limit.")] = 0,
+    keys_only: Annotated[bool, typer.Option("--keys-only", help="Print only the keys.")] = False,
+    count_only: Annotated[bool, typer.Option("--count-only", help="Print only the number of keys.")] = False,
+    print_value_only: Annotated[
+        bool, typer.Option("--print-value-only", help="Print only the values.")
+    ] = False,
+    sort_by: Annotated[
+        SortBy, typer.Option("--sort-by", case_sensitive=False, help="Sort target.")
+    ] = SortBy.KEY,
+    order: Annotated[Order, typer.Option("--order", case_sensitive=False, help="Sort order.")] = Order.ASCEND,
+    consistency: Annotated[
+        Consistency,
+        typer.Option("--consistency", help="l: linearizable. s: serializable (faster, may be stale)."),
+    ] = Consistency.LINEARIZABLE,
+    *,
+    at: At,
+) -> None:
+    """Get a key or a range of keys."""
+    from etcray.cli.keys import kv
+
+    kv.get(
+        kv.range_from(context.params),
+        kv.Shown(keys_only, count_only, print_value_only),
+        at,
+    )
+
+
+@app.command()
+def put(
+    context: typer.Context,
+    key: Key,
+    value: Annotated[
+        str | None, typer.Argument(metavar="VALUE", help="Read from standard input if omitted.")
+    ] = None,
+    lease: Annotated[str, typer.Option("--lease", help="Lease ID (hexadecimal) to attach the key to.")] = "0",
+    prev_kv: PrevKv = False,
+    ignore_value: Annotated[
+        bool, typer.Option("--ignore-value", help="Keep the key's current value.")
+    ] = False,
+    ignore_lease: Annotated[
+        bool, typer.Option("--ignore-lease", help="Keep the key's current lease.")
+    ] = False,
+    *,
+    at: At,
+) -> None:
+    """Write a key."""
+    from etcray.cli.keys import kv
+
+    kv.put(kv.put_from(context.params, standard_input=True), at)
+
+
+@app.command(name="del")
+def delete(
+    context: typer.Context,
+    key: Key,
+    range_end: RangeEnd = None,
+    prefix: Prefix = False,
+    from_key: FromKey = False,
+    prev_kv: PrevKv = False,
+    *,
+    at: At,
+) -> None:
+    """Delete a key or a range of keys."""
+    from etcray.cli.keys import kv
+
+    kv.delete(kv.delete_from(context.params), at)
+
+
+@app.command()
+def txn(
+    interactive: Annotated[
+        bool, typer.Option("--interactive", "-i", help="Show prompts (the default on a terminal).")
+    ] = False,
+    *,
+    at: At,
+) -> None:
+    """Run a transaction that is read from standard input.
+
+    The input has three parts, each ended by an empty line: comparisons, operations to run if all
+    comparisons succeed, and operations to run otherwise. A comparison looks like mod("key") > "0"; the
+    targets are mod, create, version, value and lease, and the operators < = != >. An operation is get, put
+    or del, with the options of those commands.
+    """
+    from etcray.cli.keys import kv
+
+    kv.txn(interactive or sys.stdin.isatty(), at, read_line)
+
+
+class CommandBehindDashes(TyperCommand):
+    """What follows `--` is a command, and nothing else is: the arguments before it are optional."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        own, command = args, None
+        if "--" in args:
+            own, command = args[: args.index("--")], args[args.index("--") + 1 :]
+        rest = super().parse_args(ctx, own)
+        if ctx.params.get("command"):
+            raise OptionsError("to run a command for each event, put it after --")
+        ctx.params["command"] = command
+        return rest
+
+
+@app.command(cls=CommandBehindDashes)
+def watch(
+    context: typer.Context,
+    key: Annotated[str | None, typer.Argument(metavar="KEY", show_default=False)] = None,
+    range_end: RangeEnd = None,
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="-- COMMAND", help="Command to run for each event, after --."),
+    ] = None,
+    prefix: Prefix = False,
+    from_key: FromKey = False,
+    rev: Annotated[int, typer.Option("--rev", help="Start at this revision; 0 means now.")] = 0,
+    prev_kv: PrevKv = False,
+    progress_notify: Annotated[
+        bool, typer.Option("--progress-notify", help="Request periodic progress notifications.")
+    ] = False,
+    interactive: Annotated[
+        bool,
+        typer.Option("--interactive", "-i", help="Read watch and progress commands from standard input."),
+    ] = False,
+    *,
+    at: At,
+) -> None:
+    """Watch a key or a range of keys, until Ctrl-C."""
+    from etcray.cli.keys import watch as program
+
+    if interactive:
+        program.interactive(at, read_line)
+    else:
+        program.watch(program.arguments_from(context.params), at)
+
+
+def read_line(verb: str, words: list[str]) -> dict[str, Any]:
+    """The options of a command that is not in the shell's words. Raises OptionsError."""
+    from typer.exceptions import TyperException
+
+    try:
+        return _group().commands[verb].make_context(verb, words).params
+    except TyperException as error:
+        raise OptionsError(str(error)) from error
+
+
+@cache
+def _group() -> TyperGroup:
+    return typer.main.get_group(app)

@@ -1,0 +1,132 @@
+"""lock and elect: held while a command runs, or until Ctrl-C. They queue with etcdctl's."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from etcray.cli.client_options import At
+from etcray.cli.interrupts import until_interrupted
+from etcray.cli.option_classes import Commands
+from etcray.errors import OptionsError
+
+if TYPE_CHECKING:
+    from etcray.client import KeyValue
+    from etcray.client.generated.lock import Lock
+
+POLL_SECONDS: Final = 0.1
+KILL_SECONDS: Final = 5.0
+"""A command that is told to end has so long before it is killed."""
+
+ELECT_TTL_SECONDS: Final = 10
+
+app = Commands()
+
+
+@app.command()
+def lock(
+    name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="-- COMMAND",
+            help="Command to run while the lock is held; etcray exits with its exit code.",
+        ),
+    ] = None,
+    ttl: Annotated[
+        int,
+        typer.Option(
+            "--ttl", help="TTL of the lease in seconds: a holder that dies loses the lock after this time."
+        ),
+    ] = 10,
+    *,
+    at: At,
+) -> None:
+    """Hold a lock while a command runs, or until Ctrl-C.
+
+    The command gets ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and is stopped if the lock is lost.
+    """
+    from etcray.cli.output import bytes_json
+
+    code = 0
+    with until_interrupted(), at.client() as client, client.lock(os.fsencode(name), ttl=ttl) as held:
+        if command:
+            code = _run_command(command, held)
+        else:
+            shown = {"fencing_token": held.fencing_token, "revision": held.revision}
+            at.answer({**bytes_json("key", held.key), **shown}, [held.key, b""])
+            held.lost.wait()
+    if code:
+        raise typer.Exit(code)
+
+
+def _run_command(command: list[str], held: Lock) -> int:
+    environment = {
+        **os.environ,
+        "ETCD_LOCK_KEY": os.fsdecode(held.key),
+        "ETCD_LOCK_REV": str(held.revision),
+    }
+    try:
+        child = subprocess.Popen(command, env=environment)
+    except OSError as error:
+        raise OptionsError(f"{command[0]}: {error.strerror}") from error
+    try:
+        while not held.lost.is_set():
+            try:
+                code = child.wait(POLL_SECONDS)
+            except subprocess.TimeoutExpired:
+                continue
+            return code if code >= 0 else 128 - code
+        return 0
+    finally:
+        _end(child)
+
+
+def _end(child: subprocess.Popen[bytes]) -> None:
+    """It must not go on without the lock."""
+    if child.poll() is None:
+        child.terminate()
+        try:
+            child.wait(KILL_SECONDS)
+        except subprocess.TimeoutExpired:
+            child.kill()
+            child.wait()
+
+
+@app.command()
+def elect(
+    name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
+    proposal: Annotated[
+        str | None, typer.Argument(metavar="PROPOSAL", help="Value to publish as the leader.")
+    ] = None,
+    listen: Annotated[
+        bool, typer.Option("--listen", "-l", help="Observe the election without campaigning.")
+    ] = False,
+    *,
+    at: At,
+) -> None:
+    """Campaign in an election and lead until Ctrl-C, or observe an election."""
+    if listen and proposal is not None:
+        raise OptionsError("--listen only observes: omit PROPOSAL")
+    if not listen and proposal is None:
+        raise OptionsError("elect needs a PROPOSAL, or --listen")
+    with until_interrupted(), at.client() as client:
+        if proposal is None:
+            for leader in client.election(os.fsencode(name)).observe():
+                _show(leader, at)
+            return
+        with client.election(os.fsencode(name), ttl=ELECT_TTL_SECONDS) as election:
+            election.campaign(os.fsencode(proposal))
+            found = client.get(election.key)
+            if found is not None:
+                _show(found, at)
+                election.lost.wait()
+
+
+def _show(leader: KeyValue, at: At) -> None:
+    from etcray.cli.output import pair_json, pair_lines
+
+    at.answer(pair_json(leader), pair_lines(leader))

@@ -1,0 +1,47 @@
+"""The command line of backups and of migrations. As in `main`: names, options and help."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from etcray.cli.operations.migration_commands import migrate
+from etcray.cli.option_classes import Commands
+from etcray.cli.options import Running
+from etcray.errors import OptionsError
+
+app = Commands()
+
+
+@app.command()
+def backup(
+    directory: Annotated[str, typer.Argument(metavar="DIR", show_default=False)],
+    check: Annotated[
+        bool, typer.Option("--check", help="Verify the backups in DIR instead of making one.")
+    ] = False,
+    keep: Annotated[
+        int | None,
+        typer.Option(
+            "--keep", metavar="N", min=1, help="Afterwards remove all but the newest N backups in DIR."
+        ),
+    ] = None,
+    *,
+    at: Running,
+) -> None:
+    """Make an incremental backup in DIR. Other files in DIR are left alone.
+
+    `etcray up --from-backup DIR --at '2026-12-20 11:55'` restores a cluster to that or any other point in the
+    history. DIR is on the machine that runs the history; the output names it.
+    """
+    from etcray.cli.operations import backups
+
+    if check and keep is not None:
+        raise OptionsError("--keep cannot be used with --check")
+    if check:
+        backups.check(directory, at)
+    else:
+        backups.make(directory, at, keep)
+
+
+app.command()(migrate)

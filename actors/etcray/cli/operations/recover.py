@@ -1,0 +1,127 @@
+"""`etcray recover`: says what is left and what may be lost, and goes on from it if told to."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from etcray.cli.option_classes import Commands
+from etcray.cli.options import Answering, DataDirectory, Name
+from etcray.support.job_paths import lasting
+
+if TYPE_CHECKING:
+    from etcray.operations.recovery import Prospect
+    from etcray_storage.recover import Survivor
+
+NOTHING_DONE: Final = "Nothing was changed. Run the same command with --yes to recover"
+
+app = Commands()
+
+
+@app.command()
+def recover(
+    data_dir: DataDirectory = "./etcray-data",
+    name: Name = "default",
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Recover. Without this option, only print the plan.")
+    ] = False,
+    *,
+    at: Answering,
+) -> None:
+    """Recover from the loss of a quorum: the member with the longest log becomes the only member.
+
+    The cluster must be stopped. The command first reports which writes may be lost. The other members are
+    set aside, and are rejected if they come back. Use `etcray resize` afterwards to add members.
+    """
+    from etcray.operations.recovery import Recovery
+
+    directory = lasting(data_dir) / name
+    recovery = Recovery(directory, name)
+    try:
+        prospect = recovery.look()
+        if yes:
+            recovery.carry_out(prospect)
+    finally:
+        recovery.close()
+    of_name = "" if name == "default" else f" --name {name}"
+    of_directory = "" if data_dir == "./etcray-data" else f" --data-dir {data_dir}"
+    next_steps = _next_steps(prospect, of_name, of_directory) if yes else [NOTHING_DONE]
+    content = {**_as_json(prospect), "recovered": yes, "notes": recovery.notes}
+    at.answer(content, [*_lines(prospect), *recovery.notes, *next_steps])
+
+
+def _next_steps(prospect: Prospect, of_name: str, of_directory: str) -> list[str]:
+    from etcray.protocol.spec import VOTERS
+
+    voters = len([member for member in prospect.chosen.members if not member.is_learner])
+    size = min(count for count in VOTERS if count >= min(voters, max(VOTERS)))
+    of_ray = " --address auto" if any(member.pin for member in prospect.cluster.members) else ""
+    start = f"etcray up{of_ray}{of_name}{of_directory}"
+    return [
+        f"{prospect.chosen.name} is the only member now. Start it with `{start}`",
+        f"Then add members with `etcray resize {size}{of_name}`",
+    ]
+
+
+def _lines(prospect: Prospect) -> list[str]:
+    chosen, loss = prospect.chosen, prospect.loss
+    lines = [f"{survivor.name}: {_described(survivor)}" for survivor in prospect.survivors]
+    lines += [f"{voter.name or format(voter.id, 'x')}: lost" for voter in loss.lost_voters]
+    lines.append(
+        f"{chosen.name} has the longest log: entry {chosen.last_index} of term "
+        f"{chosen.last_term}{_when(chosen)}"
+    )
+    if loss.unconfirmed:
+        lines.append(
+            f"Its last {loss.unconfirmed} entries are not known to be committed. They are kept, so writes "
+            "that clients saw fail may appear"
+        )
+    if loss.is_possible:
+        lines.append(
+            f"WRITES MAY BE LOST: those after revision {chosen.revision} that the lost members acknowledged "
+            f"without {chosen.name}"
+        )
+    else:
+        lines.append("No acknowledged write is lost: every quorum included a surviving member")
+    return lines
+
+
+def _described(survivor: Survivor) -> str:
+    if survivor.problem:
+        return f"cannot be used: {survivor.problem}"
+    return (
+        f"entry {survivor.last_index} of term {survivor.last_term}, revision {survivor.revision}, "
+        f"known committed up to {survivor.commit}"
+    )
+
+
+def _when(survivor: Survivor) -> str:
+    if not survivor.time_ms:
+        return ""
+    return time.strftime(", written %Y-%m-%d %H:%M:%S", time.localtime(survivor.time_ms / 1000))
+
+
+def _as_json(prospect: Prospect) -> dict[str, Any]:
+    return {
+        "name": prospect.cluster.name,
+        "chosen": prospect.chosen.name,
+        "may_lose_writes": prospect.loss.is_possible,
+        "unconfirmed_entries": prospect.loss.unconfirmed,
+        "lost": [{"id": f"{voter.id:x}", "name": voter.name} for voter in prospect.loss.lost_voters],
+        "survivors": [
+            {
+                "id": f"{survivor.member_id:x}",
+                "name": survivor.name,
+                "directory": str(survivor.path),
+                "problem": survivor.problem,
+                "last_term": survivor.last_term,
+                "last_index": survivor.last_index,
+                "commit": survivor.commit,
+                "revision": survivor.revision,
+                "time_ms": survivor.time_ms,
+            }
+            for survivor in prospect.survivors
+        ],
+    }

@@ -1,0 +1,107 @@
+"""The asyncio client's methods about users and roles."""
+
+from __future__ import annotations
+
+from etcray.client import users
+from etcray.client.aio.caller import AsyncCaller
+from etcray.client.users import AuthStatus, Right, Role, User
+from etcray.client.values import Data
+from etcray_storage.proto import rpc_pb2
+
+
+class AsyncAuth:
+    """The client's `auth` attribute. When authentication is enabled, changes require the role `root`; other
+    users may read their own user and roles."""
+
+    def __init__(self, client: AsyncCaller) -> None:
+        self._client = client
+
+    async def enable(self) -> None:
+        """Enable authentication. Requires a user `root` with the role `root`."""
+        await self._client._call(users.change("AuthEnable", rpc_pb2.AuthEnableRequest()))
+
+    async def disable(self) -> None:
+        await self._client._call(users.change("AuthDisable", rpc_pb2.AuthDisableRequest()))
+
+    async def status(self) -> AuthStatus:
+        return await self._client._call(users.status())
+
+    async def token(self) -> str:
+        """The client's auth token, as for HTTP's `Authorization` header. Empty if authentication is disabled
+        or the client has no user."""
+        token = await self._client._repeat(self._client._channels.token, writes=False)
+        return token[0][1] if token else ""
+
+    async def add_user(self, name: str, password: str | None = None) -> None:
+        """A user without a password authenticates only by a certificate with this common name."""
+        await self._client._call(users.add_user(name, password))
+
+    async def delete_user(self, name: str) -> None:
+        await self._client._call(users.change("UserDelete", rpc_pb2.AuthUserDeleteRequest(name=name)))
+
+    async def change_password(self, name: str, password: str) -> None:
+        """If this is the client's own user, the client switches to the new password."""
+        request = rpc_pb2.AuthUserChangePasswordRequest(name=name, password=password)
+        await self._client._call(users.change("UserChangePassword", request))
+        identity = self._client._identity
+        if identity is not None and identity.user == name:
+            identity.has_new_password(password)
+
+    async def user(self, name: str) -> User:
+        return await self._client._call(users.user(name))
+
+    async def users(self) -> tuple[str, ...]:
+        """The names of all users."""
+        return await self._client._call(users.users())
+
+    async def grant_role(self, user: str, role: str) -> None:
+        request = rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role)
+        await self._client._call(users.change("UserGrantRole", request))
+
+    async def revoke_role(self, user: str, role: str) -> None:
+        request = rpc_pb2.AuthUserRevokeRoleRequest(name=user, role=role)
+        await self._client._call(users.change("UserRevokeRole", request))
+
+    async def add_role(self, name: str) -> None:
+        await self._client._call(users.change("RoleAdd", rpc_pb2.AuthRoleAddRequest(name=name)))
+
+    async def delete_role(self, name: str) -> None:
+        """Also revokes it from all users."""
+        await self._client._call(users.change("RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role=name)))
+
+    async def role(self, name: str) -> Role:
+        return await self._client._call(users.role(name))
+
+    async def roles(self) -> tuple[str, ...]:
+        """The names of all roles."""
+        return await self._client._call(users.roles())
+
+    async def grant_permission(
+        self,
+        role: str,
+        right: Right,
+        key: Data,
+        range_end: Data | None = None,
+        *,
+        prefix: bool = False,
+        from_key: bool = False,
+    ) -> None:
+        """Grant access to a key, a range (`range_end` is exclusive), a prefix, or all keys from `key` on.
+        Replaces the role's permission on exactly that range."""
+        await self._client._call(
+            users.grant_permission(role, right, key, range_end, prefix=prefix, from_key=from_key)
+        )
+
+    async def revoke_permission(
+        self,
+        role: str,
+        key: Data,
+        range_end: Data | None = None,
+        *,
+        prefix: bool = False,
+        from_key: bool = False,
+    ) -> None:
+        """The key range must match the grant exactly."""
+        await self._client._call(
+            users.revoke_permission(role, key, range_end, prefix=prefix, from_key=from_key)
+        )

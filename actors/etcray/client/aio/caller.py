@@ -1,0 +1,131 @@
+"""How the asyncio client makes its calls: at one endpoint after the other, and again where that is right."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Self, TypeVar
+
+from etcray.client.aio.channels import AsyncChannels
+from etcray.client.aio.keeper import AsyncKeeper
+from etcray.client.aio.login import AsyncLogin
+from etcray.client.aio.watch import AsyncWatchStream
+from etcray.client.core import calls, forks, gateways
+from etcray.client.core.http2 import Metadata
+from etcray.client.core.identity import Identity, identity_of
+from etcray.client.core.retry import Attempts, EndpointRound, parse_endpoints
+from etcray.client.core.steps import Context
+from etcray.client.core.tls import Tls, TlsOptions
+from etcray.client.errors import CallError, EtcrayError
+from etcray.client.objects.handles import receipts_of
+
+Result = TypeVar("Result")
+
+
+class AsyncCaller:
+    """What leases, locks and transactions need of a client."""
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] = "127.0.0.1:2379",
+        timeout: float = 5.0,
+        ca: str | None = None,
+        cert: str | None = None,
+        key: str | None = None,
+        insecure_skip_tls_verify: bool = False,
+        server_cert: str | None = None,
+        user: str | None = None,
+        password: str | None = None,
+        token: str | None = None,
+    ) -> None:
+        self._identity = identity_of(user, password, token)
+        self._tls_options = TlsOptions(ca, cert, key, insecure_skip_tls_verify, server_cert)
+        self._round = EndpointRound(parse_endpoints(endpoints, is_secure=self._tls_options.is_wanted))
+        self._finder: gateways.Finder | None = None
+        self.timeout = timeout
+        self._begin_anew()
+        self._tls.check()
+        forks.keep_client(self)
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """Those of a client from `Cluster.client` change when gateways come and go."""
+        return self._round.endpoints
+
+    def _follow(self, finder: gateways.Finder | None) -> Self:
+        """Before the first call."""
+        self._finder = finder
+        self._begin_anew()
+        return self
+
+    def _begin_anew(self) -> None:
+        """With no connection, no watch and no lease that is kept alive: what a forked child does first."""
+        source = None if self._finder is None else gateways.gateways_of(self._finder)
+        self._round = EndpointRound(self.endpoints, source)
+        self._tls = Tls(self._tls_options)
+        identity = self._identity
+        self._channels = AsyncChannels(self._tls) if identity is None else AsyncLogin(self._tls, identity)
+        self._jitter = random.Random()
+        user = identity and (identity.user or identity.metadata())
+        receipts = receipts_of(
+            (os.getpid(), frozenset(self.endpoints), user, self._tls_options, self.timeout)
+        )
+        self._objects = Context(self.timeout, time.monotonic, time.time_ns, random.Random(), receipts)
+        self._watches = AsyncWatchStream(self._channels, self._round)
+        self._keeper = AsyncKeeper(self._channels, self._round)
+
+    async def _call(self, call: calls.Call[Result]) -> Result:
+        method, request = call.method, call.request
+        answer = await self._repeat(
+            lambda endpoint, seconds: self._channels.call(endpoint, method, request, seconds),
+            writes=call.writes,
+        )
+        return call.read_answer(answer)
+
+    async def _as_user(self, ask: Callable[[Metadata], Awaitable[Result]]) -> Result:
+        """What is no gRPC call: with a token, and with another one if that is refused."""
+        token = await self._repeat(self._channels.token, writes=False)
+        try:
+            return await ask(token)
+        except EtcrayError as error:
+            if not self._channels.was_refused(token, error.message):
+                raise
+        return await ask(await self._repeat(self._channels.token, writes=False))
+
+    async def _repeat(self, attempt: Callable[[str, float], Awaitable[Result]], *, writes: bool) -> Result:
+        """At the endpoint in use, which has so many seconds."""
+        attempts = Attempts(
+            writes=writes,
+            endpoints=len(self.endpoints),
+            deadline=time.monotonic() + self.timeout,
+            jitter=self._jitter,
+        )
+        while True:
+            endpoint = self._round.current
+            seconds = attempts.seconds_left(time.monotonic())
+            try:
+                return await attempt(endpoint, seconds)
+            except CallError as error:
+                self._round.after_failure(error.code, endpoint)
+                decision = attempts.after_failure(error, time.monotonic())
+                if isinstance(decision, EtcrayError):
+                    raise decision from error
+            await asyncio.sleep(decision)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        state = self._identity, self._finder
+        return type(self), (self.endpoints, self.timeout, *self._tls_options), state
+
+    def __setstate__(self, state: tuple[Identity | None, gateways.Finder | None] | Identity) -> None:
+        # An earlier release pickled the identity alone.
+        self._identity, finder = (state, None) if isinstance(state, Identity) else state
+        self._round = EndpointRound(gateways.on_arrival(self.endpoints, finder))
+        self._follow(finder)
+
+    def __repr__(self) -> str:
+        identity = self._identity
+        user = "" if identity is None or not identity.user else f", user={identity.user!r}"
+        return f"{type(self).__name__}({','.join(self.endpoints)!r}, timeout={self.timeout}{user})"

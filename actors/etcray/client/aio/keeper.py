@@ -1,0 +1,132 @@
+"""Renews the asyncio client's leases in a task; `blocking_keeper` is the twin, with a thread. Here a loss
+also cancels the task that is inside an `async with` block."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Literal
+
+from etcray.client.aio.channels import AsyncChannels, Stream
+from etcray.client.core import calls
+from etcray.client.core.forks import Belonging
+from etcray.client.core.keeping import KeepAliveSchedule, OwnedLease
+from etcray.client.core.retry import EndpointRound
+from etcray.client.errors import CallError
+from etcray_storage.limits import KEEP_ALIVE_LEASES_MAX
+
+
+class AsyncKeeper:
+    """Renews leases in its task, which lives while there are any."""
+
+    def __init__(self, channels: AsyncChannels, endpoints: EndpointRound) -> None:
+        self._channels = channels
+        self._endpoints = endpoints
+        self._schedule = KeepAliveSchedule()
+        self._changed = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    def add(self, lease: OwnedLease) -> None:
+        self._schedule.add(lease, time.monotonic())
+        self._changed.set()
+        if self._task is None:
+            self._task = asyncio.create_task(self._run(), name="etcray-keep-alive")
+
+    def remove(self, lease: OwnedLease) -> None:
+        self._schedule.remove(lease)
+        self._changed.set()
+
+    async def close(self) -> None:
+        """Renew no more. The leases run out by themselves."""
+        self._schedule.clear()
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
+            await asyncio.wait([task])
+
+    async def _run(self) -> None:
+        while True:
+            now = time.monotonic()
+            for lease in self._schedule.take_expired(now):
+                lease.set_lost()
+            due = self._schedule.due(now, KEEP_ALIVE_LEASES_MAX)
+            wait = self._schedule.seconds_to_next(now)
+            if wait is None:
+                self._task = None
+                return
+            if due:
+                await self._renew(due, self._schedule.attempt_seconds())
+                continue
+            self._changed.clear()
+            try:
+                async with asyncio.timeout(wait):
+                    await self._changed.wait()
+            except TimeoutError:
+                continue
+
+    async def _renew(self, lease_ids: list[int], timeout: float) -> None:
+        """One round: a request for each, answered in order."""
+        sent_at = time.monotonic()
+        endpoint = self._endpoints.current
+        ttls: dict[int, int] = {}
+        stream: Stream | None = None
+        try:
+            stream = await self._channels.stream(endpoint, calls.KEEP_ALIVE_METHOD, seconds=timeout)
+            for number, lease_id in enumerate(lease_ids, 1):
+                stream.send(calls.keep_alive_message(lease_id), is_last=number == len(lease_ids))
+            async for data in stream:
+                lease_id, ttl = calls.keep_alive_answer(data)
+                ttls[lease_id] = ttl
+        except CallError as error:
+            self._endpoints.after_failure(error.code, endpoint)
+            if stream is not None:
+                stream.failed(error)
+        for lease in self._schedule.answered(lease_ids, ttls, sent_at, time.monotonic()):
+            lease.set_lost()
+
+
+class Loss(asyncio.Event):
+    """That of a lease. Also set in every child of the process that has the lease."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._maker = Belonging()
+
+    def is_set(self) -> bool:
+        return self._maker.is_inherited or super().is_set()
+
+    async def wait(self) -> Literal[True]:
+        return True if self._maker.is_inherited else await super().wait()
+
+
+class Owner:
+    """The task inside an `async with` block that makes no sense without its lease: cancelled when the
+    lease is lost, as `asyncio.timeout` does it. The block then ends with an error instead."""
+
+    def __init__(self, lease: OwnedLease) -> None:
+        task = asyncio.current_task()
+        assert task is not None, "a lease is owned by a task"
+        self._task = task
+        self._lease = lease
+        self._requests_before = task.cancelling()
+        self._has_cancelled = False
+        lease.tell_when_lost(self._cancel)
+
+    def _cancel(self) -> None:
+        self._has_cancelled = True
+        self._task.cancel()
+
+    def release(self) -> None:
+        """The block ends: from here on the task is its own again."""
+        self._lease.do_not_tell(self._cancel)
+        if self._has_cancelled:
+            self._task.uncancel()
+
+    def was_interrupted(self, error: BaseException | None) -> bool:
+        """True if the block ended because of us, and not because somebody else cancelled the task too.
+        To be asked after `release`."""
+        return (
+            self._has_cancelled
+            and isinstance(error, asyncio.CancelledError)
+            and self._task.cancelling() <= self._requests_before
+        )

@@ -1,0 +1,219 @@
+"""The asyncio client's leases, and sessions that keep one."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Self, TypeVar
+
+from etcray.client import results
+from etcray.client.aio.caller import AsyncCaller
+from etcray.client.aio.keeper import Loss, Owner
+from etcray.client.core import calls
+from etcray.client.core.keeping import OnLost, OwnedLease, logger, loss_is_news
+from etcray.client.errors import EtcrayError, LeaseLostError, NotAnsweredError, NotFoundError
+from etcray.client.objects.handles import SingleUser
+from etcray_storage import errors as store
+from etcray_storage.errors import Code
+
+T = TypeVar("T")
+
+
+class AsyncGrantedLease(OwnedLease):
+    """A lease: keys put with its `id` are deleted when it is revoked or expires.
+
+    It can be passed to and from Ray tasks. A copy names the same lease, and is not kept alive until you call
+    its `keep_alive`.
+    """
+
+    lost: Loss
+
+    def __init__(self, client: AsyncCaller, lease_id: int, ttl: int, deadline: float) -> None:
+        super().__init__(lease_id, ttl, deadline)
+        self.lost = Loss()
+        self._client = client
+        self._is_copy = False
+        """Its deadline is from another process, which may have renewed it since."""
+
+    async def keep_alive_once(self) -> int:
+        """Renew the lease now and return the new TTL. Raises LeaseLostError if it no longer exists."""
+        self.check_process()
+        sent_at = time.monotonic()
+        ttl = await self._client._call(calls.keep_alive(self.id))
+        if ttl <= 0:
+            self.set_lost()
+            raise self.loss()
+        self.deadline, self._is_copy = sent_at + ttl, False
+        return ttl
+
+    async def keep_alive(self, on_lost: OnLost | None = None) -> None:
+        """Renew the lease in the background until it is revoked or the client is closed.
+
+        If it is lost, `lost` is set, an error is logged, and a task of the client calls `on_lost`, which
+        must not block.
+        """
+        self.check_process()
+        if self._is_copy:
+            await self.keep_alive_once()
+        if on_lost is not None:
+            self.tell_when_lost(on_lost)
+        self._client._keeper.add(self)
+
+    def check(self) -> None:
+        """Raises LeaseLostError if the lease is lost, or has expired by this process's clock."""
+        if self.lost.is_set():
+            raise self.loss()
+        if time.monotonic() >= self.deadline:
+            advice = f"lease {self.id:x} may have expired since it was copied: time_to_live() asks the server"
+            raise LeaseLostError(Code.NOT_FOUND, advice) if self._is_copy else self.loss()
+
+    async def time_to_live(self, keys: bool = False) -> results.TimeToLiveResult:
+        """The remaining TTL according to the server; with `keys`, also the attached keys."""
+        asked_at = time.monotonic()
+        answer = await self._client._call(calls.time_to_live(self.id, keys))
+        if self._is_copy:
+            self.deadline = asked_at + answer.ttl
+        return answer
+
+    async def revoke(self) -> None:
+        """Revoke the lease and delete its keys; no error if it is already gone. Raises LeaseLostError in a
+        forked child."""
+        await self._revoke()
+
+    async def _revoke(self) -> bool:
+        """False if the lease had already ended by itself, or somebody else had revoked it."""
+        self.check_process()
+        has_ended, was_released = self.has_ended(time.monotonic()), self.is_released
+        self.is_released = True
+        self._client._keeper.remove(self)
+        try:
+            await call_once(self._client, calls.revoke_lease(self.id))
+        except NotFoundError:
+            return was_released and not has_ended
+        return not has_ended
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # Machines do not share a monotonic clock.
+        expiry = time.time() + self.deadline - time.monotonic()
+        is_lost = self.lost.is_set() and not self.is_inherited
+        return type(self), (self._client, self.id, self.ttl, 0.0), (expiry, is_lost)
+
+    def __setstate__(self, state: tuple[float, bool]) -> None:
+        expiry, is_lost = state
+        self.deadline, self._is_copy = time.monotonic() + min(expiry - time.time(), self.ttl), True
+        if is_lost:
+            self.lost.set()
+
+
+async def call_once(client: AsyncCaller, call: calls.Call[T]) -> T | None:
+    """The answer to a repeatable call. None if it had to be repeated: the second answer may only show what
+    the first copy did."""
+    try:
+        return await client._call(replace(call, writes=True))
+    except NotAnsweredError:
+        with suppress(NotFoundError):
+            await client._call(call)
+        return None
+
+
+async def grant(client: AsyncCaller, ttl: int, lease_id: int = 0) -> AsyncGrantedLease:
+    granted_at = time.monotonic()
+    granted = await client._call(calls.grant_lease(ttl, lease_id))
+    return AsyncGrantedLease(client, granted.id, granted.ttl, granted_at + granted.ttl)
+
+
+async def find(client: AsyncCaller, lease_id: int) -> AsyncGrantedLease:
+    """Raises NotFoundError."""
+    asked_at = time.monotonic()
+    found = await client._call(calls.time_to_live(lease_id, False))
+    if found.ttl < 0:
+        raise NotFoundError(store.LEASE_NOT_FOUND.code, store.LEASE_NOT_FOUND.message)
+    return AsyncGrantedLease(client, lease_id, found.granted_ttl, asked_at + found.ttl)
+
+
+class AsyncSession:
+    """A lease that is kept alive in the background. Use it in `async with`, or `open` and `close` it.
+
+    The lease is lost if this process or the servers are unavailable for longer than `ttl` seconds. Then
+    `lost` is set, `on_lost` is called, an error is logged, and `check` and the end of the `async with` block
+    raise LeaseLostError. A lost session cannot be resumed.
+    The task inside the block is cancelled then.
+    """
+
+    def __init__(self, client: AsyncCaller, ttl: int, on_lost: OnLost | None = None) -> None:
+        self._client = client
+        self._ttl = ttl
+        self._on_lost = on_lost
+        self._lease: AsyncGrantedLease | None = None
+        self._owner: Owner | None = None
+        self._opening = SingleUser("a session can be opened only once: share the open session instead")
+
+    @property
+    def lease(self) -> AsyncGrantedLease:
+        assert self._lease is not None, "the session is not open: use it in `async with`"
+        return self._lease
+
+    @property
+    def lost(self) -> asyncio.Event:
+        return self.lease.lost
+
+    async def open(self) -> Self:
+        """Grant the lease and start renewing it."""
+        self._opening.claim()
+        try:
+            self._lease = await grant(self._client, self._ttl)
+        except BaseException:
+            self._opening.release()
+            raise
+        await self._lease.keep_alive(self._on_lost)
+        return self
+
+    def check(self) -> None:
+        """Raises LeaseLostError if the lease is lost."""
+        self.lease.check()
+
+    async def close(self) -> None:
+        """Revoke the lease, which deletes its keys."""
+        if not await self.lease._revoke():
+            self.lease.set_lost()
+
+    async def __aenter__(self) -> Self:
+        await self.open()
+        self._owner = Owner(self.lease)
+        return self
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        await leave_block(self.close, self._owner, error, self.lease)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        if self._lease is not None:
+            raise TypeError("an open session stays with its process: pass `session.lease` instead")
+        return type(self), (self._client, self._ttl, self._on_lost)
+
+
+async def leave_block(
+    release: Callable[[], Awaitable[None]],
+    owner: Owner | None,
+    error: BaseException | None,
+    lease: OwnedLease | None = None,
+    loss: Callable[[], LeaseLostError] | None = None,
+) -> None:
+    """End a block. Raises `loss()` if `lease` ended during it, which `release` may be the first to find out,
+    or else the error of `release`; but never in place of an error of the block that says more."""
+    if owner is not None:
+        owner.release()
+    if lease is not None and lease.has_ended(time.monotonic()):
+        lease.set_lost()
+    try:
+        await release()
+    except EtcrayError as failure:
+        if error is None and not (lease is not None and lease.lost.is_set()):
+            raise
+        if not isinstance(failure, LeaseLostError):
+            logger.warning("could not release; it expires with its lease: %s", failure)
+    is_news = loss_is_news(error) or (owner is not None and owner.was_interrupted(error))
+    if is_news and lease is not None and lease.lost.is_set():
+        raise (loss or lease.loss)() from error

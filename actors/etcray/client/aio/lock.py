@@ -1,0 +1,287 @@
+"""The asyncio client's locks and elections. Their protocols are in `recipes`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator
+from contextlib import suppress
+from itertools import takewhile
+from typing import Self
+
+from etcray.client.aio.caller import AsyncCaller
+from etcray.client.aio.keeper import Owner
+from etcray.client.aio.lease import AsyncSession, call_once, leave_block
+from etcray.client.aio.object_base import run
+from etcray.client.aio.watch import AsyncWatch
+from etcray.client.core import calls, recipes
+from etcray.client.core.forks import PARENT
+from etcray.client.core.keeping import logger
+from etcray.client.core.recipes import PlaceHolder
+from etcray.client.errors import (
+    CompactedError,
+    EtcrayError,
+    LeaseLostError,
+    LockLostError,
+    LockTimeoutError,
+    NotLeaderError,
+)
+from etcray.client.objects.handles import SingleUser
+from etcray.client.results import KeyValue
+from etcray.client.values import Data
+from etcray_storage.errors import Code
+
+
+class _Contender(PlaceHolder):
+    """What locks and elections have in common: a place in a queue, which hangs on a session."""
+
+    def __init__(self, client: AsyncCaller, name: Data, ttl: int, session: AsyncSession | None) -> None:
+        super().__init__(name)
+        self._client = client
+        self._ttl = ttl
+        self._given = session
+        self._session: AsyncSession | None = None
+        self._owner: Owner | None = None
+        """Who is inside our `async with` block, and needs the place."""
+        refusal = f"this handle of {name!r} is in use. It is not reentrant: create one for each holder"
+        self._block, self._attempt = SingleUser(refusal), SingleUser(refusal)
+
+    @property
+    def _its_session(self) -> AsyncSession:
+        assert self._session is not None, f"{self.name!r} is not held by this instance"
+        return self._session
+
+    @property
+    def lost(self) -> asyncio.Event:
+        """Set when the lease is lost."""
+        return self._its_session.lost
+
+    async def _leave(self, session: AsyncSession) -> None:
+        session.lease.check_process()
+        await self._client._call(recipes.leave(self.name, session.lease.id))
+
+    async def _give_up(self, session: AsyncSession) -> None:
+        """Leave the queue; whatever goes wrong with that, the lease ends it."""
+        try:
+            await self._leave(session)
+        except EtcrayError as error:
+            logger.warning("%r: could not leave its queue: %s", self.name, error)
+
+
+class AsyncLock(_Contender):
+    """A distributed lock, identified by its name. Use it in `async with`.
+
+    It is held until it is released or its lease is lost. Then `lost` is set, and `check` and the end of the
+    `async with` block raise LockLostError. A paused process may notice that too late: pass `fencing_token` to
+    the protected resource, and have it reject tokens lower than the highest it has seen.
+    The task inside the block is cancelled when the lease is lost.
+
+    Without a `session` each lock has its own lease. Two locks with the same name and session are the same
+    lock. It is not reentrant, and an instance is for one task at a time: a second one gets RuntimeError.
+    """
+
+    def __init__(
+        self, client: AsyncCaller, name: Data, ttl: int, timeout: float | None, session: AsyncSession | None
+    ) -> None:
+        super().__init__(client, name, ttl, session)
+        self._timeout = timeout
+        self._was_lost = False
+        """What the last `release` found."""
+
+    async def acquire(self, timeout: float | None = None) -> bool:
+        """Return True once the lock is held, or False after `timeout` seconds; 0 tries once.
+
+        Raises LeaseLostError if the lease is lost while waiting.
+        """
+        self._attempt.claim()
+        try:
+            return await self._acquire(timeout)
+        finally:
+            if self._place is None:
+                self._attempt.release()
+
+    async def _acquire(self, timeout: float | None) -> bool:
+        session = self._given or await AsyncSession(self._client, self._ttl).open()
+        session.lease.check_process()
+        try:
+            protocol = recipes.acquire(self._client._objects, self.name, session.lease, timeout)
+            self._place = await run(self._client, protocol)
+        except BaseException:
+            await self._give_up(session)
+            raise
+        self._session = session
+        if self._place is None:
+            await self._give_up(session)
+        return self._place is not None
+
+    async def release(self) -> None:
+        """Release the lock; no error if it was lost. Raises LeaseLostError in a forked child."""
+        assert self._place is not None, f"lock {self.name!r} is not held"
+        session = self._its_session
+        session.lease.check_process()
+        self._place = None
+        self._was_lost = session.lease.has_ended(time.monotonic())
+        try:
+            if self._given is None:
+                await session.close()
+                self._was_lost = session.lost.is_set()
+            elif answer := await call_once(self._client, recipes.leave(self.name, session.lease.id)):
+                self._was_lost |= not answer.deleted and not session.lease.is_released
+        finally:
+            self._attempt.release()
+
+    async def _leave(self, session: AsyncSession) -> None:
+        if self._given is None:
+            await session.close()
+        else:
+            await super()._leave(session)
+
+    def check(self) -> None:
+        """Raises LockLostError if the lease is lost, as far as this process can know."""
+        try:
+            self._its_session.check()
+        except LeaseLostError as error:
+            raise self._lost_error() from error
+
+    def _lost_error(self) -> LockLostError:
+        what = f"belongs to {PARENT}" if self._its_session.lease.is_inherited else "was lost with its lease"
+        return LockLostError(Code.NOT_FOUND, f"lock {self.name!r} {what}")
+
+    async def __aenter__(self) -> Self:
+        self._block.claim()
+        try:
+            if not await self.acquire(self._timeout):
+                message = f"timed out waiting for lock {self.name!r} after {self._timeout} s"
+                raise LockTimeoutError(Code.DEADLINE_EXCEEDED, message)
+        except BaseException:
+            self._block.release()
+            raise
+        self._owner = Owner(self._its_session.lease)
+        return self
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        owner, self._owner = self._owner, None
+        try:
+            if self._place is not None:
+                await leave_block(self.release, owner, error, self._its_session.lease, self._lost_error)
+            elif owner is not None:  # it was released inside
+                owner.release()
+            if self._was_lost and (error is None or (owner is not None and owner.was_interrupted(error))):
+                raise self._lost_error() from error
+        finally:
+            self._block.release()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        if self._place is not None:
+            raise TypeError(
+                f"the held lock {self.name!r} stays with its process: pass `lock.fencing_token`, or "
+                "`lock.is_held` for a transaction, instead"
+            )
+        return type(self), (self._client, self.name, self._ttl, self._timeout, self._given)
+
+
+class AsyncElection(_Contender):
+    """Leader election among all clients that campaign under a name. A leader leads while its lease lives.
+
+    Leaving `async with`, or `close`, resigns. The block ends with LeaseLostError if the lease was lost.
+    Without a `session`, the first `campaign` grants a lease. `leader` and `observe` need no lease.
+    The task that campaigned inside the block is cancelled when the lease is lost.
+    """
+
+    def __init__(self, client: AsyncCaller, name: Data, ttl: int, session: AsyncSession | None) -> None:
+        super().__init__(client, name, ttl, session)
+        self._session = session
+        self._is_in_block = False
+
+    async def campaign(self, value: Data) -> None:
+        """Wait until elected, with this value; campaigning again changes it. Raises LeaseLostError."""
+        self._attempt.claim()
+        try:
+            await self._campaign(value)
+        finally:
+            self._attempt.release()
+
+    async def _campaign(self, value: Data) -> None:
+        if self._session is None:
+            self._session = await AsyncSession(self._client, self._ttl).open()
+        self._session.lease.check_process()
+        protocol = recipes.campaign(self._client._objects, self.name, self._session.lease, value)
+        try:
+            self._place = await run(self._client, protocol)
+        except BaseException:
+            await self._give_up(self._session)
+            raise
+        if self._is_in_block and self._owner is None:
+            self._owner = Owner(self._session.lease)
+
+    async def proclaim(self, value: Data) -> None:
+        """Change the leader's value. Raises NotLeaderError if this instance no longer leads."""
+        if self._place is None:
+            raise NotLeaderError(Code.FAILED_PRECONDITION, "election: not leader")
+        self._its_session.lease.check_process()
+        await run(self._client, recipes.proclaim(self._place, value))
+
+    async def resign(self) -> None:
+        """Give up leadership; no error if this instance does not lead."""
+        if self._place is not None:
+            self._its_session.lease.check_process()
+            place, self._place = self._place, None
+            await self._client._call(recipes.resign(place))
+
+    async def leader(self) -> KeyValue | None:
+        """The leader's key and value, or None if there is no leader."""
+        return calls.first(await self._client._call(recipes.leader(self.name)))
+
+    async def observe(self) -> AsyncGenerator[KeyValue, None]:
+        """Yield the current leader, then each new value and each new leader, until it is closed."""
+        client, newest = self._client, 0
+        while True:
+            leader, revision = await run(client, recipes.await_leader(self.name))
+            if leader.mod_revision > newest:
+                yield leader
+                newest = leader.mod_revision
+            watch = AsyncWatch(client._watches, client.timeout, leader.key, None, start_revision=revision + 1)
+            try:
+                with suppress(CompactedError):  # then only the current state tells who leads
+                    while (batch := await watch.next_batch(None)) is not None:
+                        puts = list(takewhile(lambda event: not event.is_delete, batch.events))
+                        for event in puts:
+                            yield event.kv
+                            newest = event.revision
+                        if len(puts) < len(batch.events):
+                            break
+            finally:
+                watch.cancel()
+
+    async def close(self) -> None:
+        """Resign, and revoke the lease unless it belongs to a session."""
+        await self.resign()
+        if self._given is None and self._session is not None:
+            session, self._session = self._session, None
+            await session.close()
+
+    async def __aenter__(self) -> Self:
+        self._block.claim()
+        self._is_in_block = True
+        return self
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        lease = None if self._session is None else self._session.lease
+
+        def loss() -> LeaseLostError:
+            assert lease is not None
+            return LeaseLostError(Code.NOT_FOUND, f"election {self.name!r}: {lease.loss().message}")
+
+        owner, self._owner, self._is_in_block = self._owner, None, False
+        try:
+            await leave_block(self.close, owner, error, lease, loss)
+        finally:
+            self._block.release()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        if self._place is not None:
+            raise TypeError(
+                f"the leadership of {self.name!r} stays with its process: pass `election.fencing_token`, or "
+                "`election.is_held` for a transaction, instead"
+            )
+        return type(self), (self._client, self.name, self._ttl, self._given)

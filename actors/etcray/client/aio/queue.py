@@ -1,0 +1,249 @@
+"""Durable work queues for asyncio."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Iterable, Sequence
+from typing import Any, Final, Generic, Self, TypeVar
+
+from etcray.client.aio.caller import AsyncCaller
+from etcray.client.aio.lease import leave_block
+from etcray.client.aio.object_base import AsyncHandle
+from etcray.client.compare import Condition
+from etcray.client.core import steps
+from etcray.client.core.keeping import logger
+from etcray.client.core.requests import Operation, Put
+from etcray.client.core.steps import BATCH_ITEMS_MAX
+from etcray.client.errors import EtcrayError
+from etcray.client.objects import codecs, queue_calls, queue_items
+from etcray.client.objects.codecs import Codec
+from etcray.client.objects.queue_consumer import Consumer, Holder
+from etcray.client.objects.queue_items import DeadLetter, Delivery, Item, Layout, QueueStats, delay_ns
+
+V = TypeVar("V")
+
+DRAIN_POLL_SECONDS: Final = 0.5
+
+
+class AsyncQueue(AsyncHandle, Generic[V]):
+    """A durable work queue. An item is delivered until it is acknowledged, or has used up its attempts.
+
+    A handle that has received messages has a lease. When that expires, they return to the queue; `close`,
+    or the end of an `async with` block, returns them at once."""
+
+    def __init__(
+        self,
+        client: AsyncCaller,
+        name: str,
+        codec: Codec,
+        ttl: int,
+        max_attempts: int,
+        retry_delay: float,
+        keep_revisions: int | None,
+    ) -> None:
+        super().__init__(client, name, codec, ttl, max_attempts, retry_delay, keep_revisions)
+        self.name = name
+        self._layout = Layout(steps.object_prefix("queues", name))
+        self._codec = codecs.checked(codec)
+        self._retry_delay_ns = delay_ns(retry_delay)
+        self._newest_ns = 0
+        self._consumer = Consumer(
+            self._layout,
+            steps.positive("ttl", ttl),
+            steps.positive("max_attempts", max_attempts),
+            None if keep_revisions is None else steps.positive("keep_revisions", keep_revisions),
+        )
+
+    # --- producers --------------------------------------------------------------------------------
+
+    def _new_items(self, values: Iterable[V], delay: float) -> tuple[list[tuple[bytes, Item]], int | None]:
+        """Ids and items, and when they are due. The ids of one handle grow even if its clock is set back."""
+        wait_ns, items = delay_ns(delay), [queue_items.new_item(value, self._codec) for value in values]
+        first = max(self._context.wall_ns(), self._newest_ns + 1)
+        self._newest_ns = first + len(items)
+        suffix = b"-%012x" % self._context.random.getrandbits(48)
+        named = [(queue_items.stamp(at) + suffix, item) for at, item in enumerate(items, first + wait_ns)]
+        return named, first + wait_ns if wait_ns else None
+
+    async def put(self, value: V, delay: float = 0) -> str:
+        """Add an item, exactly once, and return its id. It is not delivered for `delay` seconds."""
+        return (await self.put_many([value], delay))[0]
+
+    async def put_many(self, values: Iterable[V], delay: float = 0) -> list[str]:
+        """All values are encoded before the first is stored. Up to 100 items and 1 MiB are stored
+        atomically; more may take several transactions."""
+        items, due = self._new_items(values, delay)
+        await self._run(queue_calls.put(self._context, self._layout, items, due))
+        return [name.decode() for name, _ in items]
+
+    def prepare_put(self, value: V, delay: float = 0) -> Put:
+        """The put as an operation for `Message.ack`, `State.save` or a transaction. Use it once."""
+        return self.prepare_put_many([value], delay)[0]
+
+    def prepare_put_many(self, values: Iterable[V], delay: float = 0) -> list[Put]:
+        """As `prepare_put`, and as cheap as `put_many`. Use all the operations in one transaction."""
+        entries = queue_calls.puts_of(self._layout, *self._new_items(values, delay))
+        return [put for entry in entries for put in entry]
+
+    # --- consumers --------------------------------------------------------------------------------
+
+    async def get(self, timeout: float | None = None) -> AsyncMessage[V] | None:
+        """The next message, or None if there is none for `timeout` seconds."""
+        messages = await self.get_many(1, timeout)
+        return messages[0] if messages else None
+
+    async def get_many(
+        self, limit: int = BATCH_ITEMS_MAX, timeout: float | None = None
+    ) -> list[AsyncMessage[V]]:
+        """From 1 to `limit` (at most 100) messages as soon as there are any; none after `timeout` seconds."""
+        if steps.positive("limit", limit) > BATCH_ITEMS_MAX:
+            raise ValueError(f"limit must be at most {BATCH_ITEMS_MAX}, the size of a transaction: {limit}")
+        holder, deliveries = await self._run(self._consumer.get(self._context, limit, timeout))
+        return [AsyncMessage(self, delivery, holder) for delivery in deliveries]
+
+    async def drain(self) -> AsyncGenerator[AsyncMessage[V], None]:
+        """Yield messages until every item is acknowledged or dead. While other consumers hold the last
+        items, it waits: they return if those consumers die. Settle each message before you take the next."""
+        while True:
+            if message := await self.get(timeout=0):
+                yield message
+            elif await self.join(timeout=0):
+                return
+            elif message := await self.get(timeout=DRAIN_POLL_SECONDS):
+                yield message
+            del message  # one that was dropped unsettled has to return to the queue
+
+    async def ack_many(
+        self, messages: Sequence[AsyncMessage[V]], *operations: Operation, compare: Sequence[Condition] = ()
+    ) -> bool:
+        """As `Message.ack`, for up to 100 messages in one transaction: all of them, or none."""
+        for message in messages:
+            message._was_tried = True
+        if len(messages) > BATCH_ITEMS_MAX:
+            raise ValueError(f"one transaction acknowledges at most {BATCH_ITEMS_MAX} messages")
+        if any(message._queue.name != self.name for message in messages):
+            raise ValueError(f"a message is from another queue than {self.name!r}")
+        deliveries = [message._delivery for message in messages]
+        is_done = await self._run(
+            queue_calls.settle(self._context, self._layout, deliveries, operations, compare)
+        )
+        if is_done:
+            for message in messages:
+                message._settled()
+        return is_done
+
+    async def close(self) -> None:
+        """Return this handle's unacknowledged messages to the queue. The handle can be used again."""
+        await self._run(self._consumer.close(self._context))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        await leave_block(self.close, None, error)
+
+    # --- administration ---------------------------------------------------------------------------
+
+    async def join(self, timeout: float | None = None) -> bool:
+        """Wait until every item is acknowledged or dead. False if `timeout` seconds pass first."""
+        return await self._run(queue_calls.join(self._context, self._layout, timeout))
+
+    async def stats(self) -> QueueStats:
+        return await self._run(queue_calls.stats(self._context, self._layout, self.name))
+
+    async def dead_letters(self, limit: int = 100) -> list[DeadLetter]:
+        """The oldest items that failed on their last attempt."""
+        steps.positive("limit", limit)
+        return await self._run(queue_calls.dead_letters(self._context, self._layout, self._codec, limit))
+
+    async def retry_dead(self, ids: Sequence[str] | None = None) -> int:
+        """Give these dead letters, or all, a new set of attempts. Returns how many there were."""
+        moved = await self._run(queue_calls.retry_dead(self._context, self._layout, ids))
+        self._consumer.rewind()
+        return moved
+
+    async def delete_dead(self, ids: Sequence[str] | None = None) -> None:
+        """Delete these dead letters, or all."""
+        await self._run(queue_calls.delete_dead(self._context, self._layout, ids))
+
+    async def delete(self) -> None:
+        """Delete the queue with all its items, including those that are being worked on."""
+        await self._run(steps.delete_object(self._context, self._layout.prefix))
+
+
+class AsyncMessage(Generic[V]):
+    """One delivery of an item. `async with` acknowledges it, or calls `nack` if the block raises or an
+    `ack` inside it has failed.
+
+    A message that is garbage-collected unsettled returns to the queue. One that was pickled does not: the
+    copy can settle it, for as long as the receiving queue handle keeps its lease."""
+
+    def __init__(self, queue: AsyncQueue[V], delivery: Delivery, holder: Holder | None = None) -> None:
+        self._holder = holder
+        self._queue = queue
+        self._delivery = delivery
+        self._is_settled = self._is_copied = self._was_tried = False
+        self._decoded: list[V] = []
+
+    @property
+    def id(self) -> str:
+        """The same for every delivery of the item."""
+        return queue_items.id_in(self._delivery.key).decode(errors="replace")
+
+    @property
+    def attempt(self) -> int:
+        """1 for the first delivery."""
+        return self._delivery.item.attempts
+
+    @property
+    def value(self) -> V:
+        """Raises CodecError, for example for a pickle if the queue's codec is JSON."""
+        if not self._decoded:
+            self._decoded.append(self._delivery.item.decoded(self._queue._codec, self._delivery.key))
+        return self._decoded[0]
+
+    async def ack(self, *operations: Operation, compare: Sequence[Condition] = ()) -> bool:
+        """Delete the item and apply `operations` in one transaction, so they commit exactly once per item.
+
+        Returns False, and changes nothing, if a condition in `compare` does not hold. Raises FencedError if
+        the message is already settled or has returned to the queue."""
+        return await self._queue.ack_many([self], *operations, compare=compare)
+
+    async def nack(self, error: str = "", delay: float | None = None) -> None:
+        """Return the item to the queue after `delay` seconds (default: the queue's `retry_delay`), or make
+        it a dead letter if this was its last attempt. Raises FencedError as `ack` does."""
+        queue, delivery, self._was_tried = self._queue, self._delivery, True
+        wait_ns = queue._retry_delay_ns if delay is None else delay_ns(delay)
+        due = queue._context.wall_ns() + wait_ns if wait_ns else None
+        await self.ack(Put(*queue._layout.after_failure(delivery.key, delivery.item, str(error), due)))
+        queue._consumer.rewind()
+
+    def _settled(self) -> None:
+        self._is_settled = True
+        if self._holder is not None:
+            self._holder.forget(self._delivery.key, is_settled=True)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if self._is_settled:
+            return
+        if error is None:
+            # A plain acknowledgement after a failed one would drop the item without its writes.
+            await (self.nack("its ack or nack did not take effect") if self._was_tried else self.ack())
+            return
+        try:
+            await self.nack(f"{type(error).__name__}: {error}")
+        except EtcrayError as failure:
+            logger.warning("message %s was not returned to its queue yet: %s", self.id, failure)
+
+    def __del__(self) -> None:
+        if self._holder is not None and not self._is_settled:
+            self._holder.forget(self._delivery.key, is_settled=self._is_copied)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        self._is_copied = True
+        return type(self), (self._queue, self._delivery)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.id!r}, attempt={self.attempt})"

@@ -1,0 +1,175 @@
+"""Every call of the API as data: where it goes, what it sends, how its answer is read.
+
+The two clients differ only in how they wait, so everything else about a call is here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, Generic, TypeVar
+
+from google.protobuf.message import Message
+
+from etcray.client import results
+from etcray.client.core.requests import (
+    DeleteOptions,
+    PutOptions,
+    RangeOptions,
+    delete_request,
+    put_request,
+    range_request,
+)
+from etcray.client.values import Data
+from etcray_storage.proto import rpc_pb2
+
+Result = TypeVar("Result")
+Answer = TypeVar("Answer", bound=Message)
+
+
+@dataclass(frozen=True, slots=True)
+class Call(Generic[Result]):
+    method: str
+    """The gRPC path."""
+    request: bytes
+    read_answer: Callable[[bytes], Result]
+    writes: bool
+    """True if sending it twice could change the store twice."""
+
+
+def _call(
+    method: str,
+    request: Message,
+    answer_type: type[Answer],
+    read: Callable[[Answer], Result],
+    *,
+    writes: bool,
+) -> Call[Result]:
+    """`read` makes the result of the message that comes back."""
+    return Call(
+        f"/etcdserverpb.{method}",
+        request.SerializeToString(),
+        lambda data: read(answer_type.FromString(data)),
+        writes,
+    )
+
+
+def put(key: Data, value: Data, options: PutOptions) -> Call[results.PutResult]:
+    request = put_request(key, value, options)
+    return _call("KV/Put", request, rpc_pb2.PutResponse, results.put_result, writes=True)
+
+
+def range(key: Data, range_end: Data | None, options: RangeOptions) -> Call[results.RangeResult]:
+    request = range_request(key, range_end, options)
+    return _call("KV/Range", request, rpc_pb2.RangeResponse, results.range_result, writes=False)
+
+
+def delete(key: Data, range_end: Data | None, options: DeleteOptions) -> Call[results.DeleteResult]:
+    request = delete_request(key, range_end, options)
+    return _call("KV/DeleteRange", request, rpc_pb2.DeleteRangeResponse, results.delete_result, writes=True)
+
+
+def txn(request: rpc_pb2.TxnRequest) -> Call[results.TxnResult]:
+    writes = not _only_reads(request)
+    return _call("KV/Txn", request, rpc_pb2.TxnResponse, results.txn_result, writes=writes)
+
+
+def _only_reads(request: rpc_pb2.TxnRequest) -> bool:
+    """As the server sees it: a nested transaction counts as a write, whatever is in it."""
+    return all(
+        operation.HasField("request_range")
+        for branch in (request.success, request.failure)
+        for operation in branch
+    )
+
+
+def compact(revision: int, physical: bool) -> Call[results.CompactResult]:
+    return _call(
+        "KV/Compact",
+        rpc_pb2.CompactionRequest(revision=revision, physical=physical),
+        rpc_pb2.CompactionResponse,
+        lambda answer: results.CompactResult(answer.header.revision),
+        writes=True,
+    )
+
+
+def grant_lease(ttl: int, lease_id: int) -> Call[results.LeaseResult]:
+    """Not a write if the server chooses the id: a second lease that nobody knows of expires by itself."""
+    return _call(
+        "Lease/LeaseGrant",
+        rpc_pb2.LeaseGrantRequest(TTL=ttl, ID=lease_id),
+        rpc_pb2.LeaseGrantResponse,
+        lambda answer: results.LeaseResult(answer.ID, answer.TTL),
+        writes=lease_id != 0,
+    )
+
+
+def revoke_lease(lease_id: int) -> Call[int]:
+    """Answers with the store's revision. Sent again without an answer, so a lease that is not found may
+    have been revoked by the first attempt."""
+    return _call(
+        "Lease/LeaseRevoke",
+        rpc_pb2.LeaseRevokeRequest(ID=lease_id),
+        rpc_pb2.LeaseRevokeResponse,
+        lambda answer: answer.header.revision,
+        writes=False,
+    )
+
+
+KEEP_ALIVE_METHOD: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
+
+
+def keep_alive(lease_id: int) -> Call[int]:
+    """Answers with the TTL, 0 if there is no such lease. A stream with one message in each direction is,
+    on the wire, what a plain call is."""
+    return Call(
+        KEEP_ALIVE_METHOD,
+        keep_alive_message(lease_id),
+        lambda answer: keep_alive_answer(answer)[1],
+        writes=False,
+    )
+
+
+def keep_alive_message(lease_id: int) -> bytes:
+    return rpc_pb2.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
+
+
+def keep_alive_answer(answer: bytes) -> tuple[int, int]:
+    """Lease id and TTL."""
+    message = rpc_pb2.LeaseKeepAliveResponse.FromString(answer)
+    return message.ID, message.TTL
+
+
+def time_to_live(lease_id: int, keys: bool) -> Call[results.TimeToLiveResult]:
+    return _call(
+        "Lease/LeaseTimeToLive",
+        rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys),
+        rpc_pb2.LeaseTimeToLiveResponse,
+        lambda answer: results.TimeToLiveResult(answer.ID, answer.TTL, answer.grantedTTL, tuple(answer.keys)),
+        writes=False,
+    )
+
+
+def leases() -> Call[tuple[int, ...]]:
+    return _call(
+        "Lease/LeaseLeases",
+        rpc_pb2.LeaseLeasesRequest(),
+        rpc_pb2.LeaseLeasesResponse,
+        lambda answer: tuple(lease.ID for lease in answer.leases),
+        writes=False,
+    )
+
+
+def members() -> Call[tuple[results.Member, ...]]:
+    request = rpc_pb2.MemberListRequest(linearizable=True)
+    return _call("Cluster/MemberList", request, rpc_pb2.MemberListResponse, results.members, writes=False)
+
+
+def status() -> Call[results.StatusResult]:
+    request = rpc_pb2.StatusRequest()
+    return _call("Maintenance/Status", request, rpc_pb2.StatusResponse, results.status_result, writes=False)
+
+
+def first(found: results.RangeResult) -> results.KeyValue | None:
+    """The answer to the read of one key."""
+    return found.kvs[0] if found.kvs else None

@@ -1,0 +1,204 @@
+# etcray: pure
+"""When leases are renewed, and when they count as lost. Pure: the time is an argument.
+
+A lease is renewed after a third of its TTL. It counts as lost if the server says so, or if a full TTL has
+gone by since the last renewal that succeeded was *sent*: the server starts counting when it receives
+it, so the client gives up before, never after, the server does.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+from etcray.client.core.forks import PARENT, Belonging
+from etcray.client.errors import LeaseLostError
+from etcray_storage.errors import Code
+
+logger = logging.getLogger("etcray.client")
+
+OnLost = Callable[[], None]
+"""Called when a lease is lost, by a thread or a task of the client, where it must not wait for anything."""
+
+RENEWALS_PER_TTL: Final = 3
+ATTEMPTS_PER_TTL: Final = 6
+"""An unanswered renewal is given up after this part of the TTL, so that other endpoints get their turn."""
+ATTEMPT_SECONDS_MIN: Final = 0.3
+ATTEMPT_SECONDS_MAX: Final = 5.0
+RETRY_SECONDS: Final = 0.1
+EARLY_SHARE: Final = 0.1
+"""A lease joins a round that comes so much of its interval too early: fewer rounds for many leases."""
+
+
+class Flag(Protocol):
+    """An event of either client."""
+
+    def is_set(self) -> bool: ...
+    def set(self) -> None: ...
+
+
+class OwnedLease(Belonging):
+    """A lease that was granted to this process, by either client."""
+
+    lost: Flag
+    """Set when a lease that was kept alive is lost all the same."""
+
+    def __init__(self, lease_id: int, ttl: int, deadline: float) -> None:
+        super().__init__()
+        self.id = lease_id
+        self.ttl = ttl
+        """Seconds that the server granted."""
+        self.deadline = deadline
+        """When it is over if nothing more is done, on this process's monotonic clock."""
+        self.is_abandoned = False
+        """Set it to stop the renewals. Unlike `revoke`, that is safe in a finalizer."""
+        self.has_standby = False
+        """Another process renews it too, so `deadline` may pass, and only the server can say it is lost."""
+        self.is_released = False
+        """This process has begun to revoke it, so its end is no loss."""
+        self._on_lost: list[OnLost] = []
+
+    def has_ended(self, now: float) -> bool:
+        """Whether it is lost or expired. `lost` alone can lag: the renewals may have had no chance to run."""
+        return self.lost.is_set() or (not self.is_released and not self.has_standby and now >= self.deadline)
+
+    def tell_when_lost(self, on_lost: OnLost) -> None:
+        """Also call this when it is lost; at once if it is already."""
+        self._on_lost.append(on_lost)
+        if self.lost.is_set():
+            on_lost()
+
+    def do_not_tell(self, on_lost: OnLost) -> None:
+        """Take back `tell_when_lost`."""
+        self._on_lost.remove(on_lost)
+
+    def set_lost(self) -> None:
+        """Tell everybody, once."""
+        if self.lost.is_set():
+            return
+        self.lost.set()
+        logger.error("lease %x is lost: its keys are deleted, or will be soon", self.id)
+        for tell in tuple(self._on_lost):
+            try:
+                tell()
+            except Exception:
+                logger.exception("a callback for the loss of lease %x failed", self.id)
+
+    def loss(self) -> LeaseLostError:
+        """The error that tells of it."""
+        what = f"belongs to {PARENT}" if self.is_inherited else "is lost"
+        return LeaseLostError(Code.NOT_FOUND, f"lease {self.id:x} {what}")
+
+    def check_process(self) -> None:
+        """Raises LeaseLostError in a child of the process that has the lease."""
+        if self.is_inherited:
+            raise self.loss()
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.id:x}, ttl={self.ttl})"
+
+
+LeaseOrId = int | OwnedLease
+"""What everything takes that asks for a lease."""
+
+
+def id_of(lease: LeaseOrId) -> int:
+    return lease.id if isinstance(lease, OwnedLease) else lease
+
+
+@dataclass(slots=True)
+class _Kept:
+    lease: OwnedLease
+    ttl: float
+    deadline: float
+    next_renewal: float
+
+    @property
+    def lost_at(self) -> float:
+        return float("inf") if self.lease.has_standby else self.deadline
+
+
+class KeepAliveSchedule:
+    """The leases that one client keeps alive. Times are in seconds of the caller's clock."""
+
+    def __init__(self) -> None:
+        self._kept: dict[int, _Kept] = {}
+
+    def __len__(self) -> int:
+        return len(self._kept)
+
+    def add(self, lease: OwnedLease, now: float) -> None:
+        interval = lease.ttl / RENEWALS_PER_TTL
+        next_renewal = min(now + interval, lease.deadline - interval)
+        self._kept[lease.id] = _Kept(lease, lease.ttl, lease.deadline, next_renewal)
+
+    def remove(self, lease: OwnedLease) -> None:
+        """Ignored if it is not kept: it may have been lost just now."""
+        kept = self._kept.get(lease.id)
+        if kept is not None and kept.lease is lease:
+            del self._kept[lease.id]
+
+    def clear(self) -> None:
+        for kept in self._kept.values():
+            if kept.lease.has_standby:
+                kept.lease.is_abandoned = True
+        self._kept.clear()
+
+    def due(self, now: float, most: int) -> list[int]:
+        """The leases to renew now, the most urgent first."""
+        due = [
+            (kept.next_renewal, lease_id)
+            for lease_id, kept in self._kept.items()
+            if kept.next_renewal - now <= kept.ttl / RENEWALS_PER_TTL * EARLY_SHARE
+        ]
+        if all(time > now for time, _ in due):
+            return []
+        return [lease_id for _, lease_id in sorted(due)[:most]]
+
+    def attempt_seconds(self) -> float:
+        """How long an answer is waited for: while one is, no other lease is looked after."""
+        shortest = min((kept.ttl for kept in self._kept.values()), default=0.0)
+        return min(max(shortest / ATTEMPTS_PER_TTL, ATTEMPT_SECONDS_MIN), ATTEMPT_SECONDS_MAX)
+
+    def answered(
+        self, due: Iterable[int], ttls: Mapping[int, int], sent_at: float, now: float
+    ) -> list[OwnedLease]:
+        """Renewals were sent then, and answered with these TTLs or not at all. Returns the leases that the
+        server does not know any more; they are kept no longer."""
+        lost = []
+        for lease_id in due:
+            kept, ttl = self._kept.get(lease_id), ttls.get(lease_id)
+            if kept is None:
+                continue  # it was removed in the meantime
+            if ttl is None:
+                kept.next_renewal = now + RETRY_SECONDS
+            elif ttl <= 0:
+                del self._kept[lease_id]
+                if not kept.lease.is_abandoned:
+                    lost.append(kept.lease)
+            else:
+                kept.ttl = ttl
+                kept.deadline = kept.lease.deadline = sent_at + ttl
+                kept.next_renewal = sent_at + ttl / RENEWALS_PER_TTL
+        return lost
+
+    def take_expired(self, now: float) -> list[OwnedLease]:
+        """The leases whose time ran out; they are kept no longer."""
+        self._kept = {number: kept for number, kept in self._kept.items() if not kept.lease.is_abandoned}
+        expired = [kept.lease for kept in self._kept.values() if kept.lost_at <= now]
+        for lease in expired:
+            del self._kept[lease.id]
+        return expired
+
+    def seconds_to_next(self, now: float) -> float | None:
+        """Until something has to be done; None if no lease is kept."""
+        if not self._kept:
+            return None
+        return max(0.0, min(min(k.next_renewal, k.lost_at) for k in self._kept.values()) - now)
+
+
+def loss_is_news(error: BaseException | None) -> bool:
+    """True if a block that ended like this should end with the loss of its lease instead."""
+    return error is None or (isinstance(error, Exception) and not isinstance(error, LeaseLostError))

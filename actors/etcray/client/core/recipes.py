@@ -1,0 +1,214 @@
+# etcray: pure
+"""The protocols of locks and elections, as generators of `objects.steps`.
+
+The keys are those of etcd's Go package `concurrency`, so everybody who uses it, `etcdctl lock` and
+`elect` among them, stands in the same queue:
+
+1. Everybody puts a key `name/<lease in hexadecimal>` with their lease, if it is not there yet.
+2. The one whose key was created first holds the lock, or leads. The key's create revision is the place in
+   the queue, and the fencing token: it grows from holder to holder.
+3. Everybody else waits for the newest key that is older than their own to be deleted, then looks again:
+   so a release wakes one waiter, not all.
+4. Releasing is deleting the key, which the end of the lease does as well.
+
+Every step can be repeated: a lost answer is asked for again, not guessed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from etcray.client import results
+from etcray.client.compare import Condition, CreateRevision
+from etcray.client.core import calls
+from etcray.client.core.keeping import OwnedLease
+from etcray.client.core.requests import Delete, DeleteOptions, Operation, Put, Range, RangeOptions, TxnParts
+from etcray.client.core.steps import Context, Steps, Wait
+from etcray.client.errors import LeaseLostError, NotLeaderError
+from etcray.client.results import KeyValue, RangeResult, TxnResult
+from etcray.client.values import Data, prefix_end, to_bytes
+from etcray_storage.errors import Code
+
+WATCH_SECONDS_MAX: Final = 86_400.0
+"""Long, because a watch outlasts an outage, and the read that follows it does not."""
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """A place in a queue. It is kept as long as the key exists."""
+
+    prefix: bytes
+    key: bytes
+    lease_id: int
+    create_revision: int
+    revision: int
+    """The store's revision when the place was known to be the first."""
+
+    @property
+    def is_taken(self) -> Condition:
+        """Holds in a transaction as long as the place is kept."""
+        return CreateRevision(self.key) == self.create_revision
+
+
+class PlaceHolder:
+    """What is known of a lock or a leadership while it is held: what both clients' classes have in common."""
+
+    def __init__(self, name: Data) -> None:
+        self.name = name
+        self._place: Place | None = None
+
+    @property
+    def place(self) -> Place:
+        assert self._place is not None, f"{self.name!r} is not held by this instance"
+        return self._place
+
+    @property
+    def key(self) -> bytes:
+        """The key that exists while the lock or leadership is held."""
+        return self.place.key
+
+    @property
+    def fencing_token(self) -> int:
+        """The key's create revision, which increases with each new holder."""
+        return self.place.create_revision
+
+    @property
+    def revision(self) -> int:
+        """The store's revision at which the lock or leadership was acquired."""
+        return self.place.revision
+
+    @property
+    def is_held(self) -> Condition:
+        """A transaction condition that holds only while the lock or leadership is still held."""
+        return self.place.is_taken
+
+
+# --- locks ------------------------------------------------------------------------------------
+
+
+def acquire(context: Context, name: Data, lease: OwnedLease, timeout: float | None) -> Steps[Place | None]:
+    """Wait for the lock; None after `timeout` seconds. A caller that does not get it has to `leave`.
+    Raises LeaseLostError."""
+    deadline = context.deadline(None if timeout is None else max(0.0, timeout))
+    entered = yield from _enter(name, lease.id, b"")
+    if entered.is_first:
+        return entered.place
+    return None if timeout == 0 else (yield from _await_turn(context, entered.place, lease, deadline))
+
+
+def leave(name: Data, lease_id: int) -> calls.Call[results.DeleteResult]:
+    """Release the lock, or the place in its queue. Nobody else uses this key, so it may be repeated."""
+    return replace(calls.delete(_place_key(name, lease_id), None, DeleteOptions()), writes=False)
+
+
+# --- elections --------------------------------------------------------------------------------
+
+
+def campaign(context: Context, name: Data, lease: OwnedLease, value: Data) -> Steps[Place | None]:
+    """Wait until elected. Raises LeaseLostError."""
+    entered = yield from _enter(name, lease.id, to_bytes(value))
+    if entered.value != to_bytes(value):
+        yield from proclaim(entered.place, value)
+    if entered.is_first:
+        return entered.place
+    return (yield from _await_turn(context, entered.place, lease, context.deadline(None)))
+
+
+def proclaim(place: Place, value: Data) -> Steps[int]:
+    """Change our value; the revision. Raises NotLeaderError if our place is gone."""
+    put = Put(place.key, value, lease=place.lease_id)
+    answer: TxnResult = yield _transaction(place.is_taken, [put], [])
+    if not answer.succeeded:
+        raise NotLeaderError(Code.FAILED_PRECONDITION, "election: not leader")
+    return answer.revision
+
+
+def resign(place: Place) -> calls.Call[TxnResult]:
+    """No error if the place is gone already."""
+    return _transaction(place.is_taken, [Delete(place.key)], [])
+
+
+def leader(name: Data) -> calls.Call[RangeResult]:
+    """The oldest key is the leader's."""
+    return calls.range(
+        _prefix(name), None, RangeOptions(prefix=True, sort="create", descending=False, limit=1)
+    )
+
+
+def await_leader(name: Data) -> Steps[tuple[KeyValue, int]]:
+    """The current leader, or the next one if there is none, and a revision at which it led."""
+    prefix = _prefix(name)
+    while not (found := (yield leader(name))).kvs:
+        end = prefix_end(prefix)
+        if puts := (yield Wait(prefix, end, found.revision, WATCH_SECONDS_MAX, lambda e: not e.is_delete)):
+            return puts[0].kv, puts[0].revision
+    return found.kvs[0], found.revision
+
+
+# --- what both are made of --------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class _Entered:
+    place: Place
+    value: bytes
+    is_first: bool
+
+
+def _prefix(name: Data) -> bytes:
+    return to_bytes(name) + b"/"
+
+
+def _place_key(name: Data, lease_id: int) -> bytes:
+    return _prefix(name) + b"%x" % lease_id
+
+
+def _transaction(
+    condition: Condition, then: Iterable[Operation], otherwise: Iterable[Operation]
+) -> calls.Call[TxnResult]:
+    """One that may be repeated: done twice, it has the effect of once."""
+    parts = TxnParts().compare(condition).then(*then).otherwise(*otherwise)
+    return replace(calls.txn(parts.request()), writes=False)
+
+
+def _enter(name: Data, lease_id: int, value: bytes) -> Steps[_Entered]:
+    """Put our key, or find the one that we put before."""
+    prefix, key = _prefix(name), _place_key(name, lease_id)
+    oldest = Range(prefix, prefix=True, sort="create", descending=False, limit=1)
+    answer: TxnResult = yield _transaction(
+        CreateRevision(key) == 0, [Put(key, value, lease=lease_id), oldest], [Range(key), oldest]
+    )
+    ours, first = answer.responses
+    assert isinstance(first, RangeResult), f"a range was answered with {first!r}"
+    create_revision, present = answer.revision, value
+    if isinstance(ours, RangeResult):
+        create_revision, present = ours.kvs[0].create_revision, ours.kvs[0].value
+    place = Place(prefix, key, lease_id, create_revision, answer.revision)
+    return _Entered(place, present, first.kvs[0].create_revision == create_revision)
+
+
+def _await_turn(context: Context, place: Place, lease: OwnedLease, deadline: float) -> Steps[Place | None]:
+    """Wait until no older key is left; None at the deadline."""
+    options = RangeOptions(
+        prefix=True,
+        sort="create",
+        descending=True,
+        limit=1,
+        max_create_revision=place.create_revision - 1,
+    )
+    while True:
+        older: RangeResult = yield calls.range(place.prefix, None, options)
+        if not older.kvs:
+            break
+        if (left := deadline - context.clock()) <= 0:
+            return None
+        seconds = min(left, WATCH_SECONDS_MAX)
+        yield Wait(older.kvs[0].key, None, older.revision, seconds, lambda event: event.is_delete, lease)
+        if lease.lost.is_set():
+            raise lease.loss()
+    own: RangeResult = yield calls.range(place.key, None, RangeOptions())
+    if not own.kvs or own.kvs[0].create_revision != place.create_revision:
+        raise LeaseLostError(Code.NOT_FOUND, f"lease {place.lease_id:x} was lost while waiting")
+    return replace(place, revision=own.revision)

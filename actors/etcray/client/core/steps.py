@@ -1,0 +1,343 @@
+# etcray: pure
+"""What all protocols are made of: steps, retries, and transactions that are applied exactly once.
+
+A protocol is a generator. It yields a `Call`, `Pause`, `Wait` or `Keep` and is sent the result.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+import re
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final, TypeVar
+from urllib.parse import unquote
+
+from etcray.client.compare import Condition, Value
+from etcray.client.core import calls
+from etcray.client.core.keeping import OwnedLease
+from etcray.client.core.requests import Delete, Nested, Operation, Put, Range, TxnParts
+from etcray.client.core.watching import WatchEvent
+from etcray.client.errors import (
+    EtcrayError,
+    ExhaustedError,
+    NotAnsweredError,
+    NotFoundError,
+    UnavailableError,
+)
+from etcray.client.objects.codecs import VALUE_BYTES_MAX
+from etcray.client.results import KeyValue, LeaseResult, OperationResult, RangeResult, TxnResult
+from etcray.client.values import prefix_end
+from etcray_storage import errors as store
+from etcray_storage.errors import Code
+
+T = TypeVar("T")
+
+TXN_OPS_MAX: Final = 128
+"""etcd's default. A nested transaction may use what the longest list of its parent leaves of it."""
+BATCH_ITEMS_MAX: Final = 100
+"""Items in one transaction."""
+RETRY_TIMEOUTS: Final = 6
+"""A request is retried for this many times the client's timeout."""
+RETRY_PAUSE_SECONDS: Final = 0.05
+RECEIPT_LEASE_USE_SECONDS: Final = 60
+"""A client attaches receipts to one lease for this long, and then takes a new one."""
+WAIT_SECONDS_MAX: Final = 60.0
+"""A waiter reads again after this long: etcd may drop a delete event at the compacted revision."""
+
+RECEIPTS: Final = b".etcray/"
+"""Below an object's own prefix, so that one permission covers both."""
+_RECEIPT_KEY: Final = re.compile(re.escape(RECEIPTS) + rb"[0-9a-f]+-[0-9]+\Z")
+
+
+@dataclass(frozen=True, slots=True)
+class Pause:
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """Answered with the first relevant events in a key range after a revision. May be answered with none
+    at any time, and is when `seconds` have passed or `lease` is lost."""
+
+    key: bytes
+    range_end: bytes | None
+    after_revision: int
+    seconds: float
+    is_relevant: Callable[[WatchEvent], bool] = lambda event: True
+    lease: OwnedLease | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Keep:
+    """Answered with an `OwnedLease` that the client keeps alive."""
+
+    granted: LeaseResult
+    deadline: float
+    has_standby: bool = False
+    """For a lease on whose local deadline no guarantee rests; see `client.core.standby`."""
+
+
+Steps = Generator[calls.Call[Any] | Pause | Wait | Keep, Any, T]
+
+
+class Receipts:
+    """The state behind `once`. Clients of one store and user share it within a process, so that a client
+    that each Ray task receives anew does not take a lease of its own."""
+
+    def __init__(self) -> None:
+        self.numbers = itertools.count(1)
+        self.free_slots: list[int] = []
+        """Slots that no transaction is using. There are as many as ever ran at once."""
+        self.lease = (0, 0.0)
+        """Its id, and until when it is used."""
+
+
+class Context:
+    """What the objects of one client share. Threads need no lock: each change is one atomic operation."""
+
+    def __init__(
+        self,
+        timeout: float,
+        clock: Callable[[], float],
+        wall_ns: Callable[[], int],
+        rng: random.Random,
+        receipts: Receipts | None = None,
+    ) -> None:
+        self.retry_seconds = timeout * RETRY_TIMEOUTS
+        self.clock = clock
+        self.wall_ns = wall_ns
+        self.random = rng
+        self.receipts = receipts or Receipts()
+        self.numbers = self.receipts.numbers
+
+    def deadline(self, timeout: float | None) -> float:
+        if timeout is not None and not timeout >= 0:
+            raise ValueError(f"timeout must be None or at least 0 seconds, not {timeout!r}")
+        return float("inf") if timeout is None else self.clock() + timeout
+
+
+def object_prefix(kind: str, name: str) -> bytes:
+    """Slashes are escaped, so no object's keys lie inside another's prefix."""
+    if not isinstance(name, str) or not name:
+        raise ValueError(f"name must be a non-empty str, not {name!r}")
+    return f"/etcray/{kind}/{name.replace('%', '%25').replace('/', '%2F')}/".encode()
+
+
+def is_receipt(key: bytes) -> bool:
+    """Whatever the object's prefix: one dictionary may contain another."""
+    return _RECEIPT_KEY.search(key) is not None
+
+
+def positive(name: str, number: int) -> int:
+    if not isinstance(number, int) or number < 1:
+        raise ValueError(f"{name} must be an integer of at least 1, not {number!r}")
+    return number
+
+
+def batches(
+    things: Iterable[T], size_of: Callable[[T], int], bytes_max: int = VALUE_BYTES_MAX
+) -> Iterator[list[T]]:
+    """In lists that each fit one transaction."""
+    batch: list[T] = []
+    size = 0
+    for thing in things:
+        added = size_of(thing)
+        if batch and (len(batch) == BATCH_ITEMS_MAX or size + added > bytes_max):
+            yield batch
+            batch, size = [], 0
+        batch.append(thing)
+        size += added
+    if batch:
+        yield batch
+
+
+def when(*conditions: Condition) -> TxnParts:
+    return TxnParts().compare(*conditions)
+
+
+def as_range(result: OperationResult) -> RangeResult:
+    assert isinstance(result, RangeResult), f"a range was answered with {result!r}"
+    return result
+
+
+def as_txn(result: OperationResult) -> TxnResult:
+    assert isinstance(result, TxnResult), f"a transaction was answered with {result!r}"
+    return result
+
+
+def _attempts(context: Context, call_for: Callable[[bool], calls.Call[T]]) -> Steps[tuple[T, bool]]:
+    """The answer, and whether an earlier copy of the request may have been applied, which `call_for` is
+    told too. Once that is possible, every failure becomes NotAnsweredError."""
+    deadline = context.clock() + context.retry_seconds
+    is_resent = False
+    while True:
+        call = call_for(is_resent)
+        try:
+            return (yield call), is_resent
+        except EtcrayError as error:
+            # etcd up to 3.5 reports its own timeouts with the code Unknown.
+            is_open = isinstance(error, NotAnsweredError) or (
+                error.code is Code.UNKNOWN and error.message.startswith("context ")
+            )
+            is_resent = is_resent or (is_open and call.writes)
+            if not (is_open or _is_temporary(error)) or context.clock() >= deadline:
+                if is_resent and not isinstance(error, NotAnsweredError):
+                    raise NotAnsweredError(error.code, error.message) from error
+                raise
+        yield Pause(RETRY_PAUSE_SECONDS * context.random.uniform(0.5, 1.5))
+
+
+def _is_temporary(error: EtcrayError) -> bool:
+    if isinstance(error, ExhaustedError):
+        return error.message == store.REQUEST_TOO_MANY_REQUESTS.message
+    return isinstance(error, UnavailableError) and error.is_passing
+
+
+def send(context: Context, call: calls.Call[T]) -> Steps[T]:
+    """For a request that does no harm if it is applied twice, or late."""
+    return (yield from _attempts(context, lambda _: call))[0]
+
+
+def repeatable(call: calls.Call[T]) -> calls.Call[T]:
+    """For a write whose errors mean the same after an attempt without an answer."""
+    return replace(call, writes=False)
+
+
+def commit(context: Context, parts: TxnParts) -> Steps[tuple[TxnResult, bool]]:
+    """As `send`; also returns whether an earlier copy may have been applied."""
+    call = calls.txn(parts.request())
+    return (yield from _attempts(context, lambda _: call))
+
+
+def read(context: Context, *ranges: Range) -> Steps[list[RangeResult]]:
+    """All at one revision."""
+    answer, _ = yield from commit(context, TxnParts().then(*ranges))
+    return [as_range(response) for response in answer.responses]
+
+
+def get(context: Context, key: bytes) -> Steps[KeyValue | None]:
+    return calls.first((yield from send(context, calls.range(key, None, {}))))
+
+
+def object_names(context: Context, folder: bytes) -> Steps[list[str]]:
+    """Of all objects in the folder that have a key: one read for each."""
+    found: list[str] = []
+    start = folder
+    while True:
+        (page,) = yield from read(context, Range(start, prefix_end(folder), limit=1, keys_only=True))
+        if not page.kvs:
+            return found
+        name, slash, _ = page.kvs[0].key[len(folder) :].partition(b"/")
+        if name and slash:
+            found.append(unquote(name))
+        start = prefix_end(folder + name + slash) if slash else page.kvs[0].key + b"\0"
+
+
+def delete_object(context: Context, prefix: bytes) -> Steps[None]:
+    """Spares the receipts, which sort before all letters: a retry under way needs them. Contains no put,
+    so it works when the store is full."""
+    yield from commit(context, TxnParts().then(Delete(prefix + b"a", prefix_end(prefix))))
+
+
+def kept_lease(context: Context, ttl: int, *, has_standby: bool = False) -> Steps[OwnedLease]:
+    while True:
+        asked_at = context.clock()
+        granted = yield from send(context, calls.grant_lease(ttl, 0))
+        # The TTL counts from the first attempt. After a slow grant, too little of it may be left to renew.
+        if context.clock() - asked_at < granted.ttl / 2:
+            break
+        asked_at = context.clock()
+        if (yield from send(context, calls.keep_alive(granted.id))) > 0:
+            break
+    lease: OwnedLease = yield Keep(granted, asked_at + granted.ttl, has_standby)
+    return lease
+
+
+def revoke(context: Context, lease: OwnedLease) -> Steps[bool]:
+    """False if the lease had already ended by itself, or somebody else had revoked it."""
+    lease.check_process()
+    has_ended, was_released = lease.has_ended(context.clock()), lease.is_released
+    lease.is_abandoned = lease.is_released = True
+    try:
+        yield from send(context, replace(calls.revoke_lease(lease.id), writes=True))
+    except NotFoundError:
+        return was_released and not has_ended
+    except NotAnsweredError as error:
+        if error.code is not Code.NOT_FOUND:  # else the copy without an answer may have revoked it
+            raise
+    return not has_ended
+
+
+@dataclass(frozen=True, slots=True)
+class Applied:
+    succeeded: bool
+    revision: int
+    responses: tuple[OperationResult, ...] | None
+    """None if the answer was lost, and the outcome is known from the receipt."""
+
+
+def once(
+    context: Context,
+    prefix: bytes,
+    conditions: Sequence[Condition],
+    then: Sequence[Operation],
+    otherwise: Sequence[Range] = (),
+) -> Steps[Applied]:
+    """A transaction that takes effect once, however often it has to be sent.
+
+    It also writes a receipt: a key that only this client uses, with a growing sequence number and the
+    outcome. A copy that finds its number there, or a later one, changes nothing. Receipts expire with a
+    lease, after which a late copy fails because that lease is missing.
+    """
+    try:
+        slot = context.receipts.free_slots.pop()
+    except IndexError:
+        slot = next(context.numbers)
+    try:
+        try:
+            return (yield from _with_receipt(context, prefix, slot, conditions, then, otherwise))
+        except NotFoundError:  # nothing was applied; the missing lease may be that of the receipts
+            context.receipts.lease = (0, 0.0)
+            return (yield from _with_receipt(context, prefix, slot, conditions, then, otherwise))
+    finally:
+        context.receipts.free_slots.append(slot)
+
+
+def _with_receipt(
+    context: Context,
+    prefix: bytes,
+    slot: int,
+    conditions: Sequence[Condition],
+    then: Sequence[Operation],
+    otherwise: Sequence[Range],
+) -> Steps[Applied]:
+    lease, used_until = context.receipts.lease
+    if not lease or context.clock() >= used_until:
+        ttl = RECEIPT_LEASE_USE_SECONDS + 2 * int(context.retry_seconds + 1)
+        lease = (yield from send(context, calls.grant_lease(ttl, 0))).id
+        context.receipts.lease = (lease, context.clock() + RECEIPT_LEASE_USE_SECONDS)
+    key = prefix + RECEIPTS + b"%x-%d" % (lease, slot)
+    number = b"%016d" % next(context.numbers)
+
+    def call_for(is_resent: bool) -> calls.Call[TxnResult]:
+        parts = when(*conditions).then(*then, Put(key, number + b"+", lease=lease)).otherwise(*otherwise)
+        if is_resent:  # the first copy must not succeed after this one has reported a failure
+            parts.otherwise(Put(key, number + b"-", lease=lease))
+        return calls.txn(when(Value(key) > number).then(Range(key)).otherwise(Nested(parts)).request())
+
+    answer, _ = yield from _attempts(context, call_for)
+    if answer.succeeded:
+        (receipt,) = as_range(answer.responses[0]).kvs
+        return Applied(receipt.value.endswith(b"+"), receipt.mod_revision, None)
+    inner = as_txn(answer.responses[0])
+    return Applied(inner.succeeded, answer.revision, inner.responses)
+
+
+def grouped(operations: Sequence[Operation], conditions: int) -> Sequence[Operation]:
+    """For `once`: more operations than one transaction may list, as nested transactions."""
+    if len(operations) <= TXN_OPS_MAX - 2:
+        return operations
+    size = max(1, TXN_OPS_MAX - 1 - max(conditions, TXN_OPS_MAX // 2))
+    return [Nested(TxnParts().then(*operations[at : at + size])) for at in range(0, len(operations), size)]

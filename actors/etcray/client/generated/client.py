@@ -1,0 +1,286 @@
+# Made from aio/client.py by .build/blocking_client.py: edit that, and run this.
+"""The blocking client."""
+
+from __future__ import annotations
+
+import builtins
+import warnings
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any, Self, Unpack
+
+from etcray.client import results
+from etcray.client.core import calls, steps
+from etcray.client.core.keeping import LeaseOrId, OnLost, id_of
+from etcray.client.core.requests import (
+    DeleteOptions,
+    FilterOptions,
+    PutOptions,
+    RangeOptions,
+    TxnParts,
+)
+from etcray.client.core.retry import parse_endpoints
+from etcray.client.core.watching import WatchOptions
+from etcray.client.generated.auth import Auth
+from etcray.client.generated.caller import Caller
+from etcray.client.generated.change_feed import Changes
+from etcray.client.generated.containers import Counter, Dict, State
+from etcray.client.generated.lease import GrantedLease, Session, find, grant
+from etcray.client.generated.lock import Election, Lock
+from etcray.client.generated.object_base import run
+from etcray.client.generated.queue import Queue
+from etcray.client.generated.synchronization import Barrier, Semaphore
+from etcray.client.local_sql import Directory, LocalCopy
+from etcray.client.objects.codecs import Codec
+from etcray.client.objects.queue_items import QUEUES
+from etcray.client.sql import Parameters, SqlCall, SqlResult
+from etcray.client.sync.watch import Watch
+from etcray.client.values import Data, key_interval
+from etcray.client.watchers import WatchersCall
+
+if TYPE_CHECKING:
+    from etcray_storage.query.exported import Connection
+
+
+class Client(Caller):
+    """A client for threads. It connects on first use; `close` it, or use it in `with`.
+
+    `endpoints` is a list or a comma-separated string; when one fails, the next is used. `timeout` bounds each
+    call in seconds, including retries.
+
+    `https://` endpoints use TLS, and so do endpoints without a scheme if a TLS argument is given. These are
+    paths of PEM files: `ca` is the CA bundle (default: the system's), `cert` and `key` are the client
+    certificate, and `server_cert` pins one server certificate, whatever its host names. Raises ValueError for
+    an unusable file.
+
+    `user` and `password` are for a cluster with authentication. The client logs in automatically, also when
+    its token has expired. Alternatively pass a `token`, such as a JWT, or use a client certificate.
+    """
+
+    def put(self, key: Data, value: Data, **options: Unpack[PutOptions]) -> results.PutResult:
+        return self._call(calls.put(key, value, options))
+
+    def get(self, key: Data, *, revision: int = 0, serializable: bool = False) -> results.KeyValue | None:
+        """Get one key; None if it does not exist."""
+        options = RangeOptions(revision=revision, serializable=serializable)
+        return calls.first(self._call(calls.range(key, None, options)))
+
+    def range(
+        self, key: Data, range_end: Data | None = None, **options: Unpack[RangeOptions]
+    ) -> results.RangeResult:
+        """Get the keys from `key` up to `range_end` (exclusive); see `RangeOptions`."""
+        return self._call(calls.range(key, range_end, options))
+
+    def get_prefix(self, prefix: Data, **options: Unpack[FilterOptions]) -> results.RangeResult:
+        """Get the keys that start with `prefix`."""
+        return self._call(calls.range(prefix, None, RangeOptions(prefix=True, from_key=False, **options)))
+
+    def scan(
+        self,
+        key: Data,
+        range_end: Data | None = None,
+        *,
+        prefix: bool = False,
+        from_key: bool = False,
+        revision: int = 0,
+        keys_only: bool = False,
+        page_size: int = 1_000,
+    ) -> Generator[results.KeyValue, None, None]:
+        """Yield the keys of a range in order, reading `page_size` at a time, all at one revision. Raises
+        CompactedError if that revision is compacted before the last page."""
+        start, end = key_interval(key, range_end, prefix=prefix, from_key=from_key)
+        limit = steps.positive("page_size", page_size)
+        while True:
+            page = self.range(start, end, limit=limit, revision=revision, keys_only=keys_only)
+            for pair in page:
+                start = pair.key + b"\0"
+                yield pair
+            if not page.more:
+                return
+            revision = revision or page.revision
+
+    def delete(
+        self, key: Data, range_end: Data | None = None, **options: Unpack[DeleteOptions]
+    ) -> results.DeleteResult:
+        return self._call(calls.delete(key, range_end, options))
+
+    def txn(self) -> Txn:
+        """Start building a transaction."""
+        return Txn(self)
+
+    def compact(self, revision: int, physical: bool = False) -> results.CompactResult:
+        """Discard revisions older than `revision`. With `physical`, return once the space is freed."""
+        return self._call(calls.compact(revision, physical))
+
+    def watch(self, key: Data, range_end: Data | None = None, **options: Unpack[WatchOptions]) -> Watch:
+        """Watch a key or a range, from now or from a revision; see `WatchOptions`.
+
+        Nothing that happens after this has returned is missed.
+        """
+        return Watch(self._watches, self.timeout, key, range_end, **options)
+
+    def changes(
+        self, prefix: Data = "", since: int = 0, *, follow: bool = True, cluster_id: str = ""
+    ) -> Changes:
+        """Every change under `prefix` after revision `since`, with its previous value: compacted ones from
+        the history, and then, if `follow` is set, live ones. `cluster_id` is that of the feed that gave
+        `since`. Not supported by etcd."""
+        return Changes(self, prefix, since, follow, cluster_id)
+
+    def request_progress(self) -> None:
+        """Request a progress notification: a batch without events for every watch of this client. None is
+        sent while any of them is catching up."""
+        self._watches.request_progress()
+
+    def lease(self, ttl: int, id: LeaseOrId = 0) -> GrantedLease:
+        """Grant a lease with a TTL in seconds; with `id` 0 the server chooses the ID."""
+        return grant(self, ttl, id_of(id))
+
+    def find_lease(self, id: LeaseOrId) -> GrantedLease:
+        """Look up an existing lease. Raises NotFoundError if there is none."""
+        return find(self, id_of(id))
+
+    def leases(self) -> tuple[int, ...]:
+        """The ids of all leases."""
+        return self._call(calls.leases())
+
+    def session(self, ttl: int = 60, on_lost: OnLost | None = None) -> Session:
+        """A lease that is kept alive; to be used in `with`."""
+        return Session(self, ttl, on_lost)
+
+    def lock(
+        self, name: Data, ttl: int = 10, timeout: float | None = None, session: Session | None = None
+    ) -> Lock:
+        """A distributed lock. `with` waits at most `timeout` seconds for it and then raises
+        LockTimeoutError. Without a session it has its own lease of `ttl` seconds."""
+        return Lock(self, name, ttl, timeout, session)
+
+    def election(self, name: Data, ttl: int = 10, session: Session | None = None) -> Election:
+        """An election of that name. Without a session it has a lease of `ttl` seconds."""
+        return Election(self, name, ttl, session)
+
+    def dict(self, prefix: str, codec: Codec = "json") -> Dict[Any]:
+        """The keys below `prefix` as a dictionary of Python values. `codec="pickle"` stores any object, and
+        lets whoever can write these keys run code in this process. Warns if the prefix does not end in a
+        separator: `run1` also covers the keys of `run10`."""
+        handle: Dict[Any] = Dict(self, prefix, codec)
+        if prefix[-1].isalnum():
+            warnings.warn(
+                f"the dictionary {prefix!r} is a prefix, so it also reads and clears the keys of "
+                f"{prefix + '0'!r}: end it with a separator, as in {prefix + '/'!r}",
+                stacklevel=2,
+            )
+        return handle
+
+    def counter(self, name: str) -> Counter:
+        """An integer that stays exact under retries and failover."""
+        return Counter(self, name)
+
+    def state(self, name: str, codec: Codec = "json") -> State[Any]:
+        """The state of a Ray actor: `load` it in the constructor and `save` it after changes. Writes of an
+        earlier incarnation are refused."""
+        return State(self, name, codec)
+
+    def semaphore(self, name: str, permits: int, ttl: int = 10, timeout: float | None = None) -> Semaphore:
+        """A fair semaphore. A dead holder's permit returns after `ttl` seconds. `with` waits at most
+        `timeout` seconds for a permit, and then raises LockTimeoutError."""
+        return Semaphore(self, name, permits, ttl, timeout)
+
+    def barrier(self, name: str, parties: int, ttl: int = 10, join_timeout: float | None = 300) -> Barrier:
+        """A reusable barrier. It breaks `ttl` seconds after a participant has died, or when fewer than
+        `parties` have joined after `join_timeout` seconds of waiting."""
+        return Barrier(self, name, parties, ttl, join_timeout)
+
+    def queue(
+        self,
+        name: str,
+        codec: Codec = "json",
+        *,
+        ttl: int = 10,
+        max_attempts: int = 5,
+        retry_delay: float = 0,
+        keep_revisions: int | None = None,
+    ) -> Queue[Any]:
+        """A durable work queue. A dead consumer's messages return after `ttl` seconds, and rejected ones
+        after `retry_delay`; an item that fails `max_attempts` times becomes a dead letter. With
+        `keep_revisions`, consumers compact the whole store, keeping at least so many revisions."""
+        return Queue(self, name, codec, ttl, max_attempts, retry_delay, keep_revisions)
+
+    def queues(self) -> list[str]:
+        """The names of all queues that have items or consumers, or were written to in the last minutes."""
+        return run(self, steps.object_names(self._objects, QUEUES))
+
+    def sql(
+        self,
+        query: str,
+        parameters: Parameters | None = None,
+        *,
+        stale: bool = False,
+        timeout: float | None = None,
+        rows_max: int | None = None,
+        time_zone: str | None = None,
+    ) -> SqlResult:
+        """Run one SELECT on the history (`SHOW TABLES` lists the tables). `parameters` is a list for ? or a
+        mapping for $name. The result includes everything committed before the call, unless `stale` is set.
+        `timeout` bounds the query in seconds (default 30); the client's own timeout bounds the attempts to
+        reach the history. Timestamps without a zone are in `time_zone`, by default that of this process.
+        Raises SqlError, UnavailableError."""
+        call = SqlCall(
+            query,
+            parameters,
+            stale=stale,
+            timeout=timeout,
+            rows_max=rows_max,
+            retry_seconds=self.timeout,
+            time_zone=time_zone,
+        )
+        return self._as_user(lambda token: call.run(self._round, self._jitter, self._tls, token))
+
+    def duckdb(self, directory: Directory = None) -> Connection:
+        """A DuckDB connection in this process with the history's tables and functions, for joins with
+        DataFrames and files. It has what this user may read, as of this call. The rows are held in memory,
+        or with a `directory` in an export there, which later calls update incrementally.
+        Raises SqlError, UnavailableError, and CommandFailedError for a directory that cannot be used."""
+        return LocalCopy(directory).run(self.sql)
+
+    @property
+    def auth(self) -> Auth:
+        """Authentication, users and roles."""
+        return Auth(self)
+
+    def members(self) -> tuple[results.Member, ...]:
+        return self._call(calls.members())
+
+    def watchers(self, depth: int = 1) -> builtins.dict[str | None, int]:
+        """Count the watchers per prefix of `depth` '/'-separated parts, over all gateways that respond. The
+        prefix "" is all keys, and None is binary keys. Not supported by etcd."""
+        urls = [url for member in self.members() for url in member.client_urls]
+        call = WatchersCall(dict.fromkeys((*self.endpoints, *(parse_endpoints(urls) if urls else ()))), depth)
+        return self._as_user(lambda token: call.run(self._tls, token))
+
+    def status(self) -> results.StatusResult:
+        """The state of the member behind the endpoint in use."""
+        return self._call(calls.status())
+
+    def close(self) -> None:
+        """Close the connections. Pending calls fail, watches end and keep-alives stop; a later call
+        reconnects."""
+        self._watches.close()
+        self._keeper.close()
+        self._channels.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Txn(TxnParts):
+    """A transaction: chain `compare`, `then` and `otherwise`, then call `commit`."""
+
+    def __init__(self, client: Client) -> None:
+        super().__init__()
+        self._client = client
+
+    def commit(self) -> results.TxnResult:
+        return self._client._call(calls.txn(self.request()))

@@ -1,0 +1,249 @@
+# Made from aio/containers.py by .build/blocking_client.py: edit that, and run this.
+"""Dictionaries, counters and actor state for threads."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Generic, Self, TypeVar
+
+from etcray.client.compare import Condition, ModRevision
+from etcray.client.core import steps
+from etcray.client.core.requests import Delete, Operation, Put
+from etcray.client.errors import NotAnsweredError, UnavailableError
+from etcray.client.generated.caller import Caller
+from etcray.client.generated.object_base import Handle
+from etcray.client.objects import codecs, updates
+from etcray.client.objects.codecs import Codec
+from etcray.client.objects.handles import MISSING, Operators
+from etcray.client.objects.updates import DictChange
+from etcray.client.results import KeyValue
+from etcray.client.sync.watch import Watch
+
+V = TypeVar("V")
+
+
+class Dict(Handle, Operators[V]):
+    """Python values under text keys. Each entry is the plain key `prefix + key`, and nothing is cached:
+    changing a value that you have read does not change the dictionary."""
+
+    def __init__(self, client: Caller, prefix: str, codec: Codec) -> None:
+        super().__init__(client, prefix, codec)
+        if not isinstance(prefix, str) or not prefix:
+            raise ValueError(f'prefix must be a non-empty str such as "/config/", not {prefix!r}')
+        self.prefix = prefix
+        self._prefix = prefix.encode()
+        self._codec = codecs.checked(codec)
+
+    def _key(self, key: str) -> bytes:
+        if not isinstance(key, str):
+            raise TypeError(f"a key of a dictionary is a str, not {type(key).__name__}")
+        if not updates.is_entry(self._prefix, self._prefix + key.encode()):
+            raise ValueError(f"keys below {steps.RECEIPTS.decode()} are reserved: {key!r}")
+        return self._prefix + key.encode()
+
+    def _value(self, pair: KeyValue | None, key: str, default: Any) -> Any:
+        if pair is not None:
+            return codecs.decode(pair.value, self._codec, pair.key)
+        if default is MISSING:
+            raise KeyError(key)
+        return default
+
+    def get(self, key: str, default: Any = None) -> Any:
+        pair = self._run(steps.get(self._context, self._key(key)))
+        return default if pair is None else self._value(pair, key, default)
+
+    def set(self, key: str, value: V, ttl: int | None = None) -> None:
+        """With `ttl`, the entry is deleted after so many seconds; without, it loses any TTL that it had."""
+        full, data = self._key(key), codecs.encode(value, self._codec)
+        lease = self._run(updates.lease_for(self._context, full, ttl))
+        self._drop_lease(self._run(updates.overwrite(self._context, full, Put(full, data, lease=lease))))
+
+    def _drop_lease(self, previous: KeyValue | None) -> None:
+        if previous is not None:
+            self._run(updates.drop_lease(previous.key, previous.lease))
+
+    def delete(self, key: str) -> bool:
+        """Returns whether the entry existed."""
+        full = self._key(key)
+        previous = self._run(updates.overwrite(self._context, full, Delete(full)))
+        self._drop_lease(previous)
+        return previous is not None
+
+    def modify(self, key: str, function: Callable[[V], V], default: V = MISSING, ttl: int | None = None) -> V:
+        """Atomically replace the value by `function(value)`, exactly once, and return the new one.
+
+        `function` is called again if another writer came first, so it should have no side effects. A missing
+        entry counts as `default`, or raises KeyError. The entry keeps its TTL unless `ttl` is given."""
+        full, new = self._key(key), b""
+        initial = None if default is MISSING else codecs.encode(default, self._codec)
+        lease = self._run(updates.lease_for(self._context, full, ttl))
+
+        def change(pair: KeyValue | None) -> Put:
+            nonlocal new
+            data = initial if pair is None else pair.value
+            if data is None:
+                raise KeyError(key)
+            new = codecs.encode(function(codecs.decode(data, self._codec, full)), self._codec)
+            return Put(full, new, lease=lease or (pair.lease if pair else 0))
+
+        try:
+            previous = self._run(updates.update(self._context, self._prefix, full, change))
+        except Exception as error:
+            if not isinstance(error, NotAnsweredError | UnavailableError):
+                self._run(updates.drop_lease(full, lease))
+            raise
+        if lease:
+            self._drop_lease(previous)
+        value: V = codecs.decode(new, self._codec, full)
+        return value
+
+    def setdefault(self, key: str, default: Any = None) -> Any:
+        """Atomic: concurrent callers all get the same value."""
+        full = self._key(key)
+        put = Put(full, codecs.encode(default, self._codec))
+        pair = self._run(
+            updates.update(self._context, self._prefix, full, lambda pair: None if pair else put)
+        )
+        return self._value(pair, key, default)
+
+    def pop(self, key: str, default: Any = MISSING) -> Any:
+        """Atomic: of concurrent callers, one gets the value."""
+        full, value = self._key(key), default
+
+        def change(pair: KeyValue | None) -> Delete | None:
+            nonlocal value
+            value = self._value(pair, key, default)  # before the delete: it may not be decodable
+            return Delete(full) if pair else None
+
+        self._drop_lease(self._run(updates.update(self._context, self._prefix, full, change)))
+        return value
+
+    def contains(self, key: str) -> bool:
+        return self._run(steps.get(self._context, self._key(key))) is not None
+
+    def size(self) -> int:
+        return len(self._run(updates.snapshot(self._context, self._prefix, keys_only=True)))
+
+    def sorted_keys(self) -> list[str]:
+        pairs = self._run(updates.snapshot(self._context, self._prefix, keys_only=True))
+        return [updates.entry_name(self._prefix, pair.key) for pair in pairs]
+
+    def snapshot(self) -> dict[str, V]:
+        """All entries at one revision."""
+        pairs = self._run(updates.snapshot(self._context, self._prefix, keys_only=False))
+        return {updates.entry_name(self._prefix, pair.key): self._value(pair, "", None) for pair in pairs}
+
+    def clear(self) -> None:
+        self._run(updates.clear_entries(self._context, self._prefix))
+
+    def prepare_set(self, key: str, value: V) -> Put:
+        """The write as an operation for `Message.ack`, `State.save` or a transaction."""
+        return Put(self._key(key), codecs.encode(value, self._codec))
+
+    def watch(self, key: str | None = None, *, start_revision: int = 0) -> DictWatch[V]:
+        """The changes of all entries, or of one. Use it in `with`, like the client's `watch`."""
+        client, watched = self._client, self._prefix if key is None else self._key(key)
+        watch = Watch(
+            client._watches, client.timeout, watched, None, prefix=key is None, start_revision=start_revision
+        )
+        return DictWatch(watch, self._prefix, self._codec)
+
+
+@dataclass(frozen=True)
+class DictWatch(Generic[V]):
+    """An iterator of `DictChange`."""
+
+    _watch: Watch
+    _prefix: bytes
+    _codec: Codec
+
+    def cancel(self) -> None:
+        self._watch.cancel()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> DictChange[V]:
+        event = self._watch.__next__()
+        while not updates.is_entry(self._prefix, event.key):
+            event = self._watch.__next__()
+        value = None if event.is_delete else codecs.decode(event.value, self._codec, event.key)
+        return DictChange(updates.entry_name(self._prefix, event.key), value, event.is_delete, event.revision)
+
+    def __enter__(self) -> Self:
+        self._watch.__enter__()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.cancel()
+
+
+class Counter(Handle):
+    """An integer that starts at 0. Each `add` counts exactly once, whatever is retried."""
+
+    def __init__(self, client: Caller, name: str) -> None:
+        super().__init__(client, name)
+        self.name = name
+        self._prefix = steps.object_prefix("counters", name)
+
+    def add(self, amount: int = 1) -> int:
+        """Returns the new value."""
+        return self._run(updates.add(self._context, self._prefix, amount))
+
+    def get(self) -> int:
+        return updates.count_in(self._run(steps.get(self._context, self._prefix + b"value")))
+
+    def delete(self) -> None:
+        self._run(steps.delete_object(self._context, self._prefix))
+
+
+class State(Handle, Generic[V]):
+    """One value with one writer: whoever called `load` last. A pickled copy has to `load` for itself."""
+
+    def __init__(self, client: Caller, name: str, codec: Codec) -> None:
+        super().__init__(client, name, codec)
+        self.name = name
+        self._prefix = steps.object_prefix("states", name)
+        self._codec = codecs.checked(codec)
+        self._token: int | None = None
+
+    def _value(self, pair: KeyValue | None, default: Any) -> V:
+        value: V = default if pair is None else codecs.decode(pair.value, self._codec, pair.key)
+        return value
+
+    def load(self, default: Any = None) -> V:
+        """Become the writer, and return the saved value or `default`. Earlier writers are fenced off."""
+        owner = f"{socket.gethostname()}:{os.getpid()}"
+        token, pair = self._run(updates.take_over(self._context, self._prefix, owner))
+        value = self._value(pair, default)
+        self._token = token
+        return value
+
+    def save(self, value: V, *operations: Operation) -> None:
+        """Store the value, in one transaction with `operations`. Raises FencedError, and writes nothing,
+        if another handle has loaded the state since."""
+        data = codecs.encode(value, self._codec)
+        self._run(updates.save(self._context, self._prefix, self.fencing_token, data, operations))
+
+    def peek(self, default: Any = None) -> V:
+        """Read the saved value without becoming the writer."""
+        return self._value(self._run(steps.get(self._context, self._prefix + b"value")), default)
+
+    @property
+    def fencing_token(self) -> int:
+        """Larger for each `load`."""
+        if self._token is None:
+            raise RuntimeError(f"call load() first: this handle is not the writer of state {self.name!r}")
+        return self._token
+
+    @property
+    def is_held(self) -> Condition:
+        """For a transaction that must fail if another handle has loaded the state."""
+        return ModRevision(self._prefix + b"owner") == self.fencing_token
+
+    def delete(self) -> None:
+        """Also fences off the writer."""
+        self._run(steps.delete_object(self._context, self._prefix))

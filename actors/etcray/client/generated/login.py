@@ -1,0 +1,71 @@
+# Made from aio/login.py by .build/blocking_client.py: edit that, and run this.
+"""The connections of a blocking client that has a user: its calls carry a token, which is renewed here."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+
+from etcray.client.core.http2 import Metadata
+from etcray.client.core.identity import LOGINS_MAX, METHOD, Identity
+from etcray.client.core.sockets import STREAM_CONNECT_SECONDS_MAX
+from etcray.client.core.tls import Tls
+from etcray.client.errors import CallError
+from etcray.client.sync.channels import Channels, Stream
+
+
+class Login(Channels):
+    """Whoever needs a token while one is being had waits for the same one."""
+
+    has_user = True
+
+    def __init__(self, tls: Tls, identity: Identity) -> None:
+        super().__init__(tls)
+        self._identity = identity
+        self._lock = threading.Lock()
+
+    def call(
+        self, endpoint: str, path: str, request: bytes, seconds: float, metadata: Metadata = ()
+    ) -> bytes:
+        """Raises `CallError`."""
+        until, logins = time.monotonic() + seconds, 0
+        while True:
+            token = self.token(endpoint, until - time.monotonic())
+            left = until - time.monotonic()
+            try:
+                return super().call(endpoint, path, request, left, (*metadata, *token))
+            except CallError as error:
+                logins += 1
+                if logins == LOGINS_MAX or not self.was_refused(token, error.message):
+                    raise
+
+    def stream(self, endpoint: str, path: str, metadata: Metadata = (), seconds: float = math.inf) -> Stream:
+        """Begin a call whose messages go both ways. Raises `CallError`."""
+        until = time.monotonic() + seconds
+        token = self.token(endpoint, min(seconds, STREAM_CONNECT_SECONDS_MAX))
+        stream = super().stream(endpoint, path, (*metadata, *token), until - time.monotonic())
+        stream.failed = lambda error: self.was_refused(token, error.message)
+        return stream
+
+    def token(self, endpoint: str, seconds: float) -> Metadata:
+        """Raises `CallError`: it was asked for in vain, and nothing else was."""
+        identity = self._identity
+        while (token := identity.metadata()) is None:
+            logins = identity.logins
+            with self._lock:
+                if identity.logins == logins and identity.metadata() is None:
+                    self._log_in(endpoint, seconds)
+            identity.check()
+        return token
+
+    def was_refused(self, token: Metadata, message: str) -> bool:
+        return self._identity.was_refused(token, message)
+
+    def _log_in(self, endpoint: str, seconds: float) -> None:
+        try:
+            answer = super().call(endpoint, METHOD, self._identity.request(), seconds)
+        except CallError as error:
+            self._identity.failed(error)
+        else:
+            self._identity.logged_in(answer)

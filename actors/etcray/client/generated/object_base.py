@@ -1,0 +1,98 @@
+# Made from aio/object_base.py by .build/blocking_client.py: edit that, and run this.
+"""Runs the steps of protocols with the blocking client."""
+
+from __future__ import annotations
+
+import pickle
+import time
+from typing import Any, TypeVar
+
+from etcray.client.core import calls, standby
+from etcray.client.core.steps import Context, Keep, Pause, Steps, Wait
+from etcray.client.core.watching import WatchEvent
+from etcray.client.errors import CompactedError, UnavailableError, WatchCancelledError
+from etcray.client.generated.caller import Caller
+from etcray.client.generated.lease import GrantedLease
+from etcray.client.sync.watch import Watch
+
+T = TypeVar("T")
+
+
+def run(client: Caller, protocol: Steps[T]) -> T:
+    """An error of a step is raised inside the protocol. Cancellation closes it."""
+    try:
+        step = next(protocol)
+        while True:
+            try:
+                result = _perform(client, step)
+            except Exception as error:
+                step = protocol.throw(error)
+            else:
+                step = protocol.send(result)
+    except StopIteration as end:
+        answer: T = end.value
+        return answer
+    finally:
+        protocol.close()
+
+
+def _perform(client: Caller, step: calls.Call[Any] | Pause | Wait | Keep) -> Any:
+    match step:
+        case calls.Call():
+            return client._call(step)
+        case Pause():
+            return time.sleep(step.seconds)
+        case Wait():
+            return _wait(client, step)
+        case Keep():
+            lease = GrantedLease(client, step.granted.id, step.granted.ttl, step.deadline)
+            lease.has_standby = step.has_standby
+            lease.keep_alive()
+            if step.has_standby:
+                access = client.endpoints, client.timeout, client._tls_options, client._identity
+                standby.guard(
+                    pickle.dumps(access), lease, lambda: not (lease.is_abandoned or lease.lost.is_set())
+                )
+            return lease
+
+
+def _wait(client: Caller, step: Wait) -> list[WatchEvent]:
+    deadline, start = time.monotonic() + step.seconds, step.after_revision + 1
+    try:
+        with Watch(client._watches, client.timeout, step.key, step.range_end, start_revision=start) as watch:
+            if step.lease is not None:
+                step.lease.tell_when_lost(watch.cancel)
+            try:
+                while (left := deadline - time.monotonic()) > 0 and (batch := watch.next_batch(left)):
+                    if events := [event for event in batch.events if step.is_relevant(event)]:
+                        return events
+            finally:
+                if step.lease is not None:
+                    step.lease.do_not_tell(watch.cancel)
+    except (CompactedError, UnavailableError):
+        pass  # the protocol reads again, and that read reports a lasting outage
+    except WatchCancelledError:
+        if step.lease is None or not step.lease.lost.is_set():
+            raise
+    return []
+
+
+class Handle:
+    """Names an object in the store. It pickles as its client and its arguments."""
+
+    def __init__(self, client: Caller, *arguments: Any) -> None:
+        self._client = client
+        self._arguments = arguments
+
+    @property
+    def _context(self) -> Context:
+        return self._client._objects
+
+    def _run(self, protocol: Steps[T]) -> T:
+        return run(self._client, protocol)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self._client, *self._arguments)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self._arguments[0]!r})"

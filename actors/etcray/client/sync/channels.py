@@ -1,0 +1,396 @@
+"""The blocking client's connections, one per endpoint, made when they are first needed.
+
+They have no threads of their own. Whoever waits for an answer attends to the socket for everybody; when it
+has its own, the next one does. So a call that is alone is a write and a read, as on any socket.
+"""
+
+from __future__ import annotations
+
+import math
+import select
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Final
+
+from etcray.client.core import forks
+from etcray.client.core.http2 import PING_SECONDS, Call, Http2, Metadata, nobody
+from etcray.client.core.sockets import (
+    STREAM_CONNECT_SECONDS_MAX,
+    Address,
+    authority,
+    connect_seconds,
+    host_and_port,
+    known_addresses,
+    open_socket,
+    scheme,
+)
+from etcray.client.core.tls import NOT_NOW, Tls, explain, reach_after, server_name
+from etcray.client.errors import CallError, Reach
+from etcray.protocol.http2_frames import Fault
+from etcray_storage.errors import Code
+from etcray_storage.limits import KIB
+
+READ_BYTES: Final = 64 * KIB
+
+
+class Connection:
+    """One socket, on which all threads call."""
+
+    def __init__(self, endpoint: str, connected: socket.socket) -> None:
+        self._alarm, self._bell = socket.socketpair()
+        """To wake the thread that waits for the socket."""
+        self._alarm.setblocking(False)
+        connected.setblocking(False)
+        self._socket = connected
+        self._http2 = Http2(authority(endpoint), time.monotonic(), scheme(endpoint))
+        self._loss = ""
+        """Why the connection has ended."""
+        self._lock = threading.Lock()
+        """For all of this. Methods that begin with _ are called with it held."""
+        self._is_attended = False
+        """A thread waits for the socket, with the lock free."""
+        self._bystanders: dict[Call, threading.Condition] = {}
+        """They wait for what it reads, each for its own call."""
+
+    def __del__(self) -> None:
+        """Of a client that nobody closed."""
+        self._close_sockets()
+
+    def greet(self, until: float) -> None:
+        """Return when the server has greeted. Raises `CallError`."""
+        with self._lock:
+            self._write()
+            while not self._http2.is_greeted and not self._loss:
+                left = until - time.monotonic()
+                if left > 0.0:
+                    self._attend(left)
+                else:
+                    self._lose("it is not a gRPC server")
+            if self._loss:
+                raise CallError(Code.UNAVAILABLE, self._loss, Reach.NOBODY)
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether a call can begin here, by what the server has said up to now."""
+        with self._lock:
+            if not self._is_attended:
+                self._read()
+            return self._http2.is_usable
+
+    def begin(self, call: Call, request: bytes | None = None) -> None:
+        """With its only request, if there is just one. Raises `CallError`."""
+        with self._lock:
+            if not self._http2.is_usable:
+                raise CallError(Code.UNAVAILABLE, self._loss or "the server is shutting down", Reach.NOBODY)
+            self._http2.begin(call, time.monotonic())
+            if request is not None:
+                self._http2.send(call, request, is_last=True)
+            self._write()
+
+    def send(self, call: Call, request: bytes, *, is_last: bool) -> None:
+        with self._lock:
+            self._http2.send(call, request, is_last=is_last)
+            self._write()
+
+    def answer(self, call: Call, until: float) -> bytes:
+        """The only message of a complete answer. Raises `CallError`."""
+        with self._lock:
+            self._wait(call, until, lambda: call.is_over)
+            if call.failure is None and call.messages:
+                return self._http2.take(call)
+        raise call.failure or CallError(Code.INTERNAL, "the response has no message", Reach.OPEN)
+
+    def next_message(self, call: Call, until: float) -> bytes | None:
+        """None at the end. Raises `CallError`."""
+        with self._lock:
+            self._wait(call, until, lambda: bool(call.messages) or call.is_over)
+            if call.messages:
+                message = self._http2.take(call)
+                self._write()
+                return message
+        if call.failure is not None:
+            raise call.failure
+        return None
+
+    def cancel(self, call: Call) -> None:
+        """From any thread: whoever waits for its answer is told."""
+        with self._lock:
+            self._http2.cancel(call)
+            self._write()
+            self._ring()
+
+    def close(self) -> None:
+        """All calls end."""
+        with self._lock:
+            self._lose("the client was closed")
+
+    # --- waiting ----------------------------------------------------------------------------------
+
+    def _wait(self, call: Call, until: float, is_enough: Callable[[], bool]) -> None:
+        """Cancels the call if the time is up before, or if anything else interrupts this thread."""
+        try:
+            while not is_enough():
+                left = until - time.monotonic()
+                if left <= 0.0:
+                    raise CallError(Code.DEADLINE_EXCEEDED, "timed out waiting for a response", call.reach)
+                if self._is_attended:
+                    self._stand_by(call, left)
+                else:
+                    self._attend(left)
+        except BaseException:
+            self._http2.cancel(call)
+            self._write()
+            raise
+        finally:
+            if self._bystanders and not self._is_attended:
+                next(iter(self._bystanders.values())).notify()
+
+    def _stand_by(self, call: Call, seconds: float) -> None:
+        """Until there is news of this call, or nobody attends to the socket any more."""
+        changed = self._bystanders[call] = threading.Condition(self._lock)
+        call.changed = changed.notify
+        try:
+            changed.wait(min(seconds, PING_SECONDS))
+        finally:
+            call.changed = nobody
+            del self._bystanders[call]
+
+    def _attend(self, seconds: float) -> None:
+        """Wait until something can be read or written, and do it."""
+        try:
+            seconds = min(seconds, self._http2.look_after_silence(time.monotonic()))
+        except Fault as fault:
+            self._lose(fault.text)
+            return
+        self._write()
+        poll = select.poll()
+        poll.register(self._socket, select.POLLIN | (select.POLLOUT if self._http2.out else 0))
+        poll.register(self._bell, select.POLLIN)
+        self._is_attended = True
+        self._lock.release()
+        try:
+            ready = dict(poll.poll(math.ceil(seconds * 1000)))
+        finally:
+            self._lock.acquire()
+            self._is_attended = False
+        if self._bell.fileno() in ready:
+            self._bell.recv(READ_BYTES)
+        self._read()
+        self._write()
+
+    def _ring(self) -> None:
+        """Something changed that the attending thread cannot see."""
+        if self._is_attended:
+            with suppress(BlockingIOError):  # it has been rung for long
+                self._alarm.send(b"\0")
+
+    # --- the socket -------------------------------------------------------------------------------
+
+    def _read(self) -> None:
+        if self._loss:
+            self._lose(self._loss)
+            return
+        try:
+            data = self._socket.recv(READ_BYTES)
+            if data:
+                self._http2.received(data, time.monotonic())
+            if not data or self._http2.is_done:
+                self._lose("the server has closed the connection")
+        except NOT_NOW:
+            return
+        except OSError as error:
+            self._lose(explain(error))
+        except Fault as fault:
+            self._lose(fault.text)
+
+    def _write(self) -> None:
+        out = self._http2.out
+        try:
+            while out and not self._loss:
+                del out[: self._socket.send(out)]
+        except NOT_NOW:
+            self._ring()
+        except OSError as error:
+            self._lose(explain(error))
+
+    def _lose(self, reason: str) -> None:
+        """All calls end. The socket is closed as soon as nobody waits for it."""
+        if not self._loss:
+            self._loss = reason
+            self._http2.lose(reason)
+        if self._is_attended:
+            self._ring()
+        else:
+            self._close_sockets()
+
+    def _close_sockets(self) -> None:
+        for each in (self._socket, self._alarm, self._bell):
+            each.close()
+
+
+class Stream:
+    """A call whose messages go both ways. Iterate it for the server's."""
+
+    def __init__(self, connection: Connection, call: Call, until: float) -> None:
+        self._connection, self._call, self._until = connection, call, until
+        self.failed: Callable[[CallError], object] = _ignore
+        """To be told why it ended, by whoever iterates it."""
+
+    def send(self, request: bytes, *, is_last: bool = False) -> None:
+        self._connection.send(self._call, request, is_last=is_last)
+
+    def cancel(self) -> None:
+        self._connection.cancel(self._call)
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Until the server ends it. Raises `CallError`."""
+        while (message := self._connection.next_message(self._call, self._until)) is not None:
+            yield message
+
+
+def _ignore(_error: CallError) -> None:
+    """There is no token that could be the reason."""
+
+
+class Channel:
+    """The way to one endpoint: its connection, and the next one when that has ended."""
+
+    def __init__(self, endpoint: str, tls: Tls) -> None:
+        self._endpoint = endpoint
+        self._tls = tls
+        self._lock = threading.Lock()
+        self._newest: Future[Connection | CallError] | None = None
+        """Whoever comes while a connection is being made waits for the same one."""
+
+    def connection(self, until: float) -> Connection:
+        """Raises `CallError`: nothing was sent."""
+        with self._lock:
+            newest = self._newest
+            is_ours = newest is None or (newest.done() and not _is_usable(newest.result()))
+            if is_ours:
+                newest = self._newest = Future()
+        assert newest is not None, "a connection is there or will be"
+        if is_ours:
+            try:
+                newest.set_result(_connect(self._endpoint, self._tls, until))
+            except CallError as error:
+                newest.set_result(error)
+            except BaseException as error:
+                newest.set_result(CallError(Code.UNAVAILABLE, f"interrupted by {error!r}", Reach.NOBODY))
+                raise
+        try:
+            found = newest.result(max(0.0, until - time.monotonic()))
+        except TimeoutError:
+            found = CallError(
+                Code.DEADLINE_EXCEEDED, f"timed out connecting to {self._endpoint}", Reach.NOBODY
+            )
+        if isinstance(found, CallError):
+            raise CallError(*found.args)
+        return found
+
+    def close(self) -> None:
+        with self._lock:
+            newest, self._newest = self._newest, None
+        if newest is not None:
+            newest.add_done_callback(_close)
+
+
+def _is_usable(found: Connection | CallError) -> bool:
+    return isinstance(found, Connection) and found.is_usable
+
+
+def _close(made: Future[Connection | CallError]) -> None:
+    found = made.result()
+    if isinstance(found, Connection):
+        found.close()
+
+
+def _connect(endpoint: str, tls: Tls, until: float) -> Connection:
+    """To the first of its addresses that answers. Raises `CallError`."""
+    reason = "timed out"
+    for address in known_addresses(endpoint) or _look_up(endpoint, until):
+        end = min(until, time.monotonic() + connect_seconds(endpoint))
+        connected = open_socket(address)
+        try:
+            connected.settimeout(max(end - time.monotonic(), 0.001))
+            connected.connect(address[-1])
+            context = tls.context(endpoint)
+            if context is not None:
+                connected = context.wrap_socket(connected, server_hostname=server_name(endpoint))
+                forks.keep_file(connected)
+            connection = Connection(endpoint, connected)
+            connection.greet(end)
+        except CallError as error:
+            reason = error.message
+        except OSError as error:
+            connected.close()
+            reason = explain(error)
+        else:
+            return connection
+    raise CallError(Code.UNAVAILABLE, f"cannot connect to {endpoint}: {reason}", reach_after(reason))
+
+
+def _look_up(endpoint: str, until: float) -> list[Address]:
+    """In a thread, as nothing else can be left behind when the time is up. Raises `CallError`."""
+    host, port = host_and_port(endpoint)
+    found: Future[list[Address]] = Future()
+
+    def look_up() -> None:
+        try:
+            found.set_result([*socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)])
+        except OSError as error:
+            found.set_exception(error)
+
+    threading.Thread(target=look_up, name="etcray-look-up", daemon=True).start()
+    try:
+        return found.result(max(0.0, until - time.monotonic()))
+    except (OSError, TimeoutError) as error:
+        raise CallError(Code.UNAVAILABLE, f"cannot resolve {host}: {error}", Reach.NOBODY) from error
+
+
+class Channels:
+    """One for each endpoint."""
+
+    has_user = False
+    """Whether its calls say who asks."""
+
+    def __init__(self, tls: Tls) -> None:
+        self._tls = tls
+        self._channels: dict[str, Channel] = {}
+
+    def call(
+        self, endpoint: str, path: str, request: bytes, seconds: float, metadata: Metadata = ()
+    ) -> bytes:
+        """Raises `CallError`."""
+        until = time.monotonic() + seconds
+        call = Call(path, metadata)
+        connection = self._channel(endpoint).connection(until)
+        connection.begin(call, request)
+        return connection.answer(call, until)
+
+    def stream(self, endpoint: str, path: str, metadata: Metadata = (), seconds: float = math.inf) -> Stream:
+        """Begin a call whose messages go both ways. Raises `CallError`."""
+        now = time.monotonic()
+        call = Call(path, metadata)
+        connection = self._channel(endpoint).connection(now + min(seconds, STREAM_CONNECT_SECONDS_MAX))
+        connection.begin(call)
+        return Stream(connection, call, now + seconds)
+
+    def token(self, _endpoint: str, _seconds: float) -> Metadata:
+        """Tells who asks: nobody in particular."""
+        return ()
+
+    def was_refused(self, _token: Metadata, _message: str) -> bool:
+        """Whether another token may help."""
+        return False
+
+    def close(self) -> None:
+        for channel in self._channels.values():
+            channel.close()
+
+    def _channel(self, endpoint: str) -> Channel:
+        return self._channels.setdefault(endpoint, Channel(endpoint, self._tls))

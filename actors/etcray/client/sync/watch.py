@@ -1,0 +1,205 @@
+"""The blocking client's watches: one thread reads the stream that all of them share.
+
+The thread lives while there are watches. What it knows, the hub and the watches' queues, is under one
+lock; each consumer waits on a condition of that lock that is its own.
+"""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections.abc import Iterator
+from typing import Self, Unpack
+
+from etcray.client.core import watching
+from etcray.client.core.forks import PARENT, Belonging
+from etcray.client.core.retry import EndpointRound
+from etcray.client.core.watching import ClientWatches, WatchBatch, WatchEvent, WatchOptions, WatchState
+from etcray.client.errors import CallError, InvalidRequestError, Reach, UnavailableError, WatchCancelledError
+from etcray.client.sync.channels import Channels, Stream
+from etcray.client.values import Data
+from etcray_storage.errors import Code
+
+
+class WatchStream:
+    """The one stream of a client, opened when a first watch comes, dropped when the last one goes."""
+
+    def __init__(self, channels: Channels, endpoints: EndpointRound) -> None:
+        self.lock = threading.RLock()
+        self.hub = ClientWatches(random.Random(), has_user=channels.has_user)
+        self._channels = channels
+        self._endpoints = endpoints
+        self._wake = threading.Condition(self.lock)
+        self._thread: threading.Thread | None = None
+        self._stream: Stream | None = None
+
+    def add(self, state: WatchState) -> None:
+        """With the lock held, as for all methods of this class but the next two and `close`."""
+        self.send(self.hub.add(state))
+        if self._thread is None:
+            thread = threading.Thread(target=self._run, name="etcray-watch", daemon=True)
+            thread.start()
+            self._thread = thread  # not before: Ctrl-C may come while it starts, and `close` joins it
+
+    def send(self, messages: list[bytes]) -> None:
+        for message in messages:
+            assert self._stream is not None, "a message for a stream that is not open"
+            self._stream.send(message)
+
+    def drop_if_idle(self) -> None:
+        if not self.hub.is_idle:
+            return
+        if self._stream is not None:
+            self._stream.cancel()
+            self._stream = None
+            self.hub.dropped()
+        self._wake.notify_all()
+
+    def request_progress(self) -> None:
+        with self.lock:
+            self.send(self.hub.request_progress())
+
+    def close(self) -> None:
+        """Cancels all watches, and returns when the thread has ended."""
+        with self.lock:
+            self.hub.fail(WatchCancelledError(Code.CANCELED, "the client was closed"))
+            self.drop_if_idle()
+            thread = self._thread
+        if thread is not None and thread is not threading.current_thread():
+            thread.join()
+
+    def _run(self) -> None:
+        while True:
+            with self.lock:
+                if self._thread is not threading.current_thread():
+                    return  # whoever started it was interrupted
+                if self.hub.is_idle:
+                    self._thread = None
+                    return
+                endpoint = self._endpoints.current
+            end = self._read(endpoint)
+            with self.lock:
+                if end is None:
+                    continue  # a watch may have come since
+                self._stream = None
+                self._endpoints.after_failure(end.code, endpoint)
+                pause = self.hub.disconnected(end.code, end.message, len(self._endpoints.endpoints))
+                if pause > 0.0:
+                    self._wake.wait_for(lambda: self.hub.is_idle, pause)
+
+    def _read(self, endpoint: str) -> CallError | None:
+        """One stream until it ends, and why it did. None if it was dropped."""
+        stream: Stream | None = None
+        try:
+            stream = self._channels.stream(endpoint, watching.METHOD, watching.METADATA)
+            with self.lock:
+                self._stream = stream
+                self.send(self.hub.connected())
+                self.drop_if_idle()
+            for data in stream:
+                with self.lock:
+                    if self._stream is stream:
+                        self.send(self.hub.received(data))
+                        self.drop_if_idle()
+            end = CallError(Code.UNAVAILABLE, "the server ended the stream", Reach.SERVER)
+        except CallError as error:
+            end = error
+            if stream is not None:
+                stream.failed(error)
+                stream.cancel()
+        with self.lock:
+            return end if self._stream is stream else None
+
+
+class Watch(Belonging):
+    """The events of a key range, in order and exactly once, across reconnects and server restarts.
+
+    Either iterate over it or take whole batches with `next_batch`, in one thread. It ends after `cancel` or
+    at the end of its `with` block. It raises CompactedError if the next events were compacted.
+    """
+
+    def __init__(
+        self,
+        stream: WatchStream,
+        timeout: float,
+        key: Data,
+        range_end: Data | None,
+        **options: Unpack[WatchOptions],
+    ) -> None:
+        super().__init__()
+        self._stream = stream
+        self._state = WatchState(key, range_end, options)
+        self._changed = threading.Condition(stream.lock)
+        self._state.changed = self._changed.notify_all
+        self._events: Iterator[WatchEvent] = iter(())
+        self._start(timeout)
+
+    def _start(self, timeout: float) -> None:
+        try:
+            with self._stream.lock:
+                state = self._state
+                self._stream.add(state)
+                self._changed.wait_for(lambda: state.was_created or state.error is not None, timeout)
+                failure = self._stream.hub.last_failure
+                if not state.was_created:
+                    raise state.error or UnavailableError(*failure)
+        except BaseException:
+            self.cancel()
+            raise
+
+    def next_batch(self, timeout: float | None = None) -> WatchBatch | None:
+        """The next batch of events, or a progress notification. None after `timeout` seconds.
+
+        Raises WatchCancelledError after `cancel`, CompactedError or another error that ended the watch, and
+        InvalidRequestError in a forked child.
+        """
+        self._check_process()
+        deadline = None if timeout is None else time.monotonic() + timeout
+        with self._stream.lock:
+            while True:
+                batch = self._state.take()
+                if batch is not None:
+                    self._stream.send(self._stream.hub.was_taken_from(self._state))
+                    return batch
+                left = None if deadline is None else deadline - time.monotonic()
+                if left is not None and left <= 0:
+                    return None
+                self._changed.wait(left)
+
+    def cancel(self) -> None:
+        """Stop the watch, and wake any thread that waits for an event. Any thread may call it."""
+        if self.is_inherited:
+            return
+        with self._stream.lock:
+            self._stream.send(self._stream.hub.cancel(self._state))
+            self._events = iter(())
+            self._stream.drop_if_idle()
+
+    def _check_process(self) -> None:
+        if self.is_inherited:
+            raise InvalidRequestError(Code.FAILED_PRECONDITION, f"the watch belongs to {PARENT}")
+
+    def __iter__(self) -> Iterator[WatchEvent]:
+        return self
+
+    def __next__(self) -> WatchEvent:
+        self._check_process()
+        while True:
+            for event in self._events:
+                return event
+            try:
+                batch = self.next_batch()
+            except WatchCancelledError:
+                raise StopIteration from None
+            assert batch is not None, "a wait without a limit came back empty"
+            self._events = iter(batch.events)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.cancel()
+
+    def __reduce__(self) -> str:
+        raise TypeError("a watch stays with its process: pass the client and a `start_revision` instead")

@@ -1,0 +1,232 @@
+"""Where gateways listen, and what clients are told of that.
+
+In a Ray of our own, or at an address that a person names, there are as many as they are asked for, on
+consecutive ports. In a joined Ray each machine has one, all on the same port, as Ray Serve has its proxies:
+whatever runs there finds one beside it.
+
+Clients are told an address at which others reach the gateway, or what `--advertise-client-urls` says.
+0.0.0.0 and [::] mean every address of a machine, and are none that anybody could dial.
+"""
+
+from __future__ import annotations
+
+import errno
+import re
+import socket
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack
+from typing import Final
+
+import msgspec
+
+from etcray.config.option_types import AUTO
+from etcray.errors import OptionsError, PortInUseError
+from etcray.protocol.spec import (
+    ClientApi,
+    ClusterSpec,
+    GatewayPlan,
+    GatewaySpec,
+    ListenAddress,
+    NodePin,
+    client_urls,
+    endpoint_of,
+)
+from etcray.supervisor.gateways.gateway_plan import (
+    EVERY_IPV4,
+    GATEWAYS_MAX,
+    LOOPBACK,
+    compose_gateway,
+    gateways_on,
+    is_every_address,
+)
+from etcray.support.own_address import is_loopback
+
+PORT_DEFAULT: Final = 2379
+
+
+# --- options ----------------------------------------------------------------------------------
+
+
+def parse_listen(listen: str | None, gateways: int) -> tuple[str, int]:
+    """The main address of the first gateway. The host is empty where none is named: the Ray in which the
+    cluster runs decides then. Raises OptionsError."""
+    if listen in (None, AUTO):
+        return "", PORT_DEFAULT
+    main = _addresses("listen", str(listen), gateways)[0]
+    return main.host, main.port
+
+
+def _addresses(flag: str, text: str, gateways: int = 1) -> list[ListenAddress]:
+    """The best one for the other machines comes first: with TLS, and not loopback. Raises OptionsError."""
+    found = []
+    for url in map(str.strip, text.split(",")):
+        host, colon, port_text = re.sub(r"^https?://|/$", "", url).rpartition(":")
+        is_bare_ipv6 = ":" in host and not (host.startswith("[") and host.endswith("]"))
+        if not colon or not port_text.isdecimal() or is_bare_ipv6:
+            raise OptionsError(
+                f"--{flag} must be HOST:PORT, such as 127.0.0.1:2379 or http://[::1]:2379, not {url!r}"
+            )
+        port = int(port_text)
+        if port + gateways - 1 > 65535:
+            raise OptionsError(f"--{flag} {url}: {gateways} gateways need ports up to {port + gateways - 1}")
+        is_secure = not url.startswith("http://")
+        found.append(ListenAddress(host=host.strip("[]"), port=port, is_secure=is_secure))
+    return sorted(
+        found, key=lambda one: (not one.is_secure, not is_every_address(one.host), _is_local(one.host))
+    )
+
+
+def _is_local(host: str) -> bool:
+    return host == "localhost" or is_loopback(host)
+
+
+def extra_addresses(api: ClientApi) -> tuple[ListenAddress, ...]:
+    """Where gateways listen beside their main address. An address keeps to plain HTTP, while the cluster has
+    TLS, only if it says http://. Raises OptionsError."""
+    count = api.gateways or 1
+    main, *more = _addresses("listen", api.listen or f":{PORT_DEFAULT}", count)
+    if api.listen_client_http_urls:
+        more += _addresses("listen-client-http-urls", api.listen_client_http_urls, count)
+    if api.listen_metrics_urls:
+        metrics = _addresses("listen-metrics-urls", api.listen_metrics_urls)
+        more += [msgspec.structs.replace(one, is_metrics=True) for one in metrics]
+    if api.listen_sql:
+        sql = _addresses("listen-sql", api.listen_sql, count)
+        more += [msgspec.structs.replace(one, is_sql=True) for one in sql]
+    found = [main]
+    for one in more:
+        if not one.host or not one.port:
+            raise OptionsError(f"an additional listen address needs a host and a port, not {one.endpoint!r}")
+        if not any(_covers(other, one) for other in found):
+            found.append(one)
+    return tuple(found[1:])
+
+
+def _covers(wide: ListenAddress, narrow: ListenAddress) -> bool:
+    """Whether a socket at the first address serves the second as well."""
+    has_host = wide.host == narrow.host or (wide.host == EVERY_IPV4 and ":" not in narrow.host)
+    return has_host and msgspec.structs.replace(wide, host=narrow.host) == narrow
+
+
+def parse_client_urls(urls: str | Sequence[str] | None) -> tuple[str, ...]:
+    """The HOST:PORTs of `--advertise-client-urls`, without those that no client can connect to, such as
+    0.0.0.0. Raises OptionsError."""
+    return tuple(url for url, is_usable in _client_urls(urls) if is_usable)
+
+
+def _client_urls(urls: str | Sequence[str] | None) -> Iterator[tuple[str, bool]]:
+    if not urls or urls == AUTO:
+        return
+    from etcray.client.core.retry import parse_endpoints
+
+    try:
+        told = parse_endpoints(urls)
+    except ValueError as error:
+        raise OptionsError(f"--advertise-client-urls: {error}") from error
+    for endpoint in told:
+        host, _, port = endpoint.removeprefix("https://").rpartition(":")
+        if not host or not port.isdecimal() or not 0 < int(port) <= 65535:
+            raise OptionsError(
+                f"--advertise-client-urls must be comma-separated http://HOST:PORT URLs, not {endpoint!r}"
+            )
+        yield endpoint, not is_every_address(host.strip("[]"))
+
+
+def notes(spec: ClusterSpec) -> Iterator[str]:
+    """Warnings to print at the start."""
+    if spec.client_api.listen_sql and not spec.has_history:
+        yield "warning: queries to --listen-sql will fail, because this cluster runs with --no-history"
+    if spec.client_api.gateway_idle_seconds and spec.gateway_plan is None:
+        yield "warning: --gateway-idle-timeout has no effect without a gateway per machine of a joined Ray"
+    for url, is_usable in _client_urls(spec.client_api.advertise_client_urls):
+        if not is_usable:
+            instead = ", ".join(client_urls(spec.gateways))
+            yield f"warning: clients cannot reach {url} of --advertise-client-urls; advertising {instead}"
+
+
+# --- what there will be -----------------------------------------------------------------------
+
+
+def plan_gateways(
+    count: int | None,
+    host: str,
+    port: int,
+    urls: tuple[str, ...],
+    here: NodePin | None,
+    machines: Sequence[NodePin],
+) -> tuple[tuple[GatewaySpec, ...], GatewayPlan | None]:
+    """The gateways to begin with, and by which plan machines that come later get theirs, if they do.
+    `here` is this machine in a joined Ray, and `machines` are those that may have one; None for a Ray of our
+    own. Raises OptionsError."""
+    if here is None or (host and not is_every_address(host)):
+        return compose_gateways(count or 1, host or LOOPBACK, port, here, urls), None
+    if not machines:
+        raise OptionsError("--gateways-on matches no live Ray node")
+    port = port or free_ports(1, host or here.address)[0]
+    plan = GatewayPlan(host=host, port=port, limit=count or GATEWAYS_MAX, client_urls=urls)
+    return gateways_on(plan, machines, ()), plan
+
+
+def compose_gateways(
+    count: int, host: str, port: int, pin: NodePin | None = None, urls: Sequence[str] = ()
+) -> tuple[GatewaySpec, ...]:
+    """Gateways on consecutive ports, or each on one that the system chooses. It is chosen here, not
+    by the gateway: one that is created again must come back where its clients look for it."""
+    ports = range(port, port + count) if port else free_ports(count, host)
+    return tuple(compose_gateway(index, host, port, pin, urls) for index, port in enumerate(ports))
+
+
+# --- ports ------------------------------------------------------------------------------------
+
+
+def free_ports(count: int, host: str) -> list[int]:
+    """Ports that are free now, all different. Raises OptionsError for a host that is not ours."""
+    with ExitStack() as probes:
+        found = []
+        for _ in range(count):
+            probe = probes.enter_context(socket.socket(_family(host), socket.SOCK_STREAM))
+            try:
+                probe.bind((host, 0))
+            except OSError as error:
+                raise OptionsError(f"cannot listen on {host}: {error.strerror or error}") from error
+            found.append(int(probe.getsockname()[1]))
+        return found
+
+
+def check_extra_addresses(spec: ClusterSpec, here: Sequence[GatewaySpec]) -> None:
+    """`here`: the gateways of this machine. Raises as `check_ports`."""
+    for one in spec.extra_addresses if spec.gateway_plan is not None else ():
+        if not is_every_address(one.host) and not _is_local(one.host):
+            raise OptionsError(
+                f"each machine has a gateway, and only one of them can listen on {one.endpoint}: use "
+                "0.0.0.0 or 127.0.0.1, or give --listen an address of this machine"
+            )
+    taken: list[GatewaySpec | ListenAddress] = list(here)
+    for one in [one for gateway in here for one in spec.extra_addresses_of(gateway)]:
+        for other in taken:
+            is_wide = is_every_address(one.host) or is_every_address(other.host)
+            if one.port == other.port and (one.host == other.host or is_wide):
+                raise OptionsError(f"{one.endpoint} is needed twice: gateways take consecutive ports")
+        check_ports([one])
+        taken.append(one)
+
+
+def check_ports(gateways: Iterable[GatewaySpec | ListenAddress]) -> None:
+    """Of this machine. Raises PortInUseError if one could not listen now, OptionsError if it never could."""
+    for gateway in gateways:
+        where = endpoint_of(gateway.host, gateway.port)
+        with socket.socket(_family(gateway.host), socket.SOCK_STREAM) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind((gateway.host, gateway.port))
+            except OSError as error:
+                if error.errno == errno.EADDRINUSE:
+                    raise PortInUseError(
+                        f"another process listens on {where}. Stop it, or choose other ports with "
+                        "--listen HOST:PORT"
+                    ) from error
+                raise OptionsError(f"cannot listen on {where}: {error.strerror or error}") from error
+
+
+def _family(host: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in host else socket.AF_INET

@@ -1,0 +1,118 @@
+"""The options of the history: its copies, retention, redacted prefixes, audit log and backups."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from etcray.config.option_table import BackupOptions, LaunchOptions
+from etcray.errors import OptionsError
+from etcray.protocol.spec import HISTORY_NAME, BackupPlan, ClusterSpec, HistorySpec
+from etcray.support.job_paths import lasting
+from etcray.support.quantities import OFF, settled, show_bytes
+
+AUDIT_BYTES_MIN: Final = 1 << 20
+EVERY_SECONDS_MIN: Final = 10
+EVERY_SECONDS: Final = 3600
+KEEP: Final = 24
+"""The default number of backups."""
+REDACTED_PREFIXES_MAX: Final = 64
+
+AS_STORED: Final = BackupOptions()
+
+
+def check(options: LaunchOptions, *, has_history: bool) -> None:
+    """Raises OptionsError."""
+    limits = {
+        "history-retention-age": options.history_retention_seconds,
+        "history-retention-revisions": options.history_retention_revisions,
+        "history-retention-bytes": options.history_retention_bytes,
+        "backup-keep": options.backups.keep,
+    }
+    for name, limit in limits.items():
+        if isinstance(limit, int) and limit <= 0:
+            raise OptionsError(f"--{name} must be above 0, or {OFF} to keep everything")
+        if limit is not None and not has_history:
+            raise OptionsError(f"--{name} cannot be used with --no-history")
+    if options.history_replicas is not None and not has_history:
+        raise OptionsError("--history-replicas cannot be used with --no-history")
+    _check_audit(options, has_history)
+    if _redacted((), options.history_redact) and not has_history:
+        raise OptionsError("--history-redact cannot be used with --no-history")
+    every_seconds = options.backups.every_seconds
+    if every_seconds is not None and every_seconds < EVERY_SECONDS_MIN:
+        raise OptionsError(f"--backup-every must be at least {EVERY_SECONDS_MIN}s, not {every_seconds}s")
+    if options.backups.directory not in (None, OFF) and not has_history:
+        raise OptionsError(
+            "--backup-dir cannot be used with --no-history: backups are copies of the history. Use "
+            "`etcdctl snapshot save` to save the current state"
+        )
+
+
+def _check_audit(options: LaunchOptions, has_history: bool) -> None:
+    if isinstance(options.audit, int) and options.audit < AUDIT_BYTES_MIN:
+        raise OptionsError(f"--audit must be at least {show_bytes(AUDIT_BYTES_MIN)}, or {OFF}")
+    if isinstance(options.audit, int) and not has_history:
+        raise OptionsError("--audit cannot be used with --no-history: the history stores the audit log")
+
+
+def _redacted(stored: tuple[str, ...], given: Sequence[str]) -> tuple[str, ...]:
+    """Prefixes add to the stored ones, so that naming another one exposes nothing. Raises OptionsError."""
+    prefixes = set(stored)
+    for word in (word for words in given for word in words.split(",")):
+        if word == OFF:
+            prefixes.clear()
+        elif word.endswith(f"={OFF}"):
+            prefixes.discard(word.removesuffix(f"={OFF}"))
+        elif not word or word != word.encode(errors="replace").decode():
+            raise OptionsError(f"--history-redact needs a prefix in UTF-8, such as /secrets/, not {word!r}")
+        else:
+            prefixes.add(word)
+    if len(prefixes) > REDACTED_PREFIXES_MAX:
+        raise OptionsError(f"--history-redact: at most {REDACTED_PREFIXES_MAX} prefixes, not {len(prefixes)}")
+    return tuple(sorted(prefixes))
+
+
+def with_history(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:
+    """With the history that these options ask for."""
+    history = compose_history(options, spec, directory)
+    return msgspec.structs.replace(spec, history=history, history_before=spec.history or spec.history_before)
+
+
+def compose_history(options: LaunchOptions, spec: ClusterSpec, directory: Path) -> HistorySpec | None:
+    """The stored history, updated by the options. Its first copy starts on the first member's machine."""
+    if not (spec.has_history if options.history is None else options.history):
+        return None
+    stored = spec.history or spec.history_before or HistorySpec(directory="")
+    history = settled(
+        stored,
+        directory=str(directory / HISTORY_NAME),
+        retention_seconds=options.history_retention_seconds,
+        retention_revisions=options.history_retention_revisions,
+        retention_bytes=options.history_retention_bytes,
+        audit_bytes=options.audit,
+        replicas=options.history_replicas,
+        redact=_redacted(stored.redact, options.history_redact),
+    )
+    backups = _plan(options.backups, stored.backups)
+    return msgspec.structs.replace(history, pin=spec.members[0].pin, backups=backups)
+
+
+def _plan(chosen: BackupOptions, stored: BackupPlan | None) -> BackupPlan | None:
+    if chosen.directory == OFF or (stored is None and chosen == AS_STORED):
+        return None
+    if stored is None and not chosen.directory:
+        raise OptionsError("--backup-every and --backup-keep need --backup-dir")
+    return settled(
+        stored or BackupPlan(directory="", every_seconds=EVERY_SECONDS, keep=KEEP),
+        directory=_absolute(chosen.directory) if chosen.directory else None,
+        every_seconds=chosen.every_seconds,
+        keep=chosen.keep,
+    )
+
+
+def _absolute(path: str) -> str:
+    return str(lasting(path))

@@ -1,0 +1,495 @@
+# ruff: noqa: RUF009
+"""The table of options: each option of `etcray up` is declared here, once, as a field of `LaunchOptions`.
+
+Flags, environment variables, keys of the configuration file, the parameters of `Cluster.launch`,
+`etcray config` and the manual's reference all come from `OPTIONS`. A field that is None was left out, and
+keeps its stored value. Every command imports this module, so it imports little.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from difflib import get_close_matches
+from functools import reduce
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+
+from etcray.config import option_types as types
+from etcray.config.option_types import AUTO, SWITCH, Option, integer, option, text
+from etcray.protocol.spec import (
+    DEFAULT_AUTH,
+    DEFAULT_TIMING,
+    HISTORY_REPLICAS,
+    HISTORY_REPLICAS_MAX,
+    ClusterSpec,
+    GatewaySpec,
+    Placement,
+)
+from etcray.protocol.tuning import KNOBS
+from etcray.support.quantities import OFF, Limit, show_bytes, show_seconds
+from etcray_storage import versions
+from etcray_storage.limits import HISTORY_UNREAD_BYTES_MAX, HISTORY_UNREAD_SECONDS_MAX, KIB, MIB
+from etcray_storage.query_limits import SECONDS_MAX
+from etcray_storage.types import ClusterId
+
+if TYPE_CHECKING:
+    from etcray.config.restore_options import BackupMoment
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+NODES_DEFAULT: Final = 3
+_FILE: Final = text("FILE")
+_NODES: Final = text("NODE,...")
+_TLS_VERSION: Final = text("[TLS1.2|TLS1.3]")
+
+
+def _etcds(type: types.Type, help: str, default: object = "", **columns: Any) -> Any:
+    """A stored option that has the same name in etcd."""
+    return option(type, help, default, etcd=True, stored=True, **columns)
+
+
+@dataclass(frozen=True, slots=True)
+class BackupOptions:
+    """Scheduled backups."""
+
+    directory: str | None = option(
+        text("DIR", OFF),
+        "Make scheduled backups in this directory, on the active history copy's machine; off stops them.",
+        OFF,
+        name="backup-dir",
+        changeable=True,
+    )
+    every_seconds: int | None = option(
+        types.INTERVAL, "Backup interval: 15m, 1h, 1d.", "1h", name="backup-every", changeable=True
+    )
+    keep: Limit = option(
+        types.COUNT_LIMIT,
+        "Number of backups to keep; off keeps all.",
+        24,
+        name="backup-keep",
+        changeable=True,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class ClientTlsOptions:
+    """TLS with clients. An empty string keeps the stored value, too; OFF removes it."""
+
+    cert_file: str | None = _etcds(
+        _FILE,
+        "Serve TLS with this PEM certificate, which is reloaded when it changes; off disables TLS.",
+        OFF,
+    )
+    key_file: str | None = _etcds(_FILE, "The private key of --cert-file.")
+    trusted_ca_file: str | None = _etcds(_FILE, "Require client certificates issued by these CAs.")
+    client_cert_auth: bool | None = _etcds(
+        SWITCH, "Require client certificates. Without --trusted-ca-file, the system's CAs are trusted."
+    )
+    client_cert_allowed_hostname: str | Sequence[str] | None = _etcds(
+        text("HOST,..."), "Accept only client certificates for one of these host names."
+    )
+    client_crl_file: str | None = _etcds(_FILE, "Revocation list for client certificates.")
+    auto_tls: bool | None = _etcds(SWITCH, "Serve TLS with a generated certificate per machine.")
+    tls_min_version: str | None = _etcds(_TLS_VERSION, "Minimum TLS version.", "TLS1.2")
+    tls_max_version: str | None = _etcds(_TLS_VERSION, "Maximum TLS version.")
+    cipher_suites: str | Sequence[str] | None = _etcds(
+        text("NAME,..."), "TLS 1.2 cipher suites, by etcd's names."
+    )
+    client_cert_file: str | None = _etcds(
+        _FILE, "The certificate that Cluster.client() presents, if not --cert-file."
+    )
+    client_key_file: str | None = _etcds(_FILE, "The private key of --client-cert-file.")
+
+
+@dataclass(frozen=True, slots=True)
+class ClientAuthOptions:
+    """Tokens, password hashing and CORS. An empty string keeps the stored value, too."""
+
+    auth_token: str | None = _etcds(
+        text("simple|jwt,..."),
+        "The type of auth tokens. For JWT with your own key: "
+        "jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m.",
+        DEFAULT_AUTH.token,
+    )
+    auth_token_ttl: int | None = _etcds(
+        integer("SECONDS"), "A simple token expires after this long unused.", DEFAULT_AUTH.token_ttl_seconds
+    )
+    bcrypt_cost: int | None = _etcds(
+        integer("4..31"),
+        "bcrypt cost for new passwords; each step doubles the time.",
+        DEFAULT_AUTH.bcrypt_cost,
+    )
+    cors: str | None = _etcds(
+        text("ORIGIN,..."),
+        "Origins allowed by CORS. private: this machine and private networks. *: all.",
+        DEFAULT_AUTH.cors,
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LaunchOptions:
+    """The options of one launch."""
+
+    # --- the cluster ---
+    name: str = option(text("NAME"), "Name of the cluster.", unset="default", etcd=True)
+    data_dir: str = option(
+        text("DIR"),
+        "Data directory; each cluster has a subdirectory in it.",
+        unset="./etcray-data",
+        etcd=True,
+    )
+    address: str | None = option(
+        text("ADDRESS"),
+        "Join a running Ray cluster, at auto, HOST:PORT or ray://HOST:PORT, instead of starting Ray. In a "
+        "Ray job the default is auto.",
+    )
+    runtime_env: str | Mapping[str, Any] | None = option(
+        types.Type("[auto|ship|pip|off]|JSON|FILE", str, python=(Mapping,)),
+        "How etcray gets to the nodes of a joined Ray cluster. auto: ship it if a node lacks it. ship: "
+        "always. pip: also install its dependencies. off: never. Or a Ray runtime environment, as JSON or a "
+        "YAML file.",
+        "auto",
+    )
+    dashboard: bool = option(SWITCH, "Start Ray's dashboard.", unset=False)
+    nodes: int | None = option(
+        integer(), "Number of voting members: 1, 3, 5 or 7.", NODES_DEFAULT, stored=True
+    )
+    replicas: int | None = option(
+        integer(),
+        "Number of additional non-voting members, which serve serializable reads on their machines.",
+        setting="replicas",
+    )
+    replace_after: float | None = option(
+        types.SECONDS,
+        "Replace a member whose directory has been missing this long; 0 also disables moving members.",
+        setting="replace_after_seconds",
+    )
+    members_on: str | Sequence[str] | None = option(
+        _NODES, "Ray nodes for members, by name, address, label (KEY=VALUE) or resource.", "any", stored=True
+    )
+    wait_for_nodes: int | None = option(
+        integer(),
+        "In a joined Ray cluster, wait up to ten minutes for this many nodes that match --members-on before "
+        "starting.",
+        within=(1, 1000),
+    )
+    gateways_on: str | Sequence[str] | None = option(
+        _NODES, "Ray nodes for gateways, as for --members-on.", "any", stored=True
+    )
+    leader_on: str | Sequence[str] | None = option(
+        _NODES, "Prefer a leader on these Ray nodes, given as for --members-on.", "any", stored=True
+    )
+    zone_label: str | None = option(
+        text("KEY"),
+        "The Ray node label that names a node's zone. Members are spread over zones first.",
+        Placement().zone_label,
+        stored=True,
+    )
+
+    # --- clients ---
+    listen: str | None = option(
+        text("HOST:PORT,...", AUTO),
+        "Addresses of the first gateway; :PORT changes only the port, and port 0 picks a free one. auto: "
+        "127.0.0.1:2379, or in a joined Ray cluster port 2379 on each machine's own address.",
+        etcd="listen-client-urls",
+        setting="client_api.listen",
+    )
+    gateways: int | Literal["auto"] | None = option(
+        integer(reset=AUTO),
+        "Number of gateways, on consecutive ports. In a joined Ray cluster, the maximum number of machines "
+        "that get one. auto: 1, or one per machine.",
+        setting="client_api.gateways",
+    )
+    gateway_idle_timeout: float | str | None = option(
+        dataclasses.replace(types.SECONDS, reset=AUTO),
+        "In a joined Ray cluster, stop the gateway of a machine that has had no member, client or other work "
+        "for this long, so that it can be scaled away; 0: never. auto: 30s if Ray has an autoscaler, else 0.",
+        setting="client_api.gateway_idle_seconds",
+    )
+    advertise_client_urls: str | Sequence[str] | None = _etcds(
+        text("URL,...", AUTO),
+        "Client URLs to advertise, one per gateway. auto: the addresses of the gateways.",
+        setting="client_api.advertise_client_urls",
+    )
+    listen_client_http_urls: str | None = _etcds(
+        text("URL,...", OFF),
+        "Additional addresses for clients. Like those of --listen, they serve both HTTP and gRPC.",
+        setting="client_api.listen_client_http_urls",
+    )
+    listen_metrics_urls: str | None = _etcds(
+        text("URL,...", OFF),
+        "Additional addresses that serve only /metrics, /health, /livez and /readyz.",
+        setting="client_api.listen_metrics_urls",
+    )
+    listen_sql: str | None = option(
+        text("HOST:PORT,...", OFF),
+        "Serve read-only SQL over the PostgreSQL protocol at these addresses, for psql, JDBC or Grafana.",
+        setting="client_api.listen_sql",
+    )
+    max_txn_ops: int | None = _etcds(
+        integer(),
+        "Maximum number of operations in a transaction.",
+        setting="client_api.max_txn_ops",
+        within=(2, 1_000_000),
+    )
+    max_request_bytes: int | None = _etcds(
+        types.SIZE,
+        "Maximum size of a request.",
+        setting="client_api.max_request_bytes",
+        within=(KIB, 10 * MIB),
+    )
+    watch_progress_notify_interval: float | None = _etcds(
+        types.SECONDS,
+        "Interval of progress notifications to idle watchers that asked for them.",
+        setting="client_api.watch_progress_seconds",
+        within=(0.1, 86_400),
+    )
+    client_tls: ClientTlsOptions = ClientTlsOptions()
+    client_auth: ClientAuthOptions = ClientAuthOptions()
+
+    # --- replication ---
+    transport: str | None = option(
+        text("[ray|direct]"),
+        "What carries messages between the actors: Ray's actor calls, which need no port beside Ray's, or "
+        "sockets of their own, which are faster.",
+        "ray",
+        stored=True,
+    )
+    transport_ports: tuple[int, int] | Literal["off"] | None = option(
+        types.PORTS,
+        "TCP ports that members may listen on with --transport direct; off lets the system choose.",
+        setting="transport_ports",
+    )
+    durability: str | None = option(
+        text("[synced|written]"),
+        "synced: a write is acknowledged once a majority has it on disk. written: once it is in their page "
+        "cache, so a power loss can lose it.",
+        "synced",
+        stored=True,
+    )
+    heartbeat_interval: int | None = _etcds(
+        integer("MILLISECONDS"),
+        "Interval of the leader's heartbeats. Raise it if members are far apart.",
+        DEFAULT_TIMING.heartbeat_ms,
+    )
+    election_timeout: int | None = _etcds(
+        integer("MILLISECONDS"),
+        "How long followers wait for the leader before an election; at least five heartbeat intervals.",
+        DEFAULT_TIMING.election_ms,
+    )
+    tune: Mapping[str, int] = option(
+        types.NUMBERS,
+        f"Set a tuning parameter for experiments; may be repeated. Names: {', '.join(KNOBS)}.",
+        unset={},
+        stored=True,
+    )
+    cluster_version: int | None = option(
+        integer(),
+        "The commands and file formats that the cluster may use. Raise it to finish an upgrade; after that "
+        "there is no rollback.",
+        versions.NEWEST,
+        changeable=True,
+        within=(1, versions.NEWEST),
+    )
+    gateways_in: str | None = option(
+        text("[actors|members]"), "Ignored: gateways are always actors of their own.", hidden=True
+    )
+
+    # --- quotas and compaction ---
+    quota_backend_bytes: Limit = _etcds(
+        types.QUOTA,
+        "Raise the NOSPACE alarm and refuse puts when a member's data exceeds this size, such as 8G. 0: the "
+        "default. off or -1: no quota.",
+        "2G",
+        changeable=True,
+    )
+    cache_bytes: int | str | None = option(
+        types.SIZE,
+        "Memory in each member for cached values, such as 2G. Other values are read from disk.",
+        setting="cache_bytes",
+    )
+    quota_prefix: Sequence[str] = option(
+        types.PREFIX_SIZES,
+        "Limit the size of the keys and values under a prefix: /jobs/=500M, or /jobs/=off; may be repeated.",
+        unset=(),
+        changeable=True,
+    )
+    auto_compaction_mode: str | None = _etcds(
+        text("[periodic|revision]"),
+        "Whether --auto-compaction-retention is a duration or a number of revisions.",
+        "periodic",
+        changeable=True,
+    )
+    auto_compaction_retention: str | None = _etcds(
+        text("RETENTION"),
+        "What automatic compaction keeps: a duration (1h30m, or a number of hours) or a number of revisions; "
+        "0 disables it. Compacted revisions remain in SQL.",
+        "0",
+        changeable=True,
+    )
+
+    # --- the history ---
+    history: bool | None = option(
+        SWITCH,
+        "Keep all revisions for SQL and backups. Members retain compacted revisions until the history has "
+        f"read them, for at most {show_seconds(HISTORY_UNREAD_SECONDS_MAX)} and "
+        f"{show_bytes(HISTORY_UNREAD_BYTES_MAX)}.",
+        setting="has_history",
+    )
+    history_replicas: int | None = option(
+        integer(),
+        "Number of copies of the history, each on another node that has a member.",
+        str(HISTORY_REPLICAS),
+        within=(1, HISTORY_REPLICAS_MAX),
+        changeable=True,
+    )
+    history_retention_seconds: Limit = option(
+        types.AGE_LIMIT,
+        "Drop history older than this: 90d, 12h, 30m, 45s, or off.",
+        OFF,
+        name="history-retention-age",
+        changeable=True,
+    )
+    history_retention_revisions: Limit = option(
+        types.COUNT_LIMIT, "Keep this many revisions of history, or off.", OFF, changeable=True
+    )
+    history_retention_bytes: Limit = option(
+        types.SIZE_LIMIT, "Keep this much history: 500M, 20G, or off.", OFF, changeable=True
+    )
+    history_redact: Sequence[str] = option(
+        types.PREFIXES,
+        "Keep no values under this prefix in the history, and remove those it has; may be repeated. Backups "
+        "still have the current values. PREFIX=off stops redacting one prefix, and off all.",
+        unset=(),
+        changeable=True,
+    )
+    sql_memory_bytes: int | str | None = option(
+        types.SIZE,
+        "Memory for one SQL query, such as 2G. Three queries run at once.",
+        setting="query_limits.memory_bytes",
+        within=(64 * MIB, MIB * MIB),
+    )
+    sql_spill_bytes: int | str | None = option(
+        types.SIZE,
+        "Temporary files for one SQL query that exceeds its memory; 0 for none.",
+        setting="query_limits.spill_bytes",
+        within=(0, MIB * MIB),
+    )
+    sql_threads: int | None = option(
+        integer(), "Threads for one SQL query.", setting="query_limits.threads", within=(1, 64)
+    )
+    sql_time_limit: int | str | None = option(
+        types.INTERVAL,
+        "The longest timeout that a SQL query may have, such as 1h.",
+        setting="query_limits.seconds",
+        within=(1, SECONDS_MAX),
+    )
+    audit: Limit = option(
+        types.SIZE_LIMIT,
+        "Record client requests in the SQL table `requests`, keeping this much of the newest: 256M, or off.",
+        OFF,
+        stored=True,
+    )
+    backups: BackupOptions = BackupOptions()
+
+    # --- restoring ---
+    from_snapshot: str | None = option(
+        _FILE,
+        "Restore a new cluster from a file of `etcdctl snapshot save` (plain, gzip or zip), or from a "
+        "stopped etcd's member/snap/db.",
+    )
+    from_backup: BackupMoment | str | None = option(
+        types.Type("DIR", str, python=(tuple,)),
+        "Restore a new cluster from the newest backup in a directory of `etcray backup`.",
+    )
+    at: str | datetime | None = option(
+        text("TIME"), "Restore --from-backup to this time: '2026-12-20 11:55'."
+    )
+    at_revision: int | None = option(integer("REVISION"), "Restore --from-backup to this revision.")
+    bump_revision: int = option(
+        integer(),
+        "When restoring, add N to the revision, so that clients never see it decrease. Requires "
+        "--mark-compacted.",
+        unset=0,
+    )
+    mark_compacted: bool = option(
+        SWITCH, "Mark the bumped revision as compacted, so that old watchers list again.", unset=False
+    )
+    accept_data_loss: bool = option(
+        SWITCH, "Restore an older state if the newest backup or snapshot is damaged.", unset=False
+    )
+
+    is_command: bool = False
+    """See RunRecord."""
+    placed_gateways: tuple[GatewaySpec, ...] = ()
+    """Gateways that the caller has placed itself, instead of by `listen`. Experiments do, to have several on
+    each of several machines."""
+
+    @property
+    def has_past(self) -> bool:
+        """Whether a new cluster is restored from a snapshot or a backup."""
+        return self.from_snapshot is not None or self.from_backup is not None
+
+
+def _rows(group: Any, path: tuple[str, ...] = ()) -> Iterator[Option]:
+    blank = ClusterSpec(name="", token="", cluster_id=ClusterId(0), members=(), gateways=())
+    for field in dataclasses.fields(group):
+        if dataclasses.is_dataclass(field.default):
+            yield from _rows(field.default, (*path, field.name))
+        elif (row := field.metadata.get(types.ROW)) is not None:
+            yield dataclasses.replace(
+                row,
+                name=row.name or field.name.replace("_", "-"),
+                path=(*path, field.name),
+                default=row.show(attrgetter(row.setting)(blank)) if row.setting else row.default,
+            )
+
+
+OPTIONS: Final[Mapping[str, Option]] = {row.name: row for row in _rows(LaunchOptions)}
+"""By flag, without the dashes."""
+RESTORING: Final = tuple(OPTIONS)[tuple(OPTIONS).index("from-snapshot") :]
+"""The last section of the table."""
+UNSET: Final = LaunchOptions()
+_GROUPS: Final = tuple(dict.fromkeys(row.path[0] for row in OPTIONS.values() if len(row.path) > 1))
+_KEYWORDS: Final = {row.path[0]: row for row in OPTIONS.values() if len(row.path) == 1} | {
+    row.keyword: row for row in OPTIONS.values()
+}
+
+
+def value_of(options: LaunchOptions, row: Option) -> Any:
+    return reduce(getattr, row.path, options)
+
+
+def with_value(group: Any, path: Sequence[str], value: object) -> Any:
+    """A copy of the options in which the field at `path` has that value."""
+    inner = with_value(getattr(group, path[0]), path[1:], value) if path[1:] else value
+    return dataclasses.replace(group, **{path[0]: inner})
+
+
+def options_from(keywords: Mapping[str, Any], *, is_command: bool = False) -> LaunchOptions:
+    """From parameters of `Cluster.launch`, each a Python value or the text of its flag; None is left out.
+    Raises OptionsError, and TypeError for an unknown name."""
+    groups = {name: keywords[name] for name in _GROUPS if keywords.get(name) is not None}
+    options = LaunchOptions(**groups, is_command=is_command)
+    for keyword, value in keywords.items():
+        if (row := _KEYWORDS.get(keyword)) is None and keyword not in _GROUPS:
+            advice = "".join(f": did you mean {near}?" for near in get_close_matches(keyword, _KEYWORDS, 1))
+            raise TypeError(f"unknown option {keyword!r}{advice}")
+        if row is not None and value is not None:
+            options = with_value(options, row.path, row.read(value))
+    return options
+
+
+def taking_all_options(function: F) -> F:
+    """Lists the options in the signature of a function with `**options`, for `help()` and completion."""
+    signature = inspect.signature(function)
+    own = [one for one in signature.parameters.values() if one.kind is not one.VAR_KEYWORD]
+    names = [name for name in (*_KEYWORDS, *_GROUPS) if name not in signature.parameters]
+    defaults = dict.fromkeys(names) | {"history": True}
+    more = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=defaults[name]) for name in names]
+    function.__signature__ = signature.replace(parameters=[*own, *more])  # type: ignore[attr-defined]
+    return function

@@ -1,0 +1,188 @@
+"""Checks the options of a launch, alone and against the stored cluster, and applies them to its spec.
+
+The options themselves are declared in `option_table`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from etcray.config import client_auth, client_tls, history_options, placement_options, transports, upkeep
+from etcray.config.gateways import extra_addresses, parse_client_urls, parse_listen
+from etcray.config.option_table import OPTIONS, value_of
+from etcray.config.option_table import LaunchOptions as LaunchOptions
+from etcray.config.restore_options import BackupMoment, RestoreOptions
+from etcray.errors import OptionsError
+from etcray.protocol.spec import (
+    DEFAULT_TIMING,
+    DEFAULT_UPKEEP,
+    NAME,
+    VOTERS,
+    ClusterSpec,
+    Timing,
+    Transport,
+    Upkeep,
+)
+from etcray.protocol.tuning import DEFAULT_TUNING, tuned, unused_choices
+from etcray.supervisor.gateways.gateway_plan import GATEWAYS_MAX
+from etcray.support.job_paths import lasting
+from etcray.support.quantities import OFF, settled
+from etcray_storage.machine.members import REPLICAS_MAX
+
+HEARTBEAT_MS_MIN: Final = 10
+"""A call between members takes a millisecond or two."""
+ELECTION_MS_MAX: Final = 50_000
+HEARTBEATS_PER_ELECTION_MIN: Final = 5
+
+
+def check_options(options: LaunchOptions) -> None:
+    """Raises OptionsError for options that are invalid whatever is stored."""
+    if not NAME.fullmatch(options.name):
+        raise OptionsError(
+            f"{options.name!r} is not a valid cluster name: use up to 63 letters, digits, '.', '_' and '-', "
+            "beginning with a letter or digit"
+        )
+    for row in OPTIONS.values():
+        row.check(value_of(options, row))
+    if options.nodes is not None and options.nodes not in VOTERS:
+        raise OptionsError(f"--nodes must be one of {', '.join(map(str, VOTERS))}, not {options.nodes}")
+    if options.replace_after is not None and not 0 <= options.replace_after < float("inf"):
+        raise OptionsError(f"--replace-after must be a duration, or 0 for never, not {options.replace_after}")
+    if options.replicas is not None and not 0 <= options.replicas <= REPLICAS_MAX:
+        raise OptionsError(f"--replicas must be from 0 to {REPLICAS_MAX}, not {options.replicas}")
+    gateways = options.gateways if isinstance(options.gateways, int) else 1
+    if not 1 <= gateways <= GATEWAYS_MAX:
+        raise OptionsError(f"--gateways must be from 1 to {GATEWAYS_MAX}, not {options.gateways}")
+    restore_source(options)
+    restore_options(options).check(has_source=options.has_past)
+    history_options.check(options, has_history=options.history is not False)
+    tuned(DEFAULT_TUNING, options.durability, options.tune)
+    transports.chosen(Transport.RAY, options.transport)
+    unused_choices(options.gateways_in, options.tune)
+    parse_client_urls(options.advertise_client_urls)
+    upkeep_of(options, DEFAULT_UPKEEP)
+    parse_listen(options.listen, gateways)
+
+
+def restore_source(options: LaunchOptions) -> str | BackupMoment | None:
+    """The snapshot file or the backup that a new cluster is restored from. Raises OptionsError."""
+    if options.from_backup is None:
+        if options.at is not None or options.at_revision is not None:
+            raise OptionsError("--at and --at-revision need --from-backup")
+        return options.from_snapshot
+    if options.from_snapshot is not None:
+        raise OptionsError("--from-snapshot and --from-backup cannot be combined")
+    moment = (
+        BackupMoment(options.from_backup) if isinstance(options.from_backup, str) else options.from_backup
+    )
+    if options.at is not None or options.at_revision is not None:
+        moment = moment._replace(at=options.at, revision=options.at_revision)
+    moment.check()
+    return moment
+
+
+def restore_options(options: LaunchOptions) -> RestoreOptions:
+    has_history = options.history is not False
+    return RestoreOptions(
+        options.bump_revision, options.mark_compacted, options.accept_data_loss, has_history
+    )
+
+
+def in_force(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:
+    """The spec with the given options applied; all other settings stay. Raises OptionsError."""
+    tls = client_tls.chosen(spec.client_tls, options.client_tls, directory)
+    client_tls.check_listen(options.listen, tls)
+    spec = with_settings(spec, options)
+    history_options.check(options, has_history=spec.has_history)
+    return msgspec.structs.replace(
+        history_options.with_history(spec, options, directory),
+        extra_addresses=extra_addresses(spec.client_api),
+        placement=placement_options.chosen(spec.placement, options),
+        client_tls=tls,
+        client_auth=client_auth.chosen(spec.client_auth, options.client_auth),
+        transport=transports.chosen(spec.transport, options.transport),
+        tuning=tuned(spec.tuning, options.durability, options.tune),
+        timing=timed(options, spec.timing),
+        upkeep=upkeep_of(options, spec.upkeep),
+    )
+
+
+def with_settings(spec: ClusterSpec, options: LaunchOptions) -> ClusterSpec:
+    """Applies the options that have a `setting` in the table. Raises OptionsError."""
+    if options.listen is not None and options.listen != spec.client_api.listen:
+        spec = _with_field(spec, ("client_api", "advertise_client_urls"), OFF)  # they led to the old address
+    for row in OPTIONS.values():
+        if row.setting and (value := value_of(options, row)) is not None:
+            value = row.read(value)
+            spec = _with_field(spec, row.setting.split("."), OFF if value == row.type.reset else value)
+    return spec
+
+
+def _with_field(struct: Any, path: Sequence[str], value: object) -> Any:
+    inner = _with_field(getattr(struct, path[0]), path[1:], value) if path[1:] else value
+    return settled(struct, **{path[0]: inner})
+
+
+def notes(spec: ClusterSpec, options: LaunchOptions) -> Iterator[str]:
+    """Warnings about options that have no effect."""
+    yield from unused_choices(options.gateways_in, options.tune)
+    if options.transport_ports not in (None, OFF) and spec.transport is Transport.RAY:
+        yield "warning: --transport-ports has no effect with --transport ray, which uses only Ray's ports"
+
+
+def upkeep_of(options: LaunchOptions, stored: Upkeep) -> Upkeep:
+    chosen = upkeep.chosen(
+        stored, options.quota_backend_bytes, options.auto_compaction_mode, options.auto_compaction_retention
+    )
+    quotas = upkeep.prefix_quotas(stored.prefix_quotas, options.quota_prefix)
+    return settled(chosen, prefix_quotas=quotas, cluster_version=options.cluster_version)
+
+
+def check_cluster_version(options: LaunchOptions, stored: ClusterSpec) -> None:
+    """Raises OptionsError: only a new cluster may have an older version."""
+    if options.cluster_version is not None and options.cluster_version < stored.upkeep.cluster_version:
+        raise OptionsError(f"--cluster-version is {stored.upkeep.cluster_version}, and cannot be lowered")
+
+
+def timed(options: LaunchOptions, stored: Timing) -> Timing:
+    """Raises OptionsError. The rules are etcd's, but for the least interval."""
+    if options.heartbeat_interval is None and options.election_timeout is None:
+        return stored
+    timing = settled(stored, heartbeat_ms=options.heartbeat_interval, election_ms=options.election_timeout)
+    if options.election_timeout is None and stored.election_ms == DEFAULT_TIMING.election_ms:
+        # etcd's default is longer, so its configurations raise the heartbeat interval alone.
+        least = min(HEARTBEATS_PER_ELECTION_MIN * timing.heartbeat_ms, ELECTION_MS_MAX)
+        timing = settled(timing, election_ms=max(timing.election_ms, least))
+    heartbeat_ms, election_ms = timing.heartbeat_ms, timing.election_ms
+    if heartbeat_ms < HEARTBEAT_MS_MIN:
+        raise OptionsError(f"--heartbeat-interval must be at least {HEARTBEAT_MS_MIN} ms, not {heartbeat_ms}")
+    if election_ms > ELECTION_MS_MAX:
+        raise OptionsError(f"--election-timeout must be at most {ELECTION_MS_MAX} ms, not {election_ms}")
+    if election_ms < HEARTBEATS_PER_ELECTION_MIN * heartbeat_ms:
+        raise OptionsError(
+            f"--election-timeout {election_ms} is less than five times --heartbeat-interval {heartbeat_ms}: "
+            f"choose {HEARTBEATS_PER_ELECTION_MIN * heartbeat_ms} or more"
+        )
+    return timing
+
+
+def check_against_stored(options: LaunchOptions, stored: ClusterSpec) -> None:
+    """Raises OptionsError if the options ask for another cluster than is stored."""
+    check_cluster_version(options, stored)
+    if options.has_past:
+        kind = "backup" if options.from_backup is not None else "snapshot"
+        raise OptionsError(
+            f"there is a cluster {stored.name!r} in {lasting(options.data_dir)} already, and a "
+            f"{kind} would create a new one. Leave --from-{kind} out to start the stored cluster; or choose "
+            "another --data-dir or --name"
+        )
+    if options.nodes is not None and options.nodes != stored.nodes:
+        raise OptionsError(
+            f"the cluster {stored.name!r} in {lasting(options.data_dir)} has {stored.nodes} "
+            f"members, --nodes {options.nodes} asks for {options.nodes}. Leave --nodes out, and use "
+            f"`etcray resize {options.nodes}` once it runs; or choose another --data-dir or --name for a new "
+            "cluster"
+        )

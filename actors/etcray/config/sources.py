@@ -1,0 +1,203 @@
+"""The sources of the options of `up`: the command line, the environment and the configuration file.
+
+Precedence, highest first: a flag; ETCRAY_… and then ETCD_… in the environment; `--config-file`; the stored
+value; the default. An empty variable or key counts as left out. Every value stays text until the option's
+type reads it. `etcd_flags` decides about the flags of etcd that are not options here.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Iterator, Mapping
+from difflib import get_close_matches
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from typer.core import TyperCommand
+
+from etcray.config import etcd_flags
+from etcray.config.etcd_flags import EXPERIMENTAL
+from etcray.config.option_table import OPTIONS
+from etcray.config.option_types import SWITCH
+from etcray.errors import OptionsError
+from etcray.support.terminal import say
+
+CONFIG_FILE: Final = "config-file"
+CLIENT_SECTION: Final = "client-transport-security"
+"""A section of that file, whose keys are flags."""
+PREFIXES: Final = ("ETCRAY_", "ETCD_")
+WORDS: Final = "etcray.up"
+"""In a context's `meta`: the command line of the same cluster in the foreground."""
+AROUND: Final = "etcray.settings"
+"""There, too: the `Setting` of each option that does not come from etcray's own flag."""
+
+ALIASES: Final = {row.etcd: row.name for row in OPTIONS.values() if isinstance(row.etcd, str)}
+NAMES: Final = (*ALIASES, *OPTIONS, *sorted(etcd_flags.KNOWN))
+_YAML_TAGS: Final = ("tag:yaml.org,2002:null", "tag:yaml.org,2002:merge")
+
+
+class Setting(NamedTuple):
+    value: str
+    source: str
+    """A flag, a variable, or `file PATH`."""
+
+
+class UpCommand(TyperCommand):
+    """Also reads the environment, the configuration file, and etcd's spellings of flags."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        ctx.meta[WORDS] = [word for word in args if word not in ("--detach", "--json")]
+        own, flags = _split(args)
+        given = dict(word[2:].partition("=")[::2] for word in own if word.startswith("--"))
+        settings = _from_file(given.get(CONFIG_FILE) or _variable(CONFIG_FILE))
+        for source in (*map(_from_environment, reversed(PREFIXES)), flags):
+            settings |= _renamed(source)
+        if "help" not in given:
+            others = {name: setting for name, setting in settings.items() if name not in OPTIONS}
+            _check_others(others, is_placed=not {"nodes", "address"}.isdisjoint([*given, *settings]))
+        ctx.meta[AROUND] = settings = {name: one for name, one in settings.items() if name in OPTIONS}
+        ctx.default_map = {OPTIONS[name].keyword: _parameter(name, one) for name, one in settings.items()}
+        return super().parse_args(ctx, own)
+
+
+def variable_of(name: str, prefix: str = PREFIXES[0]) -> str:
+    return prefix + name.replace("-", "_").upper()
+
+
+def _split(args: list[str]) -> tuple[list[str], dict[str, Setting]]:
+    """The words for Typer, and the flags that it does not know. As in Go, one dash is as good as two."""
+    own: list[str] = []
+    flags: dict[str, Setting] = {}
+    rest = iter(args)
+    for word in rest:
+        flag, equals, value = word.partition("=")
+        name = flag.lstrip("-").removeprefix(EXPERIMENTAL)
+        if not word.startswith("-") or name not in (*NAMES, CONFIG_FILE):
+            own.append(word)
+            continue
+        row = OPTIONS.get(name)
+        if name in etcd_flags.SWITCHES or (row is not None and row.type is SWITCH):
+            flags[name] = Setting(value if equals else "true", flag)
+            continue
+        given = value if equals else next(rest, None)
+        if given is None:
+            raise OptionsError(f"{flag} needs a value")
+        if row is None and name != CONFIG_FILE:
+            flags[name] = Setting(given, flag)
+        elif given or row is None or not row.etcd:  # etcd's templates leave unused flags empty
+            own.append(f"--{name}={given}")
+    return own, flags
+
+
+def _variable(name: str) -> str:
+    return next(filter(None, (os.environ.get(variable_of(name, prefix)) for prefix in PREFIXES)), "")
+
+
+def _from_environment(prefix: str) -> dict[str, Setting]:
+    return {
+        name: Setting(os.environ[variable], variable)
+        for name in NAMES
+        for variable in (variable_of(EXPERIMENTAL + name, prefix), variable_of(name, prefix))
+        if os.environ.get(variable)
+    }
+
+
+def _from_file(path: str) -> dict[str, Setting]:
+    content = read_file(Path(path)) if path else {}
+    for name in content:
+        if name not in NAMES:
+            advice = "".join(f": did you mean {near}?" for near in get_close_matches(name, NAMES, 1))
+            raise OptionsError(f"file {path} has the unknown option {name!r}{advice}")
+    return _renamed({name: Setting(value, f"file {path}") for name, value in content.items()})
+
+
+def _renamed(source: Mapping[str, Setting]) -> dict[str, Setting]:
+    """With etcray's names in place of etcd's, and without empty values. Raises OptionsError."""
+    return {
+        ALIASES.get(name, name): Setting(etcd_flags.CONVERTED.get(name, str)(value), origin)
+        for name, (value, origin) in source.items()
+        if value.strip()
+    }
+
+
+def _check_others(others: Mapping[str, Setting], *, is_placed: bool) -> None:
+    """Warns of etcd's flags that are not options here. Raises OptionsError for one that must not be
+    ignored."""
+    ignored, peer_tls = [], []
+    for name, (value, source) in others.items():
+        etcd_flags.check(name, value, is_placed=is_placed)
+        written = name if source.startswith("file ") else source
+        if name in etcd_flags.PEER_TLS:
+            peer_tls += [written] if value.lower() != "false" else []
+        elif name not in etcd_flags.REFUSED:
+            ignored.append(written)
+    if ignored:
+        say(f"warning: ignoring unsupported options: {', '.join(sorted(ignored))}", sys.stderr)
+    if peer_tls:
+        say(f"warning: ignoring {', '.join(sorted(peer_tls))}: {etcd_flags.PEER_TLS_WARNING}", sys.stderr)
+
+
+def _parameter(name: str, setting: Setting) -> Any:
+    row = OPTIONS[name]
+    if row.type is SWITCH:
+        return row.read(setting.value)
+    return setting.value.split(",") if row.type.is_repeated else setting.value
+
+
+def read_file(path: Path) -> dict[str, str]:
+    """etcd's configuration file: YAML, with flags as keys. Raises OptionsError."""
+    import yaml
+
+    class TextLoader(yaml.SafeLoader):  # type: ignore[misc]
+        """YAML 1.1 would read `off` as false, `010` as 8 and `1:30` as 90."""
+
+        yaml_implicit_resolvers = {  # noqa: RUF012
+            first: [resolver for resolver in resolvers if resolver[0] in _YAML_TAGS]
+            for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
+        }
+
+    text = ""
+    try:
+        text = path.read_text(encoding="utf-8-sig")
+        content = yaml.load(text, TextLoader)
+    except (OSError, UnicodeDecodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else "it is not valid UTF-8"
+        raise OptionsError(f"--{CONFIG_FILE} {path}: {reason}") from error
+    except yaml.YAMLError as error:
+        raise OptionsError(f"--{CONFIG_FILE} {path} is not valid YAML: {_problem(error, text)}") from error
+    if not isinstance(content, dict | None):
+        raise OptionsError(f"--{CONFIG_FILE} {path}: expected one option per line, such as `name: jobs`")
+    return dict(_entries(content or {}))
+
+
+def _entries(content: dict[Any, Any]) -> Iterator[tuple[str, str]]:
+    for key, value in content.items():
+        name = str(key).removeprefix(EXPERIMENTAL)
+        if name == CLIENT_SECTION and isinstance(value, dict):
+            for inner, text in _entries(value):
+                yield "client-cert-allowed-hostname" if inner == "allowed-hostname" else inner, text
+        elif isinstance(value, dict) and name == "runtime-env":
+            yield name, json.dumps(value)
+        elif isinstance(value, dict) and name in OPTIONS:
+            yield name, ",".join(f"{part}={_as_text(one)}" for part, one in value.items())
+        elif value not in (None, "", []):
+            yield name, _as_text(value)
+
+
+def _as_text(value: object) -> str:
+    if isinstance(value, dict):  # a section of etcd's: empty if it enables nothing
+        return ",".join(text for part in value.values() if (text := _as_text(part)) not in ("", "false"))
+    if isinstance(value, list):
+        return ",".join(map(_as_text, value))
+    return "" if value is None else str(value)
+
+
+def _problem(error: Exception, text: str) -> str:
+    """With its line number. A space that was copied from a web page looks like any other."""
+    for number, line in enumerate(text.splitlines(), 1):
+        if "\u00a0" in line:
+            return f"line {number} has a no-break space; use a normal space"
+    mark = getattr(error, "problem_mark", None)
+    return str(error) if mark is None else f"line {mark.line + 1}: {getattr(error, 'problem', '')}"

@@ -1,0 +1,58 @@
+"""Which transport a launch uses: what the user asks for, or what is stored, unless that exposes data."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import msgspec
+
+from etcray.errors import OptionsError
+from etcray.protocol.spec import ClusterSpec, Transport
+from etcray.runtime import ray_runtime
+from etcray.runtime.ray_connection import RaySession
+from etcray.support.own_address import is_loopback
+
+NAMES: Final[Mapping[str, Transport]] = {
+    "ray": Transport.RAY,
+    "direct": Transport.DIRECT,
+    "calls": Transport.RAY,
+    "streams": Transport.DIRECT,
+}
+"""The last two are aliases."""
+
+NOT_ENCRYPTED: Final = (
+    "clients use TLS, but this Ray does not encrypt, so --transport ray would send keys and values between "
+    "machines in the clear"
+)
+
+
+def chosen(stored: Transport, said: str | None) -> Transport:
+    """Raises OptionsError."""
+    if said is None:
+        return stored
+    if said not in NAMES:
+        raise OptionsError(f"--transport must be ray or direct, not {said!r}")
+    return NAMES[said]
+
+
+def kept_private(
+    spec: ClusterSpec, said: str | None, session: RaySession, warn: Callable[[str], None]
+) -> ClusterSpec:
+    """With TLS for clients, data is encrypted between machines too: if Ray does not do that, `direct` does.
+    Raises OptionsError if the user has asked for `ray` then."""
+    if spec.transport is Transport.DIRECT or spec.client_tls is None or not is_readable(session):
+        return spec
+    if said is not None:
+        raise OptionsError(f"{NOT_ENCRYPTED}. Start Ray with RAY_USE_TLS=1, or use --transport direct")
+    warn(f"warning: using --transport direct, which has its own TLS and its own ports: {NOT_ENCRYPTED}")
+    return msgspec.structs.replace(spec, transport=Transport.DIRECT)
+
+
+def is_readable(session: RaySession) -> bool:
+    """Whether Ray's traffic may cross a network in the clear. A process with other TLS settings than its
+    Ray cannot connect, so its own tell."""
+    if session.is_own or os.environ.get("RAY_USE_TLS", "0").lower() in ("1", "true"):
+        return False
+    return not all(is_loopback(node["NodeManagerAddress"]) for node in ray_runtime.living_nodes())

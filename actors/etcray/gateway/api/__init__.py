@@ -1,0 +1,1 @@
+"""etcray's own HTTP routes: SQL, the key tree, watcher counts and health checks."""

@@ -1,0 +1,1 @@
+"""The gateway's certificates: creating, loading, checking and reloading them."""

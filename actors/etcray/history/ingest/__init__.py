@@ -1,0 +1,1 @@
+"""Copies new revisions from the members into the store."""

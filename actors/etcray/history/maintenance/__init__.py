@@ -1,0 +1,1 @@
+"""Backups, erasure and pruning."""

@@ -1,0 +1,176 @@
+"""Erasing past values on request, in the history actor or in the directory of a stopped one."""
+
+from __future__ import annotations
+
+import glob
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import pyarrow.compute as compute
+
+from etcray.history.cluster_reads import ClusterReads, NoAnswerError
+from etcray.history.ingest.following import Following
+from etcray.history.replication.copying import Copying
+from etcray.protocol.erasing import EraseReply, EraseRequest
+from etcray.protocol.history import SyncReply
+from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
+from etcray.runtime.state_file import ASIDE
+from etcray.support.tick_clock import wall_ms
+from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.history.erasing import (
+    adopt,
+    current_rows,
+    erase_due,
+    request_erasure,
+    revision_at,
+    set_redacted,
+)
+from etcray_storage.history.erasures import NO_LIMIT, Erasure
+from etcray_storage.history.retention import Retention
+from etcray_storage.history.store import HistoryStore
+
+FRESH_SECONDS: Final = 30.0
+"""How long the history may take to catch up before an erasure."""
+READERS_SECONDS: Final = 30.0
+"""How long queries and backups that read the old files are waited for."""
+BUILD_SECONDS: Final = 10.0
+"""How long a copy that is being built is waited for."""
+LOOK_SECONDS: Final = 0.02
+
+_UNFINISHED: Final = "The erasure is recorded, and the history finishes it as soon as it can"
+
+
+def follow_spec(store: HistoryStore, cluster: ClusterSpec) -> None:
+    """Record the spec's redacted prefixes and erasures. Raises StorageFullError."""
+    assert cluster.history is not None, f"cluster {cluster.name} has no history"
+    set_redacted(store, [prefix.encode() for prefix in cluster.history.redact], wall_ms())
+    erasures = [
+        Erasure(
+            id=one.id,
+            kind="erase",
+            key=one.key,
+            is_prefix=one.is_prefix,
+            before=one.before_revision,
+            revision=one.revision,
+            requested_by=one.requested_by,
+            values=one.erased_values,
+            state="repeat",
+        )
+        for one in cluster.history.erasures
+        if one.cluster_id == cluster.cluster_id
+    ]
+    adopt(store, erasures)
+
+
+def erase_running(
+    request: EraseRequest,
+    store: HistoryStore,
+    following: Following,
+    reads: ClusterReads,
+    is_closed: Callable[[], bool],
+) -> EraseReply:
+    """Covers every write that was acknowledged before the call. Returns when the files are rewritten."""
+    deadline = time.monotonic() + FRESH_SECONDS
+    try:
+        revision = reads.present("", stale=False, deadline=deadline, is_cancelled=is_closed).revision
+    except NoAnswerError as error:
+        return EraseReply(problem=f"nothing was erased: {error}")
+    if not following.wait_for(revision, deadline, is_closed):
+        return EraseReply(problem=f"nothing was erased: {following.why_not_at(revision)}")
+
+    return _erase(request, store, lambda: _wait_until_removed(store, following, is_closed))
+
+
+def finish_erasures(
+    store: HistoryStore, following: Following, copying: Copying, is_closed: Callable[[], bool]
+) -> SyncReply:
+    """Wait for the erasures that this copy has recorded, but not for a long transfer from another copy."""
+    deadline = time.monotonic() + BUILD_SECONDS
+    while (doing := copying.doing) and store.is_erasing and not is_closed():
+        if time.monotonic() > deadline:
+            return SyncReply(problem=f"it is {doing}")
+        time.sleep(LOOK_SECONDS)
+    return SyncReply(
+        problem=_wait_until_removed(store, following, is_closed),
+        host=os.uname().nodename,
+        set_aside=_set_aside(store.directory),
+        files_in_use=store.files_in_use,
+    )
+
+
+def _wait_until_removed(store: HistoryStore, following: Following, is_closed: Callable[[], bool]) -> str:
+    problem = following.wait_until_erased()
+    following.tell_position()  # or a defragmentation would keep these rows for the history
+    readers_by = time.monotonic() + READERS_SECONDS
+    while not problem and store.files_in_use and time.monotonic() < readers_by and not is_closed():
+        time.sleep(LOOK_SECONDS)
+    return problem
+
+
+def _set_aside(directory: Path) -> list[str]:
+    return sorted(glob.glob(f"{glob.escape(str(directory.with_name(HISTORY_NAME)))}*{ASIDE}*"))
+
+
+def erase_directory(request: EraseRequest, directory: Path, cluster_id: str) -> EraseReply:
+    """Raises DataDirectoryError, also if the history is open in another process."""
+    store = HistoryStore.open(directory, cluster_id, Retention(), wall_ms)
+
+    def work() -> str:
+        erase_due(store)
+        return ""
+
+    try:
+        return _erase(request, store, work)
+    finally:
+        store.close()
+
+
+def _erase(request: EraseRequest, store: HistoryStore, work: Callable[[], str]) -> EraseReply:
+    try:
+        erasure = request_erasure(
+            store,
+            request.key,
+            is_prefix=request.is_prefix,
+            before=_before(request, store),
+            requested_by=request.requested_by,
+            now_ms=wall_ms(),
+        )
+    except (StorageFullError, StorageCorruptError) as error:
+        return EraseReply(problem=f"nothing was erased: {error}")
+    try:
+        if problem := work():
+            return EraseReply(problem=f"{problem}. {_UNFINISHED}")
+        return _reply(store, erasure)
+    except (StorageFullError, StorageCorruptError) as error:
+        return EraseReply(problem=f"{error}. {_UNFINISHED}")
+
+
+def _before(request: EraseRequest, store: HistoryStore) -> int:
+    if request.before_ms is None:
+        return request.before_revision or NO_LIMIT
+    snapshot = store.snapshot()
+    try:
+        return revision_at(snapshot, request.before_ms)
+    finally:
+        snapshot.release()
+
+
+def _reply(store: HistoryStore, erasure: Erasure) -> EraseReply:
+    snapshot, directory = store.snapshot(), store.directory
+    try:
+        current = current_rows(snapshot, erasure)
+    finally:
+        snapshot.release()
+    return EraseReply(
+        id=erasure.id,
+        erased_values=sum(one.values for one in snapshot.erasures if one.id == erasure.id),
+        kept_values=compute.sum(compute.invert(current["tombstone"]), min_count=0).as_py(),
+        before_revision=erasure.before,
+        revision=erasure.revision,
+        host=os.uname().nodename,
+        set_aside=_set_aside(directory),
+        files_in_use=store.files_in_use,
+    )

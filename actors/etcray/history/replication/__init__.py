@@ -1,0 +1,1 @@
+"""Keeps the copies of the history equal to each other."""

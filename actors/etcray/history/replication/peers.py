@@ -1,0 +1,117 @@
+"""The other copies of the history, and the messages between copies."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final, TypeVar
+
+import msgspec
+
+from etcray.history.replication.peer_link import Exchange, PeerLink, PeerUnreachableError
+from etcray.protocol.history import RequestsNote
+from etcray.protocol.spec import Authority
+from etcray_storage.extents import Extent
+from etcray_storage.history.copying import Offer
+from etcray_storage.history.erasures import Erasure
+from etcray_storage.history.manifest import Part
+from etcray_storage.history.pruning import Pruning
+
+CALL_SECONDS: Final = 10.0
+NOTE_SECONDS: Final = 2.0
+"""A gateway's audit records wait so long for each other copy."""
+
+Response = TypeVar("Response")
+
+
+class Describe(msgspec.Struct, frozen=True, tag=True):
+    """Answered by a `Description`."""
+
+    revision: int = 0
+    """The copy waits a moment until it has this one."""
+
+
+class Description(msgspec.Struct, frozen=True):
+    extent: Extent
+    erasures: tuple[Erasure, ...]
+    is_erasing: bool
+    prunings: tuple[Pruning, ...]
+    part_bytes: int
+
+
+class ListParts(msgspec.Struct, frozen=True, tag=True):
+    """Answered by an `Offer`."""
+
+
+class ReadPart(msgspec.Struct, frozen=True, tag=True):
+    """Answered as by `receiving.read_piece`."""
+
+    part: Part
+    offset: int
+
+
+class ReportDamage(msgspec.Struct, frozen=True, tag=True):
+    """A part did not match its checksum. Answered by None."""
+
+
+class NoteRequests(msgspec.Struct, frozen=True, tag=True):
+    """Audit records that the active copy was given. Answered by None."""
+
+    note: RequestsNote
+
+
+PeerRequest = Describe | ListParts | ReadPart | ReportDamage | NoteRequests
+decode_peer_request = msgspec.msgpack.Decoder(PeerRequest).decode
+
+
+class Peers:
+    """As the supervisor last named them. Thread-safe. Calls raise PeerUnreachableError."""
+
+    def __init__(self, authority: Authority | None = None, *, are_known: bool = True) -> None:
+        self._authority = authority
+        self._links: dict[str, PeerLink] = {}
+        """Replaced as a whole."""
+        self.are_known = are_known
+        self.is_one_starting = False
+
+    def set(self, exchanges: Mapping[str, Exchange], *, is_one_starting: bool) -> None:
+        known = self._links
+        self._links = {
+            name: known[name]
+            if name in known and known[name].exchange == one
+            else PeerLink(self._authority, one)
+            for name, one in exchanges.items()
+        }
+        self.is_one_starting, self.are_known = is_one_starting, True
+
+    @property
+    def names(self) -> list[str]:
+        """The best source first."""
+        return list(self._links)
+
+    def describe(self, name: str, revision: int = 0) -> Description:
+        return self._call(name, Describe(revision), Description)
+
+    def list_parts(self, name: str) -> Offer:
+        return self._call(name, ListParts(), Offer)
+
+    def read_part(self, name: str, part: Part, offset: int) -> bytes | None:
+        piece: bytes | None = self._call(name, ReadPart(part, offset), object)  # type: ignore[assignment]
+        return piece
+
+    def report_damage(self, name: str) -> None:
+        self._call(name, ReportDamage(), object)
+
+    def note_requests(self, note: RequestsNote) -> None:
+        """A copy that does not answer misses these records."""
+        for name in self.names:
+            with suppress(PeerUnreachableError):
+                self._call(name, NoteRequests(note), object, NOTE_SECONDS)
+
+    def _call(
+        self, name: str, request: PeerRequest, kind: type[Response], seconds: float = CALL_SECONDS
+    ) -> Response:
+        link = self._links.get(name)
+        if link is None:
+            raise PeerUnreachableError("it is not running")
+        return msgspec.msgpack.decode(link.call(msgspec.msgpack.encode(request), seconds), type=kind)

@@ -1,0 +1,410 @@
+# etcray: compiled
+"""The calls of gateways: proposals, reads, lease renewals and leadership transfers.
+
+Each call is a generator, which yields what it waits for: see `waiters`. While it runs, its id is in
+`Calls.working`, which the member's status reports.
+
+How a change of members is proposed, and why in this order:
+
+1. A read index: everything that was committed before the call is applied here, and this member leads.
+2. Was this very batch applied before, and only its answer got lost? Then it is proposed as it is, and the
+   state machine gives the remembered answer. Without this step a removal that had succeeded would be asked
+   of the rules again, and be refused because the member is gone.
+3. The leader's rules (`reconfiguration`). A refusal is an answer, though it is nowhere remembered: asked
+   again, the rules may say something else.
+4. The proposal, as an entry of kind MEMBERSHIP. Consensus takes one only if no other is under way.
+   Between 3 and 4 another change may have been applied; the state machine then has the last word.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from etcray.member.consensus import cluster_version
+from etcray.member.consensus.applier import Applier, BatchId
+from etcray.member.consensus.driver import Driver
+from etcray.member.consensus.reconfiguration import LeaderView, objection, unwrap
+from etcray.member.leases.expiry import LeaseKeeper, Renewed
+from etcray.member.leases.renewals import renewal_errors
+from etcray.member.leases.token_table import TokenTable
+from etcray.member.reads.answers import Answers, Columns
+from etcray.protocol.member import (
+    SLOW_CALL_SECONDS,
+    KeepAliveReply,
+    KeepAliveRequest,
+    Outcome,
+    PieceReply,
+    ProposeReply,
+    ReadReply,
+    ReadRequest,
+    Stages,
+    TransferReply,
+    call_of_batch,
+    decode_keep_alive_request,
+    decode_piece_request,
+    decode_read_request,
+    decode_transfer_request,
+)
+from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
+from etcray.raft.ready import Role
+from etcray.support.waiters import ReadWaiter, Steps, Wait
+from etcray_storage import errors
+from etcray_storage.commands import (
+    Answer,
+    Batch,
+    BatchAnswer,
+    Payload,
+    ReadKind,
+    decode_batch,
+    encode_batch,
+    encode_payload,
+    inner_kinds,
+    is_reconfiguration,
+)
+from etcray_storage.types import NOBODY, EntryKind, MemberId
+
+TRANSFER_BEFORE_STOP_SECONDS: Final = 1.0
+"""How long a leader that is stopped waits until another member leads."""
+
+MEMBERS_HEALTHY_ELECTION_TIMEOUTS: Final = 2.0
+"""A member counts as connected if the leader has heard it within so many election timeouts."""
+
+
+ANSWER_TIMEOUT_SECONDS: Final = 10.0
+"""Longer than a gateway waits (7 s): the call ends in any case, so abandoned calls do not pile up."""
+
+
+BRIEF_READS_MAX: Final = 512
+"""So many keys are read by whoever is at hand. More, and everything but single keys, is worth a thread."""
+
+
+_KEYS: Final = bytes([ReadKind.KEY, ReadKind.KEY_AS_USER])
+_MAY: Final = bytes([ReadKind.MAY])
+
+
+def _is_brief(request: ReadRequest) -> bool:
+    """Single keys; or one question of permission, as those share who create watchers together."""
+    kinds = request.kinds
+    if len(kinds) <= BRIEF_READS_MAX and not kinds.strip(_KEYS):
+        return True
+    return len(kinds) == 1 and inner_kinds(kinds, request.requests) == _MAY
+
+
+class Calls:
+    """The calls that need consensus. Any thread may make any of them."""
+
+    def __init__(
+        self,
+        member: MemberId,
+        applier: Applier,
+        driver: Driver,
+        leases: LeaseKeeper,
+        clock: Callable[[], float],
+        time_ms: Callable[[], int],
+        election_seconds: float,
+        on_request_failed: Callable[[Exception], None],
+    ) -> None:
+        self._member = member
+        self._applier = applier
+        self._driver = driver
+        self._leases = leases
+        self._clock = clock
+        self._time_ms = time_ms
+        self._election_seconds = election_seconds
+        self._tokens = TokenTable()
+        self._answers = Answers(applier, on_request_failed)
+        self.held = self._answers.held
+        self.working: set[int] = set()
+        """See `MemberStatus.working_on`. Single operations on a set are atomic."""
+        self.failed_proposals = 0
+        """Those that were refused for their number, and those that lost their leader."""
+
+    # --- proposals ----------------------------------------------------------------------------
+
+    def propose(self, encoded_batch: bytes, settles: bool = False) -> Steps[ProposeReply]:
+        """Replicate a batch and return its answers once they are applied here. A caller that `settles` calls
+        `Replica.settle` behind the first step.
+
+        Raises msgspec.DecodeError for bytes that are no batch; nothing has entered the log then.
+        """
+        batch = decode_batch(encoded_batch)
+        batch_id, takes_pieces = (batch.session, batch.sequence), batch.takes_pieces
+        call = call_of_batch(batch.session, batch.sequence)
+        self.working.add(call)
+        try:
+            refused = cluster_version.too_new(batch, self._applier.machine.cluster_version)
+            if refused:
+                return (yield from self._propose_without(batch, refused, settles))
+            if len(batch.kinds) == 1 and is_reconfiguration(batch):
+                refusal = yield from self._examine(batch)
+                if refusal is not None:
+                    return refusal
+                return (yield from self._propose(batch_id, encoded_batch, EntryKind.MEMBERSHIP, False))
+            if (yield from self._answers.fetch_ahead(batch)):
+                settles = False
+            del batch  # while its requests are in the processor's cache
+            return (
+                yield from self._propose(batch_id, encoded_batch, EntryKind.COMMANDS, settles, takes_pieces)
+            )
+        finally:
+            self.working.discard(call)
+
+    def _propose_without(self, batch: Batch, refused: list[int], settles: bool) -> Steps[ProposeReply]:
+        """Commands that not every member knows never enter the log."""
+        encoded = encode_batch(cluster_version.without(batch, refused))
+        batch_id = (batch.session, batch.sequence)
+        reply = yield from self._propose(batch_id, encoded, EntryKind.COMMANDS, settles)
+        if reply.answer is None:
+            return reply
+        return self._propose_reply(reply.outcome, answer=cluster_version.refusing(reply.answer, refused))
+
+    def _propose(
+        self,
+        batch_id: BatchId,
+        encoded_batch: bytes,
+        kind: EntryKind,
+        settles: bool,
+        takes_pieces: bool = False,
+    ) -> Steps[ProposeReply]:
+        begun = time.monotonic()
+        waiter = self._applier.expect(batch_id)
+        payload = encode_payload(Payload(self._time_ms(), [encoded_batch]))
+        try:
+            self._driver.propose(payload, kind=kind, settles=settles)
+        except NotLeaderError as e:
+            self._applier.forget(batch_id, waiter)
+            return self._propose_reply(Outcome.NOT_LEADER, leader=e.leader)
+        except ProposalDroppedError:
+            self.failed_proposals += 1
+            self._applier.forget(batch_id, waiter)
+            return self._propose_reply(Outcome.BUSY)
+        logged = time.monotonic()
+        yield Wait(waiter, ANSWER_TIMEOUT_SECONDS)
+        if waiter.value is None:
+            self.failed_proposals += 1
+            self._applier.forget(batch_id, waiter)
+            return self._propose_reply(Outcome.NOT_LEADER)
+        now = time.monotonic()
+        stages: Stages | None = None
+        if now - begun > SLOW_CALL_SECONDS:
+            committed = max(logged, waiter.committed_at)
+            stages = {"log": logged - begun, "sync": committed - logged, "apply": now - committed}
+        answer = waiter.value
+        if not any(answer.bodies):
+            return self._propose_reply(Outcome.ANSWERED, answer=answer, stages=stages)
+        columns = yield from self._answers.of_commands(answer, takes_pieces)
+        answer = BatchAnswer(
+            answer.session, answer.sequence, columns.revisions, columns.errors, columns.bodies
+        )
+        return self._propose_reply(Outcome.ANSWERED, answer=answer, stages=stages, held=columns.held or None)
+
+    def _examine(self, batch: Batch) -> Steps[ProposeReply | None]:
+        """What is answered to a change of members instead of proposing it; None: propose it."""
+        try:
+            waiter = self._driver.read_index()
+        except NotLeaderError as e:
+            return self._propose_reply(Outcome.NOT_LEADER, leader=e.leader)
+        yield Wait(waiter, ANSWER_TIMEOUT_SECONDS)
+        if waiter.value is None:
+            return self._propose_reply(Outcome.NOT_LEADER)
+        wish = unwrap(batch)
+        with self._applier.state:
+            machine = self._applier.machine
+            if wish is None or machine.remembers(batch.session, batch.sequence):
+                return None
+            if machine.read(ReadKind.AS_USER, wish.may).error:
+                return None  # the state machine says so
+            members, revision = machine.members, machine.revision
+        status = self._driver.status()
+        lately = self._clock() - MEMBERS_HEALTHY_ELECTION_TIMEOUTS * self._election_seconds
+        view = LeaderView(
+            self._member,
+            members,
+            status.last_index,
+            {peer.member: peer.match_index for peer in status.peers},
+            frozenset({self._member, *(peer.member for peer in status.peers if peer.heard_at >= lately)}),
+        )
+        refused = objection(wish.kind, wish.request, view)
+        if refused is None:
+            return None
+        answer = BatchAnswer(batch.session, batch.sequence, [revision], [refused.number], [b""])
+        return self._propose_reply(Outcome.ANSWERED, answer=answer)
+
+    def _propose_reply(
+        self,
+        outcome: Outcome,
+        *,
+        leader: MemberId | None = None,
+        answer: BatchAnswer | None = None,
+        stages: Stages | None = None,
+        held: dict[int, int] | None = None,
+    ) -> ProposeReply:
+        state = self._driver.soft_state
+        known = state.leader if leader is None else leader
+        return ProposeReply(outcome, known, state.term, self._member, answer, stages, held)
+
+    # --- reads --------------------------------------------------------------------------------
+
+    def read(self, encoded_request: bytes) -> Steps[ReadReply]:
+        """Answer reads from the state machine, after a ReadIndex round if they ask for it."""
+        begun = time.monotonic()
+        request = decode_read_request(encoded_request)
+        is_brief = _is_brief(request)
+        self.working.add(request.call)
+        try:
+            if request.linearizable:
+                try:
+                    waiter = self._driver.read_index()
+                except NotLeaderError as e:
+                    return self._no_reads(e.leader)
+                yield Wait(waiter, ANSWER_TIMEOUT_SECONDS, is_brief_then=is_brief)
+                if waiter.value is None:
+                    return self._no_reads(self._driver.soft_state.leader)
+            if self._applier.state.locked() if is_brief else not request.linearizable:
+                elsewhere = ReadWaiter()  # whoever is here now has other messages to look after
+                elsewhere.resolve(True)
+                yield Wait(elsewhere, ANSWER_TIMEOUT_SECONDS)
+            confirmed = time.monotonic()
+            columns = yield from self._answers.of_reads(request)
+            if request.linearizable and not self._fill_in_remaining(request, columns):
+                return self._no_reads(self._driver.soft_state.leader)
+            return self._read_reply(columns, begun, confirmed)
+        finally:
+            self.working.discard(request.call)
+
+    def piece(self, encoded_request: bytes) -> PieceReply:
+        """A piece of a held answer. May wait for the disk."""
+        request = decode_piece_request(encoded_request)
+        self.working.add(request.number)
+        try:
+            return self._answers.piece(request)
+        finally:
+            self.working.discard(request.number)
+
+    def _fill_in_remaining(self, request: ReadRequest, columns: Columns) -> bool:
+        """Put the leader's remaining seconds into answers about leases. False if it no longer leads."""
+        if not request.kinds.strip(_KEYS):
+            return True
+        kinds = inner_kinds(request.kinds, request.requests)[: len(columns.bodies)]
+        if ReadKind.LEASE_TIME_TO_LIVE not in kinds:
+            return True
+        answers = [
+            Answer(*one) for one in zip(columns.revisions, columns.errors, columns.bodies, strict=True)
+        ]
+        filled = self._leases.fill_in_remaining(kinds, answers)
+        if filled is not None:
+            columns.errors = [answer.error for answer in filled]
+            columns.bodies = [answer.body for answer in filled]
+        return filled is not None
+
+    def _read_reply(self, columns: Columns, begun: float, confirmed: float) -> ReadReply:
+        now = time.monotonic()
+        stages: Stages | None = None
+        if now - begun > SLOW_CALL_SECONDS:
+            stages = {"confirm": confirmed - begun, "read": now - confirmed}
+        state = self._driver.soft_state
+        return ReadReply(
+            Outcome.ANSWERED, state.leader, state.term, self._member, columns.revisions, columns.errors,
+            columns.bodies, stages, columns.held or None,
+        )  # fmt: skip
+
+    def _no_reads(self, leader: MemberId) -> ReadReply:
+        return ReadReply(Outcome.NOT_LEADER, leader, self._driver.soft_state.term, self._member, [], [], [])
+
+    # --- leases -------------------------------------------------------------------------------
+
+    def keep_alive(self, encoded_request: bytes) -> Steps[KeepAliveReply]:
+        """Renew leases, once a majority has confirmed that this member leads. Auth tokens need no leader."""
+        request = decode_keep_alive_request(encoded_request)
+        self.working.add(request.call)
+        try:
+            return (yield from self._keep_alive(request))
+        finally:
+            self.working.discard(request.call)
+
+    def _keep_alive(self, request: KeepAliveRequest) -> Steps[KeepAliveReply]:
+        if request.tokens:
+            state = self._driver.soft_state
+            valid = self._tokens.exchange(request.tokens, time.monotonic())
+            return KeepAliveReply(Outcome.ANSWERED, state.leader, state.term, self._member, 0, [], [], valid)
+        try:
+            waiter = self._driver.read_index()
+        except NotLeaderError as e:
+            return self._keep_alive_reply(e.leader)
+        yield Wait(waiter, ANSWER_TIMEOUT_SECONDS, is_brief_then=True)
+        if waiter.value is None:
+            return self._keep_alive_reply(self._driver.soft_state.leader)
+        errors = renewal_errors(request, self._read_now)
+        leases = [0 if error else lease for lease, error in zip(request.leases, errors, strict=True)]
+        renewed = yield from self._leases.renew(
+            leases if any(errors) else request.leases, ANSWER_TIMEOUT_SECONDS
+        )
+        return self._keep_alive_reply(self._driver.soft_state.leader, renewed, errors if any(errors) else [])
+
+    def _read_now(self, kinds: bytes, requests: Sequence[bytes]) -> list[Answer]:
+        return self._applier.read(kinds, requests)
+
+    def _keep_alive_reply(
+        self, leader: MemberId, renewed: Renewed | None = None, errors: Sequence[int] = ()
+    ) -> KeepAliveReply:
+        term = self._driver.soft_state.term
+        if renewed is None:
+            return KeepAliveReply(Outcome.NOT_LEADER, leader, term, self._member, 0, [])
+        answer = (Outcome.ANSWERED, leader, term, self._member, renewed.revision, renewed.ttls, list(errors))
+        return KeepAliveReply(*answer)
+
+    # --- leadership ---------------------------------------------------------------------------
+
+    def transfer_leadership(self, encoded_request: bytes) -> Steps[TransferReply]:
+        """Hand the leadership to another voter; answered once this member has seen another leader."""
+        target = decode_transfer_request(encoded_request).target
+        return (yield from self._hand_to(target, 2 * self._election_seconds))
+
+    def _hand_to(self, target: MemberId, seconds: float) -> Steps[TransferReply]:
+        if target == self._member and self._driver.soft_state.role is Role.LEADER:
+            return self._transfer_reply(Outcome.ANSWERED)
+        try:
+            waiter = self._driver.transfer_leadership(target)
+        except NotLeaderError as e:
+            return self._transfer_reply(Outcome.NOT_LEADER, leader=e.leader)
+        except TransferRefusedError as e:
+            if e.is_passing:
+                return self._transfer_reply(Outcome.BUSY)
+            return self._transfer_reply(Outcome.ANSWERED, error=errors.BAD_LEADER_TRANSFEREE.number)
+        end = self._clock() + seconds
+        while (now := self._clock()) < end:
+            yield Wait(waiter, end - now)
+            state = self._driver.soft_state
+            if state.leader not in (NOBODY, self._member):
+                return self._transfer_reply(Outcome.ANSWERED)
+            if self._driver.is_retired:
+                break
+            if waiter.value is not None:
+                waiter = self._driver.next_transition(state)
+        self._driver.forget_transition(waiter)
+        return self._transfer_reply(Outcome.ANSWERED, error=errors.TIMEOUT.number)
+
+    def hand_over(self) -> Steps[bool]:
+        """If this member leads: hand the leadership to whoever is best prepared, before it stops."""
+        status = self._driver.status()
+        lately = self._clock() - self._election_seconds
+        ready = [
+            (peer.match_index, peer.member)
+            for peer in status.peers
+            if not peer.is_learner and peer.heard_at >= lately
+        ]
+        if status.role is not Role.LEADER or not ready:
+            return False
+        # Consensus gives it up after an election timeout: if all members stop at once, nobody takes it.
+        seconds = min(TRANSFER_BEFORE_STOP_SECONDS, self._election_seconds)
+        reply = yield from self._hand_to(max(ready)[1], seconds)
+        return reply.outcome is Outcome.ANSWERED and reply.error == 0
+
+    def _transfer_reply(
+        self, outcome: Outcome, *, leader: MemberId | None = None, error: int = 0
+    ) -> TransferReply:
+        state = self._driver.soft_state
+        known = state.leader if leader is None else leader
+        return TransferReply(outcome, known, state.term, self._member, error)

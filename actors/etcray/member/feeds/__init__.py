@@ -1,0 +1,1 @@
+"""Events for the gateways' watches; revisions and log entries for the history."""

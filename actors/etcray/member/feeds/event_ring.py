@@ -1,0 +1,196 @@
+# etcray: compiled
+"""The newest events in memory, where gateways wait for the next ones.
+
+What a ring holds is one stretch of history without a hole: every event above `floor`, up to and
+including `revision`. The applier appends what an entry changed, under the lock under which it applied
+it; so an event is here only once its entry is committed, durable on a majority and applied. Old events
+fall off in pieces of a log entry. A gateway whose position is below the floor is told that it missed
+something, and reads the tables instead.
+
+Compaction takes nothing away here. Events that a gateway has not seen yet are still true, and a live
+watcher must not lose them to a compaction that somebody else asked for.
+
+Memory: the store remembers the very same `Changes`, for reads of what was replaced lately.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Sequence
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from mypy_extensions import i64
+
+from etcray.support.waiters import Steps, Wait, Waiter
+from etcray_storage import wire
+from etcray_storage.limits import MIB
+from etcray_storage.mvcc import pair as pairs
+from etcray_storage.mvcc.memory.change import Change, Changes
+
+EVENT_RING_BYTES: Final = 32 * MIB
+EVENT_RING_REVISIONS: Final = 50_000
+"""Newest events that a member keeps in memory; a gateway that is further behind reads the tables."""
+POLLED_REVISION_BYTES_MAX: Final = 16 * MIB
+"""A larger revision is reported as missed: from the tables it comes in pieces, and only for its watchers."""
+
+
+class Columns(NamedTuple):
+    """Events as `api.WatchEvents` and `api.HistoryReply` carry them."""
+
+    revisions: list[int]
+    keys: list[bytes]
+    events: list[bytes]
+    previous: list[bytes]
+
+
+NO_EVENTS: Final = Columns([], [], [], [])
+
+
+class RingAnswer(NamedTuple):
+    """What a poll gets."""
+
+    revision: int
+    """The asker's new position."""
+    compact_revision: int
+    missed: bool
+    changes: list[Change]
+
+
+def columns_of(changes: Sequence[Change], with_previous: bool) -> Columns:
+    """Encode for the way to a gateway."""
+    return Columns(
+        [change.main for change in changes],
+        [change.key for change in changes],
+        [
+            wire.put_event(change.pair) if change.pair else wire.delete_event(change.key, change.main)
+            for change in changes
+        ],
+        [change.previous for change in changes] if with_previous else [],
+    )
+
+
+class EventRing:
+    """One member's newest events. Thread-safe; its lock is the innermost and is held for moments."""
+
+    def __init__(
+        self,
+        revision: int,
+        compact_revision: int,
+        bytes_max: int = EVENT_RING_BYTES,
+        revisions_max: int = EVENT_RING_REVISIONS,
+    ) -> None:
+        self._bytes_max = bytes_max
+        self._revisions_max = revisions_max
+        self._changing = threading.Lock()
+        self._pieces: deque[Changes] = deque()
+        """In order; the first begins right above `_floor`, the last ends at `_revision`."""
+        self._bytes = 0
+        self._floor = revision
+        self._revision = revision
+        self._compact_revision = compact_revision
+        self._waiting: dict[Waiter[bool], int] = {}
+        """Who waits for something above which revision."""
+        self._closed = False
+
+    def append(self, changes: Changes, revision: int, compact_revision: int) -> None:
+        """What one log entry changed, and where the store is after it. Nobody is woken before `tell`."""
+        with self._changing:
+            self._compact_revision = compact_revision
+            if not len(changes):
+                return
+            first, last = changes.first(), changes.last()
+            assert first == self._revision + 1, f"revision {first} behind {self._revision}"
+            assert last == revision, f"changes up to {last}, store at {revision}"
+            self._pieces.append(changes)
+            self._revision = revision
+            self._bytes += changes.size
+            while self._bytes > self._bytes_max or revision - self._floor > self._revisions_max:
+                dropped = self._pieces.popleft()
+                self._bytes -= dropped.size
+                self._floor = dropped.last()
+
+    def reset(self, revision: int, compact_revision: int) -> None:
+        """Go on from an installed snapshot: what it skipped is not here."""
+        with self._changing:
+            self._pieces.clear()
+            self._bytes = 0
+            self._floor = self._revision = revision
+            self._compact_revision = compact_revision
+        self.tell()
+
+    def close(self) -> None:
+        """Send all waiting polls home."""
+        with self._changing:
+            self._closed = True
+        self.tell()
+
+    def tell(self) -> None:
+        """Wake who waits for what is here now. What a poll does then, it may do on this thread."""
+        if not self._waiting:
+            return
+        with self._changing:
+            woken = [waiter for waiter, after in self._waiting.items() if self._is_beyond(after)]
+            for waiter in woken:
+                del self._waiting[waiter]
+        for waiter in woken:
+            waiter.resolve(True)
+
+    def _is_beyond(self, after: int) -> bool:
+        return self._revision > after or self._closed
+
+    def wait_for(
+        self, after: int, bytes_max: int, wait_seconds: float, with_previous: bool = True
+    ) -> Steps[RingAnswer | None]:
+        """The events above `after`, whole revisions up to about `bytes_max`; at once if there are some
+        or if some are missed, else as soon as the first is there.
+
+        An empty answer after `wait_seconds`. None if this member cannot serve the position: it is
+        closing, or has not applied as far as the asker has seen.
+        """
+        yield from self.wait_beyond(after, wait_seconds)
+        with self._changing:
+            if self._closed or self._revision < after:
+                return None
+            if after < self._floor:
+                return RingAnswer(self._revision, self._compact_revision, True, [])
+            pieces = list(takewhile(lambda piece: piece.last() > after, reversed(self._pieces)))
+            compact_revision = self._compact_revision
+        pieces.reverse()
+        changes, through = _cut(pieces, after, bytes_max, with_previous)
+        return RingAnswer(through, compact_revision, through > after and not changes, changes)
+
+    def wait_beyond(self, after: int, wait_seconds: float) -> Steps[None]:
+        """Return as soon as there is something above `after`, after `wait_seconds`, or at the end."""
+        waiter: Waiter[bool] = Waiter()
+        with self._changing:
+            if wait_seconds <= 0 or self._is_beyond(after):
+                return
+            self._waiting[waiter] = after
+        yield Wait(waiter, wait_seconds)
+        with self._changing:
+            self._waiting.pop(waiter, None)
+
+
+def _cut(
+    pieces: Sequence[Changes], after: i64, bytes_max: i64, with_previous: bool
+) -> tuple[list[Change], int]:
+    """Whole revisions above `after`; at least one, then until the limit is passed. If the first one is too
+    large: no changes, and that revision."""
+    taken: list[Change] = []
+    size: i64 = 0
+    main = after
+    first: i64 = 0  # where the changes of revision `main` begin
+    for piece in pieces:
+        for place in range(piece.place(after + 1), len(piece)):
+            change = piece.at(place)
+            if change.main != main:
+                if size >= bytes_max:
+                    return taken, main
+                main, first = change.main, len(taken)
+            taken.append(change)
+            size += change.size() - (0 if with_previous else pairs.size(change.previous))
+            if size > POLLED_REVISION_BYTES_MAX:
+                return taken[:first], main - 1 if first else main
+    return taken, main

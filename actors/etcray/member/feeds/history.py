@@ -1,0 +1,186 @@
+"""Events of the past, for watchers that start there or fell behind.
+
+The rows come from the tables, without the state lock: a scan may take a hundred milliseconds, and
+nothing may be applied meanwhile if it held the lock. That is safe for these reasons:
+
+1. Under the state lock, everything applied is staged with the tables, so that they hold all revisions
+   up to the machine's; and the compact revision is compared with the request.
+2. The rows are read. A compaction may be applied meanwhile, and the tables be rewritten without them.
+3. Under the state lock again, the compact revision is compared once more. Tables are only ever
+   rewritten up to a compact revision that was applied before, so if `from_revision` is still readable
+   now, no row that was asked for was gone in step 2. Otherwise the answer is that the past is gone.
+
+Previous pairs go the same way: the key index names the rows, the tables give them, and the comparison
+comes last. Their sizes are read first. If one revision is too large for a reply, they stay references, and
+the member holds the events for the gateway to fetch in pieces.
+"""
+
+from __future__ import annotations
+
+import threading
+from typing import Final, NamedTuple, Protocol, TypeVar
+
+from etcray.member.feeds.event_ring import NO_EVENTS, Columns
+from etcray.member.reads.range_reader import SLICE_KEYS
+from etcray.protocol.member import HistoryRequest
+from etcray_storage import wire
+from etcray_storage.errors import COMPACTED, EtcdError
+from etcray_storage.limits import MIB
+from etcray_storage.machine.machine import StateMachine
+from etcray_storage.mvcc import pair as pairs
+from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.memory.key_index import record_of
+from etcray_storage.mvcc.memory.store import point_of
+from etcray_storage.mvcc.rows import Point, RevisionRow, TablesClosedError
+from etcray_storage.mvcc.tables.events import EventRows
+
+HELD_EVENTS_BYTES: Final = 4 * MIB
+"""Events of more bytes are held, and fetched in pieces."""
+
+ATTEMPTS = 4
+"""How often a read is begun anew because a compaction took a previous pair, or a snapshot the tables."""
+
+
+class HistoryTables(Protocol):
+    """What history needs of the tables; `mvcc.tables.tables.Tables` has it."""
+
+    def stage(self, flush: Flush) -> None: ...
+
+    def events(
+        self, key: bytes, range_end: bytes, first: int, last: int, *, revisions_max: int, bytes_max: int
+    ) -> EventRows | None: ...
+
+    def rows(self, points: list[Point]) -> list[RevisionRow]: ...
+
+    def references(self, points: list[Point]) -> list[bytes]: ...
+
+
+class HistoryState(Protocol):
+    """The applied state and its lock; `applier.Applier` has them."""
+
+    machine: StateMachine
+    state: threading.Lock
+
+
+StateT = TypeVar("StateT", bound=HistoryState, covariant=True)
+
+
+class HistoryOwner(Protocol[StateT]):
+    """Whose history it is. `tables` and the applier's machine are replaced together, under the state
+    lock, when a snapshot is installed."""
+
+    @property
+    def applier(self) -> StateT: ...
+
+    @property
+    def tables(self) -> HistoryTables: ...
+
+
+class History(NamedTuple):
+    """A piece of the past, or word that it is gone: then `compact_revision` is above what was asked."""
+
+    compact_revision: int
+    through: int
+    columns: Columns
+
+
+def read_history(
+    owner: HistoryOwner[HistoryState], request: HistoryRequest, may_hold: bool = False
+) -> History | None:
+    """None if this member has not applied as far as `to_revision`, or is being replaced. With `may_hold`, the
+    previous pairs of more than `HELD_EVENTS_BYTES` of events may be references."""
+    for _ in range(ATTEMPTS):
+        with owner.applier.state:
+            machine, tables = owner.applier.machine, owner.tables
+            if machine.revision < request.to_revision:
+                return None
+            if request.from_revision < machine.compact_revision:
+                return History(machine.compact_revision, request.from_revision - 1, NO_EVENTS)
+            flush = machine.take_flush()
+            if flush is not None:
+                tables.stage(flush)
+        found = tables.events(
+            request.key,
+            request.range_end,
+            request.from_revision,
+            request.to_revision,
+            revisions_max=max(1, request.revisions_max),
+            bytes_max=request.bytes_max,
+        )
+        if found is None:
+            continue
+        previous: list[bytes] = []
+        if request.with_previous:
+            completed = _with_previous(owner, machine, tables, found, request.bytes_max, may_hold)
+            if completed is None:
+                continue
+            found, previous = completed
+        with owner.applier.state:
+            compact_revision = machine.compact_revision
+        if request.from_revision < compact_revision:
+            return History(compact_revision, request.from_revision - 1, NO_EVENTS)
+        return History(compact_revision, found.through, _columns_of(found.rows, previous))
+    return None
+
+
+def _with_previous(
+    owner: HistoryOwner[HistoryState],
+    machine: StateMachine,
+    tables: HistoryTables,
+    found: EventRows,
+    bytes_max: int,
+    may_hold: bool,
+) -> tuple[EventRows, list[bytes]] | None:
+    """As many whole revisions as fit together with their previous pairs, and the pair before each row: empty
+    where there was none. None if a compaction or a snapshot came in between."""
+    rows = found.rows
+    here = {(row.key, row.main): row for row in rows}
+    previous: list[bytes] = []
+    size = 0
+    try:
+        for place, row in enumerate(rows):
+            if size >= bytes_max and row.main != rows[place - 1].main and place:
+                found = EventRows(rows[:place], row.main - 1)
+                break
+            if place == len(previous):
+                some = rows[place : place + SLICE_KEYS]
+                with owner.applier.state:
+                    points = machine.previous_points([Point(r.key, r.main) for r in some])
+                previous += _references(tables, points, here)
+            size += len(row.value) + pairs.size(previous[place])
+        del previous[len(found.rows) :]
+        if size <= HELD_EVENTS_BYTES or not may_hold:
+            places = [place for place, pair in enumerate(previous) if pair and pairs.is_reference(pair)]
+            read = tables.rows([point_of(previous[place]) for place in places]) if places else []
+            for place, row in zip(places, read, strict=True):
+                previous[place] = record_of(row).key_value
+    except TablesClosedError:  # a snapshot replaces them
+        return None
+    except EtcdError as error:
+        if error.number == COMPACTED.number:
+            return None
+        raise
+    return found, previous
+
+
+def _references(
+    tables: HistoryTables, points: list[Point | None], here: dict[tuple[bytes, int], RevisionRow]
+) -> list[bytes]:
+    """The pairs at these points: whole if their rows are `here`, otherwise as references."""
+    wanted = [point for point in points if point is not None and point not in here]
+    read = dict(zip(wanted, tables.references(wanted) if wanted else (), strict=True))
+    return [b"" if point is None else read.get(point) or record_of(here[point]).key_value for point in points]
+
+
+def _columns_of(rows: list[RevisionRow], previous: list[bytes]) -> Columns:
+    return Columns(
+        [row.main for row in rows],
+        [row.key for row in rows],
+        [
+            wire.delete_event(row.key, row.main)
+            if row.tombstone
+            else wire.put_event(record_of(row).key_value)
+            for row in rows
+        ],
+        previous,
+    )

@@ -1,0 +1,116 @@
+"""The two calls by which gateways watch: the next events, and a piece of the past.
+
+Any member answers them from what it has applied, which is committed and so durable on a majority. A
+member that knows of no leader sends the asker elsewhere: it may be cut off, and what it has applied may
+be old for as long as that lasts.
+"""
+
+from __future__ import annotations
+
+import threading
+from typing import Final, Protocol
+
+from etcray.member.consensus.applier import Applier
+from etcray.member.consensus.driver import Driver
+from etcray.member.feeds.event_ring import NO_EVENTS, columns_of
+from etcray.member.feeds.history import HELD_EVENTS_BYTES, HistoryOwner, read_history
+from etcray.member.reads.held_answers import event_sizes
+from etcray.member.replica import Replica
+from etcray.protocol.member import (
+    HistoryReply,
+    Outcome,
+    WatchEvents,
+    decode_history_request,
+    decode_watch_poll,
+)
+from etcray.support.waiters import Steps
+from etcray_storage.limits import WATCH_POLL_SECONDS, WATCH_POLLS_MAX
+from etcray_storage.types import NOBODY, MemberId
+
+LEADER_WATCH_POLLS_MAX: Final = 16
+"""Gateways that wait for events at a leader with followers. One more is told to go to another member."""
+
+HISTORY_READS_MAX: Final = 4
+"""Reads of the past that one member runs at once."""
+
+
+WAIT_SECONDS_MAX: Final = 10 * WATCH_POLL_SECONDS
+"""Whatever a gateway asks for."""
+
+
+class WatchOwner(HistoryOwner[Applier], Protocol):
+    @property
+    def replica(self) -> Replica: ...
+
+
+class WatchServer:
+    """Bounds how many calls wait or read at once. A read holds a thread of the member, a wait does not."""
+
+    def __init__(self, member: MemberId, owner: WatchOwner, driver: Driver) -> None:
+        self._member = member
+        self._owner = owner
+        self._driver = driver
+        self._polls = threading.BoundedSemaphore(WATCH_POLLS_MAX)
+        self._leader_polls = threading.BoundedSemaphore(LEADER_WATCH_POLLS_MAX)
+        self._reads = threading.BoundedSemaphore(HISTORY_READS_MAX)
+
+    def watch(self, encoded_poll: bytes) -> Steps[WatchEvents]:
+        """Wait for events above a position. Raises msgspec.DecodeError for bytes that are no poll."""
+        poll = decode_watch_poll(encoded_poll)
+        has_followers = len(self._owner.applier.machine.membership.voters) > 1
+        is_leader = self._driver.soft_state.leader == self._member
+        polls = self._leader_polls if is_leader and has_followers else self._polls
+        if not polls.acquire(blocking=False):
+            return self._no_events(Outcome.BUSY)
+        try:
+            if self._driver.soft_state.leader == NOBODY:
+                return self._no_events(Outcome.NOT_LEADER)
+            answer = yield from self._owner.applier.events.wait_for(
+                poll.after_revision,
+                poll.bytes_max,
+                min(poll.wait_seconds, WAIT_SECONDS_MAX),
+                poll.with_previous,
+            )
+        finally:
+            polls.release()
+        state = self._driver.soft_state
+        if answer is None or state.leader == NOBODY:
+            return self._no_events(Outcome.NOT_LEADER)
+        columns = columns_of(answer.changes, poll.with_previous)
+        previous = yield from self._owner.applier.values.complete_pairs(columns.previous)
+        return WatchEvents(
+            Outcome.ANSWERED,
+            self._member,
+            state.term,
+            answer.revision,
+            answer.compact_revision,
+            answer.missed or previous is None,  # compacted away
+            *(NO_EVENTS if previous is None else columns._replace(previous=previous)),
+            self._owner.applier.machine.auth_changes,
+        )
+
+    def _no_events(self, outcome: Outcome) -> WatchEvents:
+        return WatchEvents(outcome, self._member, self._driver.soft_state.term, 0, -1, False, *NO_EVENTS)
+
+    def history(self, encoded_request: bytes) -> HistoryReply:
+        """Read past events of a key range. Raises msgspec.DecodeError for bytes that are no request."""
+        request = decode_history_request(encoded_request)
+        if not self._reads.acquire(blocking=False):
+            return self._no_history(Outcome.BUSY)
+        try:
+            found = read_history(self._owner, request, request.takes_pieces)
+        finally:
+            self._reads.release()
+        if found is None:
+            return self._no_history(Outcome.NOT_LEADER)
+        about = (self._member, self._driver.soft_state.term, found.compact_revision, found.through)
+        sizes = event_sizes(found.columns) if request.takes_pieces else []
+        if sum(sizes) <= HELD_EVENTS_BYTES:
+            return HistoryReply(Outcome.ANSWERED, *about, *found.columns)
+        number = self._owner.replica.calls.held.hold_events(found.columns, sizes)
+        if not number:
+            return self._no_history(Outcome.BUSY)
+        return HistoryReply(Outcome.ANSWERED, *about, *NO_EVENTS, number, sum(sizes))
+
+    def _no_history(self, outcome: Outcome) -> HistoryReply:
+        return HistoryReply(outcome, self._member, self._driver.soft_state.term, -1, 0, *NO_EVENTS)

@@ -1,0 +1,1 @@
+"""Background work: flushing, compaction, disk space and alarms."""

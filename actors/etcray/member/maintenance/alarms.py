@@ -1,0 +1,115 @@
+"""The leader raises and clears alarms, through the log, from what members report about themselves.
+
+CORRUPT is raised for a member whose state differs from the others' (see `reports`), and stays until a user
+disarms it. NOSPACE is raised for a member with little free disk space, and for the leader when the keys
+exceed the quota. It is cleared when there is space again. Both steps use `SpaceReport`, so the state machine
+knows which alarms are automatic: one that a user raised is never cleared here. One that a user disarms comes
+back while the disk is still full, as in etcd, but not between the two thresholds.
+
+An alarm affects every client, so it lasts only while its member confirms it:
+
+1. A member without space dies. Nothing is written to its disk, so after `BELIEVED_SECONDS` of silence its
+   NOSPACE is cleared.
+2. It restarts. Its first message reports its disk, and if that is still full the alarm is raised again.
+3. If it is removed or replaced instead, all its alarms are cleared, however they were raised.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+from etcray.member.consensus.applier import Applier
+from etcray.member.consensus.own_commands import OwnCommands
+from etcray.member.maintenance.reports import PeerReports
+from etcray.protocol.member import QUOTA_ENOUGH_PERCENT
+from etcray_storage.commands import CommandKind, SpaceReport, encode_member_command
+from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES
+from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest
+from etcray_storage.types import MemberId
+
+BELIEVED_SECONDS: Final = 5.0
+"""What a member says of its disk counts for so long, unless it says it again."""
+
+
+class AlarmKeeper:
+    """One member's part in alarms, which is none unless it leads. `do_round` is called ten times a
+    second by one thread, and by others at once when a hash differs."""
+
+    def __init__(
+        self,
+        applier: Applier,
+        commands: OwnCommands,
+        reports: PeerReports,
+        member: MemberId,
+        free_bytes: Callable[[], int],
+        live_bytes: Callable[[], int],
+        quota_bytes: int,
+        clock: Callable[[], float],
+    ) -> None:
+        """`live_bytes`: what keys take. Without a quota (0) nobody asks."""
+        self._applier = applier
+        self._commands = commands
+        self._reports = reports
+        self._member = member
+        self._free_bytes = free_bytes
+        self._live_bytes = live_bytes
+        self.quota_bytes = quota_bytes
+        self._clock = clock
+        self._leads_since = clock()
+
+    def do_round(self) -> None:
+        """Compare what should be raised with what is, and propose the difference."""
+        if not self._commands.leads:
+            self._leads_since = self._clock()
+            return
+        machine = self._applier.machine
+        members = {member.id for member in machine.members}
+        raised = {(kind, member) for member, kind in machine.alarms}
+        for odd in self._reports.odd_ones(self._member, members):
+            if (CORRUPT, odd) not in raised:
+                self._raise_corrupt(odd)
+        for kind, member in raised:
+            if machine.is_removed(member):
+                self._take_away(kind, member)
+        for member in members:
+            low = self._is_low(member)
+            if low and (NOSPACE, member) not in raised:
+                self._report_space(member, low=True)
+            elif low is False and member in machine.low_on_space:
+                self._report_space(member, low=False)
+
+    def _is_low(self, member: MemberId) -> bool | None:
+        """Whether it lacks room. None between the two marks, and if there is no news of it."""
+        free = self._known_free_bytes(member)
+        if free is None:
+            return None
+        live, quota = 0, self.quota_bytes
+        if quota and member == self._member:
+            live = self._live_bytes()
+        if free < DISK_FREE_LOW_BYTES or live > quota:
+            return True
+        is_enough = free >= DISK_FREE_ENOUGH_BYTES and live * 100 <= quota * QUOTA_ENOUGH_PERCENT
+        return False if is_enough else None
+
+    def _known_free_bytes(self, member: MemberId) -> float | None:
+        """On its disk; None if there is no news of it yet. A disk that nobody writes to does not fill up."""
+        if member == self._member:
+            return self._free_bytes()
+        since = self._clock() - BELIEVED_SECONDS
+        free = self._reports.free_bytes(member, since)
+        return math.inf if free is None and self._leads_since < since else free
+
+    def _raise_corrupt(self, member: MemberId) -> None:
+        request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member, alarm=CORRUPT)
+        self._commands.give((CORRUPT, member, True), CommandKind.ALARM, request.SerializeToString())
+
+    def _take_away(self, kind: int, member: MemberId) -> None:
+        request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=member)
+        request.alarm = kind  # type: ignore[assignment]
+        self._commands.give((kind, member, False), CommandKind.ALARM, request.SerializeToString())
+
+    def _report_space(self, member: MemberId, *, low: bool) -> None:
+        report = encode_member_command(SpaceReport(member, low))
+        self._commands.give((NOSPACE, member, low), CommandKind.SPACE, report)

@@ -1,0 +1,1 @@
+"""Builds responses whose values are on disk or are too large for one reply."""

@@ -1,0 +1,1 @@
+"""Snapshots for lagging members, and in etcd's format for clients."""

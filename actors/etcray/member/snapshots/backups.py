@@ -1,0 +1,178 @@
+"""Files in etcd's own format, for `etcdctl snapshot save`: this member's state at one revision.
+
+    gateway                         member
+    make one           ---------->  flush; export a snapshot; a process of its own makes the file of it
+                       <----------  its size, and its first piece
+    piece, piece       <--------->  read from the file
+    let it go          ---------->  closed
+
+The member goes on meanwhile: it only exports its rows, as for a lagging member. The file has no name any more
+when its first piece leaves, so that its room is free again as soon as nobody holds it, whatever happens: the
+gateway lets it go, or is silent for too long, or this process ends.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from etcray.member.consensus.driver import Driver
+from etcray.member.owner import Owner
+from etcray.protocol.member import BackupPiece, BackupRequest, Outcome
+from etcray_storage.bbolt.saving import DATABASE, SaveFailedError, Saving
+from etcray_storage.errors import StorageFatalError, StorageFullError
+from etcray_storage.files.disk_space import check_free_space
+from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
+from etcray_storage.machine.members import ListedMember
+from etcray_storage.types import MemberId
+
+BACKUPS_MAX: Final = 2
+"""Files that are held at once. One more is made only when one was let go."""
+
+BACKUP_IDLE_SECONDS: Final = 120.0
+"""A file of which no piece was asked for so long is let go."""
+
+PIECE_BYTES_MAX: Final = 1 * MIB
+
+
+@dataclass(slots=True)
+class _Backup:
+    """An open file without a name."""
+
+    descriptor: int
+    size_bytes: int
+    asked_at: float
+
+
+def _clean(directory: Path) -> None:
+    """Remove the temporary files, then the directory if it is empty. It is called `backups`, so users may
+    keep their own there."""
+    with suppress(OSError):
+        for path in directory.iterdir():
+            if path.name == DATABASE or re.fullmatch(r"snapshot-\d+-\d+\.tar", path.name):
+                path.unlink()
+        directory.rmdir()
+
+
+class Backups:
+    """Thread-safe. Making a file takes a thread for seconds."""
+
+    def __init__(
+        self,
+        member: MemberId,
+        owner: Owner,
+        driver: Driver,
+        founders: Sequence[ListedMember],
+        directory: Path,
+        clock: Callable[[], float],
+    ) -> None:
+        """`directory` holds temporary files, on the member's disk."""
+        _clean(directory)  # after a crash
+        self._member = member
+        self._owner = owner
+        self._driver = driver
+        self._founders = founders
+        self._directory = directory
+        self._clock = clock
+        self._lock = threading.Lock()
+        """For the files that there are; held while one is read."""
+        self._making = threading.Lock()
+        self._numbers = count(1)
+        self._backups: dict[int, _Backup] = {}
+        self._saving: Saving | None = None
+        """The last one."""
+        self._is_closed = False
+
+    def answer(self, request: BackupRequest) -> BackupPiece:
+        """Make a file, read a piece of one, or let it go."""
+        if request.number:
+            return self._read(request.number, request.offset, request.bytes_max)
+        if not self._making.acquire(blocking=False):
+            return self._reply(Outcome.BUSY)
+        try:
+            self.look()
+            if len(self._backups) >= BACKUPS_MAX:
+                return self._reply(Outcome.BUSY)
+            number = self._make()
+        except (StorageFullError, SaveFailedError) as error:
+            return self._reply(Outcome.ANSWERED, problem=str(error))
+        finally:
+            self._making.release()
+        return self._read(number, 0, request.bytes_max)
+
+    def look(self) -> None:
+        """Let go of what nobody asks for any more. To be called now and then."""
+        with self._lock:
+            since = self._clock() - BACKUP_IDLE_SECONDS
+            for number in [number for number, backup in self._backups.items() if backup.asked_at < since]:
+                self._let_go(number)
+
+    def close(self) -> None:
+        with self._lock:
+            self._is_closed = True
+            if self._saving is not None:
+                self._saving.kill()
+            for number in list(self._backups):
+                self._let_go(number)
+
+    def _make(self) -> int:
+        self._owner.flush()
+        tables = self._owner.tables
+        try:
+            # A backup must not be what raises the alarm of a full disk.
+            check_free_space(self._directory.parent, 2 * tables.size_in_use_bytes + DISK_FREE_LOW_BYTES)
+            snapshot = tables.export_snapshot(self._directory)
+            descriptor = self._save(snapshot.path)
+        except (OSError, StorageFatalError) as error:
+            cause = error if isinstance(error, OSError) else error.__cause__
+            if not isinstance(cause, OSError) or cause.errno is None:
+                raise  # of DuckDB, so of the tables
+            raise SaveFailedError(f"its temporary file cannot be written: {cause}") from error
+        finally:
+            _clean(self._directory)
+        number = next(self._numbers)
+        with self._lock:
+            self._backups[number] = _Backup(descriptor, os.fstat(descriptor).st_size, self._clock())
+        return number
+
+    def _save(self, snapshot: Path) -> int:
+        """Returns the descriptor of the file."""
+        with self._lock:
+            if self._is_closed:
+                raise SaveFailedError("the member is being closed")
+            self._saving = saving = Saving(snapshot, self._founders)
+        path = saving.wait()
+        try:
+            return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        except OSError as error:
+            raise SaveFailedError(f"it cannot be opened: {error.strerror}") from error
+
+    def _read(self, number: int, offset: int, bytes_max: int) -> BackupPiece:
+        with self._lock:
+            backup = self._backups.get(number)
+            if backup is None:
+                return self._reply(
+                    Outcome.ANSWERED, problem="the client did not request the next chunk in time"
+                )
+            if bytes_max <= 0:
+                self._let_go(number)
+                return self._reply(Outcome.ANSWERED)
+            backup.asked_at = self._clock()
+            piece = os.pread(backup.descriptor, min(bytes_max, PIECE_BYTES_MAX), offset)
+            return self._reply(Outcome.ANSWERED, number=number, size_bytes=backup.size_bytes, piece=piece)
+
+    def _let_go(self, number: int) -> None:
+        os.close(self._backups.pop(number).descriptor)
+
+    def _reply(
+        self, outcome: Outcome, *, number: int = 0, size_bytes: int = 0, piece: bytes = b"", problem: str = ""
+    ) -> BackupPiece:
+        term = self._driver.soft_state.term
+        return BackupPiece(outcome, self._member, term, number, size_bytes, piece, problem)

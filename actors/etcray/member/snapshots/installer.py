@@ -1,0 +1,227 @@
+"""The lagging member's side of a snapshot; `snapshot_sender` shows the whole exchange.
+
+The install request reaches the core only once the snapshot is here and verified, so the core never waits for
+one that does not come. One snapshot is received at a time: the beginning of another one takes its place.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from zlib_ng import zlib_ng as zlib
+
+from etcray.member.owner import Owner
+from etcray.member.recovery import machine_of
+from etcray.protocol.envelope import (
+    SnapshotChunk,
+    SnapshotChunkReply,
+    StreamChunk,
+    StreamChunkReply,
+    decode_snapshot_chunk,
+    decode_stream_chunk,
+    encode,
+)
+from etcray.raft.messages import InstallSnapshotRequest, Message
+from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.limits import MAINTENANCE_RETRY_SECONDS, MIB
+from etcray_storage.mvcc.snapshots.install import prepare_install
+from etcray_storage.mvcc.snapshots.snapshot import SnapshotReceiver
+from etcray_storage.mvcc.snapshots.snapshot_stream import Part, PartKind, StreamReceiver
+from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.types import SnapshotMeta
+
+ABANDONED_SECONDS: Final = 300.0
+"""What was received is removed if neither a chunk nor the install request follows for so long."""
+
+PART_BYTES_MAX: Final = 2_048 * MIB
+"""A part is a piece of rows, or one larger row: at most what Arrow holds in a column."""
+
+REFUSED: Final = -1
+"""As the reply to a chunk of a file: the recipient does not listen to this sender, the file came out damaged,
+or there is no room for it."""
+
+_NOT_TAKEN: Final = StreamChunkReply(False)
+
+
+class _Stream:
+    """How far a stream has come."""
+
+    def __init__(self, first: StreamChunk) -> None:
+        self._name = first.sender, first.sender_incarnation, first.stream
+        self._count = 0
+        self._checksum = 0
+        self._part: list[memoryview] = []
+
+    def goes_on_with(self, chunk: StreamChunk) -> bool:
+        name = chunk.sender, chunk.sender_incarnation, chunk.stream
+        return name == self._name and chunk.number == self._count
+
+    def add(self, chunk: StreamChunk) -> Part | None:
+        """The part that the next chunk completes. Raises StorageCorruptError."""
+        self._count += 1
+        self._checksum = zlib.crc32(chunk.data, self._checksum)
+        if (
+            self._checksum != chunk.checksum
+            or chunk.part_kind not in tuple(PartKind)
+            or sum(map(len, self._part)) + len(chunk.data) > PART_BYTES_MAX
+        ):
+            raise StorageCorruptError(f"chunk {chunk.number} of a snapshot was damaged in transit")
+        self._part.append(chunk.data)
+        if not chunk.ends_part:
+            return None
+        whole, self._part = b"".join(self._part), []
+        return Part(PartKind(chunk.part_kind), memoryview(whole))
+
+
+class SnapshotInstaller:
+    """Receives a snapshot, and takes it over when the core says so."""
+
+    def __init__(self, member: Owner, on_refused: Callable[[str], None]) -> None:
+        """`on_refused` is told why a stream could not be stored."""
+        self._member = member
+        self._on_refused = on_refused
+        self._tables = member.directory.path / "tables"
+        self._files = SnapshotReceiver(member.directory.path / "incoming")
+        self._streams = StreamReceiver(self._tables)
+        self._stream: _Stream | None = None
+        self._lock = threading.Lock()
+        self._verified: dict[SnapshotMeta, Callable[[], Path]] = {}
+        """What may be installed, and how to get its tables. At most one."""
+        self._offers = 0
+        """Calls in which the core is being asked to install it. No chunk of another one may take its place
+        meanwhile, nor while it is accepted: the core cannot take its yes back."""
+        self._accepted: SnapshotMeta | None = None
+        """Set while the offer lasts in which the core accepted it, until it is installed."""
+        self._abandoned_at = time.monotonic() + ABANDONED_SECONDS
+        self._is_closed = False
+
+    @property
+    def _may_replace(self) -> bool:
+        return not self._offers and self._accepted is None and not self._is_closed
+
+    def _discard(self) -> None:
+        self._verified, self._stream, self._abandoned_at = {}, None, float("inf")
+        self._streams.discard()
+        self._files.discard()
+
+    def look(self) -> None:
+        """Remove what its sender has given up. To be called often."""
+        if time.monotonic() >= self._abandoned_at and self._lock.acquire(blocking=False):
+            try:
+                if self._may_replace and time.monotonic() >= self._abandoned_at:
+                    self._discard()
+            finally:
+                self._lock.release()
+
+    def close(self) -> None:
+        with self._lock:
+            self._is_closed = True
+            self._streams.discard()
+
+    # --- receiving: both calls wait for the disk ------------------------------------------------
+
+    def receive_stream(self, payload: bytes) -> bytes:
+        chunk = decode_stream_chunk(payload)
+        if not self._member.replica.fence.admits(chunk):
+            return encode(_NOT_TAKEN)
+        with self._lock:
+            try:
+                return encode(self._take_of_stream(chunk) if self._may_replace else _NOT_TAKEN)
+            except (StorageCorruptError, StorageFullError) as error:  # the tables in use are not affected
+                self._on_refused(str(error))
+                self._discard()
+                return encode(_NOT_TAKEN)
+
+    def _take_of_stream(self, chunk: StreamChunk) -> StreamChunkReply:
+        if chunk.number == 0:
+            self._member.directory.check_owned()
+            self._discard()
+            self._stream = _Stream(chunk)
+        if self._stream is None or not self._stream.goes_on_with(chunk):
+            return _NOT_TAKEN
+        part = self._stream.add(chunk)
+        built = None if part is None else self._streams.add(part)
+        self._abandoned_at = time.monotonic() + ABANDONED_SECONDS
+        if built is None:
+            return StreamChunkReply(True)
+        self._verified, self._stream = {built.meta: lambda: built.path}, None
+        return StreamChunkReply(True, built.meta)
+
+    def receive_file(self, payload: bytes) -> bytes:
+        """The reply says where to go on."""
+        chunk = decode_snapshot_chunk(payload)
+        if not self._member.replica.fence.admits(chunk):
+            return encode(SnapshotChunkReply(REFUSED))
+        with self._lock:
+            return encode(SnapshotChunkReply(self._take_of_file(chunk) if self._may_replace else REFUSED))
+
+    def _take_of_file(self, chunk: SnapshotChunk) -> int:
+        self._verified, self._stream = {}, None
+        self._streams.discard()
+        self._abandoned_at = time.monotonic() + ABANDONED_SECONDS
+        try:
+            offset = self._files.accept(chunk.sha256, chunk.size_bytes, chunk.offset, chunk.data)
+            if offset == chunk.size_bytes:
+                path, sha256 = self._files.finish(chunk.sha256, chunk.size_bytes), chunk.sha256
+                quota = self._member.cluster.upkeep.quota_bytes
+                self._verified = {chunk.meta: lambda: prepare_install(self._tables, path, sha256, quota)}
+        except StorageCorruptError:
+            return REFUSED
+        except StorageFullError:
+            self._member.disk_is_full()
+            return REFUSED
+        return offset
+
+    # --- installing -----------------------------------------------------------------------------
+
+    @contextmanager
+    def hold_back_unready(self, messages: list[Message]) -> Iterator[list[Message]]:
+        """Leave out install requests whose snapshot is not here and verified. The core has to be given the
+        rest before this ends."""
+        with self._lock:
+            self._offers += 1
+            offered = [
+                message
+                for message in messages
+                if not isinstance(message, InstallSnapshotRequest) or message.meta in self._verified
+            ]
+        try:
+            yield offered
+        finally:
+            with self._lock:
+                self._offers -= 1
+
+    def want(self, meta: SnapshotMeta) -> None:
+        """The core has accepted the snapshot. Called under the driver's mutex."""
+        self._accepted = meta
+        submitted = self._member.maintainer.submit(lambda: self._install(meta))
+        assert submitted, "the maintainer has no room for an accepted snapshot"
+
+    def _install(self, meta: SnapshotMeta) -> None:
+        """The core cannot take its yes back, so a disk without room is waited for."""
+        while not self._try_install(meta):
+            if not self._member.maintainer.pause(MAINTENANCE_RETRY_SECONDS):
+                return
+        self._member.replica.driver.reset_log(meta)
+
+    def _try_install(self, meta: SnapshotMeta) -> bool:
+        """Replace tables, state machine and log. In this order, because a start recognises tables
+        that are ahead of their log, and finishes the reset then."""
+        member = self._member
+        with self._lock:
+            try:
+                prepared = self._verified[meta]()
+            except StorageFullError:
+                return False
+            with member.flushing, member.applier.state:
+                member.tables.close()
+                member.tables = Tables.open_installed(self._tables, prepared)
+                member.replica.adopt(machine_of(member.tables, member.cluster))
+            self._accepted = None
+            self._discard()
+        return True

@@ -1,0 +1,179 @@
+"""The leader's side of bringing back a member that lags behind its log (Raft paper, section 7).
+
+The leader's tables *are* the snapshot: they hold everything up to their applied index. Their rows travel as a
+stream, from which the recipient builds new tables (`snapshot_installer`). These replace its own in one
+rename; then its log starts anew behind them.
+
+    leader's maintainer          recipient's Ray threads           recipient's maintainer
+    chunk, chunk, chunk  ----->  check, insert into new tables
+    last chunk           ----->  check the counts, sync
+    InstallSnapshot      ----->  core: is it newer than mine?  -->  rename, load, reset the log
+                         <-----------  AppendResponse: I have everything up to its index  <---'
+
+Below cluster version SNAPSHOT_STREAMS the recipient may know only files. Then the leader exports one and
+sends that, and the recipient builds its tables after the core has accepted it.
+
+A large snapshot takes minutes, and writes go on meanwhile. The leader keeps its log from the snapshot's index
+on until the recipient has caught up; otherwise it would need the next snapshot as soon as it had this one.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from itertools import chain, islice
+from typing import Final
+
+from zlib_ng import zlib_ng as zlib
+
+from etcray.member.owner import Owner
+from etcray.protocol.envelope import (
+    SnapshotChunk,
+    StreamChunk,
+    decode_snapshot_chunk_reply,
+    decode_stream_chunk_reply,
+    encode,
+)
+from etcray.protocol.methods import Kind
+from etcray.raft.messages import InstallSnapshotRequest
+from etcray.raft.ready import SnapshotWanted
+from etcray.transport.link import MemberUnreachableError
+from etcray_storage.errors import StorageFullError
+from etcray_storage.limits import MIB, SNAPSHOT_CHUNK_BYTES
+from etcray_storage.mvcc.snapshots.snapshot import SnapshotFile
+from etcray_storage.mvcc.snapshots.snapshot_stream import Part, parts_of
+from etcray_storage.mvcc.tables.pieces import read_ahead
+from etcray_storage.types import Index, MemberId, SnapshotMeta
+from etcray_storage.versions import SNAPSHOT_STREAMS
+
+STREAM_CHUNK_BYTES: Final = 2 * MIB
+"""Through Ray, a byte costs half as much again in chunks of 1 MiB, and no less in larger ones."""
+
+CHUNK_SECONDS: Final = 30.0
+"""Timeout for one chunk. The call with the last one returns after the whole snapshot is verified."""
+
+CATCH_UP_SILENCE_SECONDS: Final = 10.0
+"""The log is no longer kept for the recipient of a snapshot that has not answered for this long."""
+
+
+class SnapshotSender:
+    """Sends the newest state to peers whose entries are no longer in the log."""
+
+    def __init__(self, member: Owner) -> None:
+        self._member = member
+        self._lock = threading.Lock()
+        self._sending: set[MemberId] = set()
+        """Peers that a job is queued or running for: consensus asks again while it waits."""
+        self._catching_up: dict[MemberId, Index] = {}
+        """The recipients that may still need the log, each after this index at the earliest."""
+        self._streams = 0
+
+    def compactable(self, through: Index, now: float) -> Index:
+        """Up to where the log may be compacted instead of `through`, for the recipients of snapshots."""
+        if not self._catching_up:
+            return through
+        peers = {peer.member: peer for peer in self._member.replica.driver.status().peers}
+        kept, since = through, now - CATCH_UP_SILENCE_SECONDS
+        with self._lock:
+            for recipient, index in list(self._catching_up.items()):
+                peer = peers.get(recipient)
+                if peer is None or peer.heard_at < since or peer.match_index >= max(through, index):
+                    del self._catching_up[recipient]
+                else:
+                    kept = min(kept, max(index, peer.match_index))
+        return kept
+
+    def want(self, wanted: SnapshotWanted) -> None:
+        """Called under the driver's mutex; the work is the maintainer's."""
+        with self._lock:
+            if wanted.member in self._sending:
+                return
+            if self._member.maintainer.submit(lambda: self._run(wanted)):
+                self._sending.add(wanted.member)
+
+    def _run(self, wanted: SnapshotWanted) -> None:
+        member, recipient = self._member, wanted.member
+        index, sent = member.tables.applied_index, None
+        with self._lock:
+            self._catching_up[recipient] = index
+        try:
+            may_stream = member.applier.machine.cluster_version >= SNAPSHOT_STREAMS
+            sent = self._send_stream(recipient) if may_stream else self._send_file(recipient)
+            if sent is not None:
+                index, sender = sent.index, member.replica.fence.member
+                member.replica.peers.send(
+                    InstallSnapshotRequest(sender=sender, recipient=recipient, term=wanted.term, meta=sent)
+                )
+        except (MemberUnreachableError, StorageFullError):
+            pass  # consensus asks again
+        finally:
+            with self._lock:
+                self._sending.discard(recipient)
+                if sent is None:
+                    self._catching_up.pop(recipient, None)
+        ok = sent is not None
+        peer = member.replica.peers.peer(recipient)
+        if peer is not None:
+            peer.snapshots_sent += ok
+            peer.snapshots_failed += not ok
+        member.replica.driver.snapshot_sent(recipient, index, ok)
+
+    def _send_stream(self, recipient: MemberId) -> SnapshotMeta | None:
+        """What the recipient has in the end; None if it refused."""
+        member = self._member
+        with (
+            closing(parts_of(member.tables, member.cluster.upkeep.quota_bytes)) as parts,
+            closing(read_ahead(parts)) as later,
+        ):
+            # Nothing is read ahead for a recipient that refuses the first part.
+            for chunk in self._chunks(recipient, chain(islice(parts, 1), later)):
+                answer = member.links.call(recipient, Kind.STREAM_CHUNK, encode(chunk), CHUNK_SECONDS)
+                reply = decode_stream_chunk_reply(answer)
+                if not reply.is_taken or reply.complete is not None:
+                    return reply.complete
+        return None
+
+    def _chunks(self, recipient: MemberId, parts: Iterable[Part]) -> Iterator[StreamChunk]:
+        fence = self._member.replica.fence
+        self._streams += 1
+        heading = fence.cluster, fence.member, fence.incarnation, recipient, self._streams
+        number = checksum = 0
+        for kind, whole in parts:
+            for begin in range(0, len(whole), STREAM_CHUNK_BYTES):
+                data = whole[begin : begin + STREAM_CHUNK_BYTES]
+                checksum = zlib.crc32(data, checksum)
+                yield StreamChunk(*heading, number, kind, begin + len(data) == len(whole), checksum, data)
+                number += 1
+
+    def _send_file(self, recipient: MemberId) -> SnapshotMeta | None:
+        """As `_send_stream`."""
+        file = self._member.tables.export_snapshot(self._member.directory.path / "outgoing")
+        try:
+            return file.meta if self._send_chunks(recipient, file) else None
+        finally:
+            file.path.unlink(missing_ok=True)
+
+    def _send_chunks(self, recipient: MemberId, file: SnapshotFile) -> bool:
+        fence = self._member.replica.fence
+        offset = 0
+        with file.path.open("rb") as source:
+            while offset < file.size_bytes:
+                source.seek(offset)
+                chunk = SnapshotChunk(
+                    fence.cluster,
+                    fence.member,
+                    fence.incarnation,
+                    recipient,
+                    file.meta,
+                    file.sha256,
+                    file.size_bytes,
+                    offset,
+                    source.read(SNAPSHOT_CHUNK_BYTES),
+                )
+                answer = self._member.links.call(recipient, Kind.SNAPSHOT_CHUNK, encode(chunk), CHUNK_SECONDS)
+                reply = decode_snapshot_chunk_reply(answer)
+                if reply.next_offset == offset or not 0 <= reply.next_offset <= file.size_bytes:
+                    return False
+                offset = reply.next_offset
+        return True

@@ -1,0 +1,50 @@
+"""Keeps the module names of released versions importable: programs import them, and pickles name them.
+
+An old name gives the module that is now at the new name, not a copy of it.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+MOVED = {
+    # The classes of the parameters of `Cluster.launch`.
+    "etcray.launching.client_auth": "etcray.config.client_auth",
+    "etcray.launching.client_tls": "etcray.config.client_tls",
+    "etcray.launching.history_options": "etcray.config.history_options",
+    "etcray.launching.options": "etcray.config.options",
+    # Clients and handles, which can be part of a stored value, a queue's item or a job's result.
+    "etcray.client.asynchronous": "etcray.client.aio.client",
+    "etcray.client.asynchronous_calls": "etcray.client.aio.caller",
+    "etcray.client.asynchronous_lease": "etcray.client.aio.lease",
+    "etcray.client.blocking": "etcray.client.generated.client",
+    "etcray.client.blocking_calls": "etcray.client.generated.caller",
+    "etcray.client.blocking_lease": "etcray.client.generated.lease",
+    "etcray.client.objects.asynchronous_queue": "etcray.client.aio.queue",
+    "etcray.client.objects.asynchronous_sync": "etcray.client.aio.synchronization",
+    "etcray.client.objects.asynchronous_values": "etcray.client.aio.containers",
+    "etcray.client.objects.blocking_queue": "etcray.client.generated.queue",
+    "etcray.client.objects.blocking_sync": "etcray.client.generated.synchronization",
+    "etcray.client.objects.blocking_values": "etcray.client.generated.containers",
+    "etcray.client.gateways": "etcray.client.core.gateways",
+    "etcray.client.identity": "etcray.client.core.identity",
+    "etcray.client.requests": "etcray.client.core.requests",
+    "etcray.client.tls": "etcray.client.core.tls",
+    "etcray.client.watching": "etcray.client.core.watching",
+}
+
+
+class Importer:
+    """The last finder of `sys.meta_path`, and the loader of what it finds."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        return ModuleSpec(name, self) if name in MOVED else None  # type: ignore[arg-type]
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = import_module(MOVED[module.__name__])

@@ -1,0 +1,119 @@
+"""The clusters that are running: those of one Ray cluster, or all that this machine knows of."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+import msgspec
+
+from etcray.errors import OptionsError, RayError
+from etcray.launching import finding, survivors
+from etcray.protocol.spec import supervisor_actor_name
+from etcray.protocol.status import ClusterStatus, decode_status
+from etcray.runtime import ray_connection, ray_runtime, run_file
+
+DEFAULT_NAME: Final = "default"
+ANSWER_SECONDS: Final = 5.0
+"""For all supervisors of one Ray cluster."""
+
+
+class Listed(msgspec.Struct, frozen=True, kw_only=True):
+    """One cluster; what is not known is empty or 0."""
+
+    name: str
+    state: str
+    """ready, alarm, not ready, starting, no answer or unsupervised"""
+    members: int = 0
+    serving_members: int = 0
+    endpoints: tuple[str, ...] = ()
+    data_directory: str = ""
+    ray_address: str = ""
+
+
+def clusters(address: str | None, warn: Callable[[str], None]) -> list[Listed]:
+    """By name. Raises RayError if the Ray at `address` cannot be joined; of others it warns."""
+    found: dict[tuple[str, str], Listed] = {}
+    for ray in _joined(address, warn, with_own=True):
+        actors = {name: ray_runtime.find_actor(supervisor_actor_name(name)) for name in finding.names()}
+        asked = {name: actor.status.remote() for name, actor in actors.items() if actor is not None}
+        answers = ray_runtime.outcomes(asked, ANSWER_SECONDS)
+        for name in asked:
+            answer = answers.get(name)
+            silent = Listed(name=name, state="no answer", ray_address=ray)
+            found[name, ray] = _listed(decode_status(answer), ray) if isinstance(answer, bytes) else silent
+    known = {name for name, _ in found}
+    for record in run_file.read_all() if address is None else ():
+        if record.name not in known and (listed := _outside_ray(record)) is not None:
+            found[record.name, ""] = listed
+    return [found[key] for key in sorted(found)]
+
+
+def _listed(status: ClusterStatus, ray: str) -> Listed:
+    return Listed(
+        name=status.name,
+        state="ready" if status.ready else "alarm" if status.serving and status.alarms else "not ready",
+        members=len(status.members),
+        serving_members=sum(member.phase == "serving" for member in status.members),
+        endpoints=status.endpoints,
+        data_directory=status.members[0].data_directory.rpartition("/")[0],
+        ray_address=ray,
+    )
+
+
+def _outside_ray(record: run_file.RunRecord) -> Listed | None:
+    if (left := survivors.of_name(record.name)) is not None:
+        return Listed(
+            name=record.name,
+            state="unsupervised",
+            serving_members=len(left.members),
+            endpoints=left.endpoints,
+            data_directory=record.data_directory,
+        )
+    if not record.launcher_lives:
+        return None
+    state = "no answer" if record.endpoints else "starting"
+    return Listed(name=record.name, state=state, data_directory=record.data_directory)
+
+
+def only_name(address: str | None) -> str:
+    """For a command without `--name`: `default` if that runs, else the only cluster that does. Raises
+    OptionsError if there are several."""
+    records = run_file.read_all() if address is None else []
+    names = {record.name for record in records if record.launcher_lives}
+    if DEFAULT_NAME not in names:
+        for _ in _joined(address, lambda warning: None, with_own=False):
+            names.update(finding.names())
+    if not names and len(records) == 1:
+        return records[0].name  # its members may have outlived their Ray; or the error says how to start it
+    if len(names) > 1 and DEFAULT_NAME not in names:
+        raise OptionsError(
+            f"several clusters are running: {', '.join(sorted(names))}. Choose one with --name"
+        )
+    return names.pop() if len(names) == 1 else DEFAULT_NAME
+
+
+def _joined(address: str | None, warn: Callable[[str], None], *, with_own: bool) -> Iterator[str]:
+    """Connects to one Ray after the other, and yields its address. `with_own`: also to those that launchers
+    have started for themselves."""
+    records = [record for record in run_file.read_all() if finding.may_run(record)]
+    tokens = {record.ray_address: record.token_path for record in records}
+    if address is not None:
+        places = [address]
+    elif ray_connection.is_connected():
+        places = ["auto"]
+    else:
+        places = [record.ray_address for record in records if with_own or not record.ray_directory]
+        places += [ray_connection.started_here()]
+    for place in filter(None, dict.fromkeys(places)):
+        try:
+            session = ray_connection.join(place, tokens.get(place, ""))
+        except RayError as error:
+            if address is not None:
+                raise
+            warn(f"warning: {error}")
+            continue
+        try:
+            yield session.address
+        finally:
+            ray_connection.leave(session)

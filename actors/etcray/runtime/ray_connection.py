@@ -1,0 +1,481 @@
+"""This process's connection to Ray: to a local Ray that etcray starts (its "own"), or to a running one.
+
+A process has one connection at a time, shared by all clusters that the program holds. It ends when the last
+of them is released; an own Ray stops when the last cluster launched in it has stopped. A connection that the
+program made itself, or has as a Ray task, is used and never ended.
+
+An own Ray listens on loopback only, requires a token that is in its private `ray_directory`, has no dashboard
+unless asked, and runs its workers at normal priority (Ray's default, nice 15, starves members on a busy
+machine). Settings that the user has made are kept.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import socket
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+from weakref import WeakSet
+
+from etcray.errors import ClusterNotFoundError, RayError
+from etcray.protocol.spec import RAY_NAMESPACE
+from etcray.runtime import actor_settings, ray_directory, ray_private, ray_runtime, ray_settings
+from etcray.support.own_address import is_loopback
+from etcray.support.processes import descendants, process_lives, wait_until_gone
+
+RAY_OLDEST: Final = (2, 52)
+"""The first that asks for tokens; `pyproject.toml` has it, too."""
+
+OBJECT_STORE_BYTES: Final = 200 * 1024 * 1024
+"""For the program's own tasks: a cluster does not use it."""
+
+CLIENT_SCHEME: Final = "ray://"
+REACH_SECONDS: Final = 5.0
+CALLS_SECONDS: Final = 5.0
+"""For the calls of other threads to end, before this process disconnects."""
+VITAL_PROCESSES: Final = ("raylet", "gcs_server")
+"""Without either, Ray can start no actor."""
+
+_OWN_SETTINGS: Final = {
+    **actor_settings.OF_NODE,
+    "RAY_worker_niceness": "0",
+    "RAY_task_events_report_interval_ms": "0",
+    "RAY_enable_metrics_collection": "0",
+    "RAY_USAGE_STATS_ENABLED": "0",
+    # Every process logs its statistics this often. Once a minute, that is most of an idle Ray's logs.
+    "RAY_event_stats_print_interval_ms": "3600000",
+    # Ray's own processes run with the jemalloc that it brings along, and pass it on to workers if asked to.
+    "RAY_LD_PRELOAD_ON_WORKERS": "1",
+    # What one thread has freed serves the next, or goes back soon: Python's threads take turns anyway.
+    # Large blocks are reused like others.
+    "MALLOC_CONF": "narenas:1,dirty_decay_ms:3000,oversize_threshold:0",
+    # Ray kills workers when the machine's memory runs out, whoever uses it: supervisor first.
+    "RAY_memory_monitor_refresh_ms": "0",
+    # For the workers, what `on_loopback` is for this process.
+    "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
+    "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0",
+}
+
+
+@dataclass(frozen=True, slots=True, eq=False, weakref_slot=True)
+class RaySession:
+    """One use of this process's connection to Ray, and whose Ray it is."""
+
+    address: str
+    worker: str
+    """Ray's id of this process, which is another one after each `ray.init`."""
+    is_own: bool = False
+    """Started by this process for its clusters. It goes on for as long as there is such a session."""
+    directory: str = ""
+    """Of our own Ray."""
+    token_path: str = ""
+    """Of our own Ray, unless the user's settings say otherwise."""
+    vital: tuple[tuple[str, int], ...] = ()
+    """Of our own Ray: the names and ids of its `VITAL_PROCESSES`."""
+
+    @property
+    def is_connected(self) -> bool:
+        """Not if the program has called `ray.shutdown`. Ray's functions would start a new Ray then."""
+        return is_connected() and ray_runtime.connection()[1] == self.worker
+
+
+class RayDiedError(RayError):
+    """A vital process of an own Ray has died."""
+
+    process: str
+
+
+class _Connection:
+    """A connection that etcray made."""
+
+    def __init__(self, ray: RaySession) -> None:
+        self.ray = ray
+        """The template of its sessions."""
+        self.uses = 0
+        self.sessions: WeakSet[RaySession] = WeakSet()
+        """Weak: a session that is dropped without `leave` keeps the connection open, but does not prevent
+        a switch to another Ray."""
+
+    def share(self) -> RaySession:
+        session = replace(self.ray)
+        self.uses += 1
+        self.sessions.add(session)
+        return session
+
+
+class _Calls:
+    """Calls into Ray from any thread. Ray hangs in a call during which the process disconnects, and starts a
+    new instance for a call after that."""
+
+    def __init__(self) -> None:
+        self._changed = threading.Condition()
+        self._running = 0
+        self._are_refused = False
+
+    @contextmanager
+    def one(self, session: RaySession) -> Iterator[None]:
+        with self._changed:
+            if self._are_refused or not session.is_connected:
+                raise ClusterNotFoundError(
+                    "this program has closed the cluster or called ray.shutdown(): use Cluster.connect"
+                )
+            self._running += 1
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._running -= 1
+                self._changed.notify_all()
+
+    @contextmanager
+    def none(self) -> Iterator[None]:
+        """Refuses new calls, and waits for running ones; those to a stopped cluster end soon."""
+        with self._changed:
+            self._are_refused = True
+            self._changed.wait_for(lambda: not self._running, CALLS_SECONDS)
+        try:
+            yield
+        finally:
+            self._are_refused = False
+
+
+_lock: Final = threading.RLock()
+"""Held while connecting or disconnecting."""
+_connection: _Connection | None = None
+_calls: Final = _Calls()
+_own_ray_ended: Final = threading.Event()
+
+
+@contextmanager
+def calls(session: RaySession) -> Iterator[Any]:
+    """The `ray` module; the process does not disconnect during the block. Raises ClusterNotFoundError if it
+    already has, and RayDiedError."""
+    with _calls.one(session):
+        import ray
+
+        if dead := _dead_process(session):
+            error = RayDiedError(
+                f"the {dead} of the cluster's own Ray has died, so no process can be restarted. The data is "
+                "intact: stop the cluster and start it again"
+            )
+            error.process = dead
+            raise error
+        try:
+            yield ray
+        except ConnectionError as error:
+            if not session.address.startswith(CLIENT_SCHEME):
+                raise
+            raise RayError(f"the connection to {session.address} is lost: {error}") from error
+
+
+def is_connected() -> bool:
+    """Whether this process is connected to a Ray. Does not import it for that."""
+    if "ray" not in sys.modules:
+        return False
+    import ray  # waits if another thread is importing it
+
+    return bool(ray.is_initialized())
+
+
+def current() -> RaySession | None:
+    """This process's connection, if any. The session does not keep it open, and needs no `leave`."""
+    if _was_forked:
+        return None
+    with _lock:
+        return _new_session() if is_connected() else None
+
+
+def _after_fork() -> None:
+    """Ray's threads are gone in a forked child, but it still counts as connected."""
+    global _was_forked
+    _was_forked = "ray" in sys.modules
+
+
+_was_forked = False
+os.register_at_fork(after_in_child=_after_fork)
+
+
+def hides_logs() -> bool:
+    """Whether the connection was made here, and so without the workers' output."""
+    return _connection is not None and _connection.ray.is_connected
+
+
+def connected_address() -> str:
+    """HOST:PORT of the Ray that this process is connected to; with Ray Client, `ray://` and its server's."""
+    return ray_runtime.connection()[0]
+
+
+def _new_session() -> RaySession:
+    return RaySession(*ray_runtime.connection())
+
+
+def is_lost(session: RaySession) -> bool:
+    """Whether the program has ended the connection, or an own Ray has lost a vital process. Calls may then
+    take minutes to fail."""
+    return not session.is_connected or bool(_dead_process(session))
+
+
+def _dead_process(session: RaySession) -> str:
+    """The name of one in an own Ray, or nothing. Does not reap it: workers exit once their raylet is reaped,
+    and until then they serve."""
+    return next((name for name, process_id in session.vital if not process_lives(process_id)), "")
+
+
+def start_own(*, dashboard: bool = False) -> RaySession:
+    """Start a Ray on this machine for a cluster, and connect to it; or join the one that another thread
+    has connected to meanwhile. Raises RayError.
+
+    Ray gives its own processes half a minute, which may be too short for a machine that is busy with
+    something else: then what has come of it is ended, and it is started once more."""
+    with _lock:
+        if is_connected():
+            return join("auto", for_new_cluster=True)
+        _check_version()
+        if dashboard:
+            _check_dashboard()
+        directory = ray_directory.create()
+        try:
+            return _opened(_start_in(directory, dashboard))
+        except RayError as error:
+            _discard(directory)
+            if _TOO_SLOW not in str(error):
+                raise
+        directory = ray_directory.create()
+        try:
+            return _opened(_start_in(directory, dashboard))
+        except RayError:
+            _discard(directory)
+            raise
+
+
+def join(address: str, token_path: str = "", *, for_new_cluster: bool = False) -> RaySession:
+    """Connect to a running Ray: `auto`, or its HOST:PORT. In a process that is connected already, as
+    in a Ray task, that connection is used if it is the same Ray. `for_new_cluster`: if that is one of our
+    own, it is not stopped before that cluster has. Raises RayError."""
+    with _lock:
+        _check_version()
+        if is_connected():
+            ours = _ours()
+            current = connected_address()
+            if address in ("auto", current):
+                if ours is None or (ours.ray.is_own and not for_new_cluster):
+                    return _new_session()
+                return ours.share()
+            if ours is None or ours.sessions:
+                closing = "Cluster.close()" if ours else "ray.shutdown()"
+                raise RayError(
+                    f"this process is connected to the Ray at {current}, and cannot also connect "
+                    f"to the one at {address}. Call {closing} first, or use another process; `etcray.Client` "
+                    "needs no connection to Ray"
+                )
+            _end(ours)
+        return _opened(_join(address, token_path))
+
+
+def _opened(ray: RaySession) -> RaySession:
+    global _connection
+    _connection = _Connection(ray)
+    return _connection.share()
+
+
+def _check_dashboard() -> None:
+    if ray_private.lacks_dashboard_packages():
+        raise RayError("--dashboard needs the packages of Ray's dashboard: pip install 'etcray[dashboard]'")
+
+
+def _start_in(directory: Path, dashboard: bool) -> RaySession:
+    changes: ray_settings.Changes = {n: v for n, v in _OWN_SETTINGS.items() if n not in os.environ}
+    # Ray ends a driver on the spot if a message to the raylet fails and the process named here is dead. It
+    # defaults to the parent, which counts as dead under systemd or in the background. Workers get their own.
+    changes["RAY_RAYLET_PID"] = str(os.getpid())
+    token_path = ""
+    if not _has_chosen_authentication():
+        token_path = str(ray_directory.write_token(directory))
+        changes.update(_with_token(token_path))
+    start = partial(
+        _initialize,
+        changes,
+        on_loopback=True,
+        alone=not dashboard,
+        address="local",
+        include_dashboard=dashboard,
+        num_cpus=max(2, os.cpu_count() or 2),
+        labels=dict(actor_settings.NODE_LABELS),
+        object_store_memory=OBJECT_STORE_BYTES,
+        **ray_private.directory_options(
+            str(directory / ray_directory.OPEN_DIRECTORY),
+            # Ray's choice, unless a strict container does not let it write there.
+            None if os.access("/dev/shm", os.W_OK) else str(directory),
+        ),
+    )
+    try:
+        if threading.current_thread() is threading.main_thread():
+            start()
+        else:
+            _in_lasting_thread(start)
+    except Exception as error:
+        raise RayError(f"Ray could not be started on this machine: {error}") from error
+    vital = ray_directory.processes_named(str(directory), VITAL_PROCESSES)
+    return RaySession(*ray_runtime.connection(), True, str(directory), token_path, vital)
+
+
+def _in_lasting_thread(start: Callable[[], None]) -> None:
+    """The kernel kills Ray's processes when the thread ends that started them. The program's may end soon."""
+    outcome: Future[None] = Future()
+    _own_ray_ended.clear()
+
+    def run() -> None:
+        try:
+            start()
+        except BaseException as error:
+            outcome.set_exception(error)
+        else:
+            outcome.set_result(None)
+            _own_ray_ended.wait()
+
+    threading.Thread(target=run, name="etcray-ray", daemon=True).start()
+    outcome.result()
+
+
+def _join(address: str, token_path: str) -> RaySession:
+    _check_reachable(address)
+    changes = _with_token(token_path) if token_path else {}
+    try:
+        _initialize(changes, on_loopback=is_loopback(address.rpartition(":")[0].strip("[]")), address=address)
+    except ray_private.MissingNameError:
+        raise
+    except Exception as error:
+        raise RayError(f"cannot join Ray at {address!r}: {error}. Is it running? Try `ray status`") from error
+    return _new_session()
+
+
+def _initialize(
+    changes: ray_settings.Changes, *, on_loopback: bool, alone: bool = False, **options: Any
+) -> None:
+    import ray
+
+    try:
+        is_new = options["address"] == "local"
+        with ray_settings.settings(changes, on_loopback=on_loopback, is_new=is_new, alone=alone):
+            ray.init(log_to_driver=False, logging_level=logging.ERROR, namespace=RAY_NAMESPACE, **options)
+        ray_runtime.connection()  # here, so that its failure ends the connection
+    except BaseException:
+        ray.shutdown()
+        ray_settings.put_back()
+        raise
+
+
+def _check_version() -> None:
+    import ray
+
+    found = tuple(map(int, re.findall(r"\d+", ray.__version__)[:2]))
+    if found < RAY_OLDEST:
+        needed = ".".join(map(str, RAY_OLDEST))
+        raise RayError(
+            f"etcray needs Ray {needed} or newer, and this Python has Ray {ray.__version__}: "
+            f"pip install --upgrade 'ray>={needed}'"
+        )
+
+
+def _check_reachable(address: str) -> None:
+    """Ray itself would try for minutes. Raises RayError."""
+    host, _, port = address.removeprefix(CLIENT_SCHEME).rpartition(":")
+    if not port.isdecimal():
+        return
+    try:
+        socket.create_connection((host.strip("[]"), int(port)), timeout=REACH_SECONDS).close()
+    except OSError as error:
+        raise RayError(f"no Ray answers at {address}: {error.strerror or error}") from error
+
+
+def started_here() -> str:
+    """The address in RAY_ADDRESS, or of the Ray that this machine joined by `ray start`; empty if none
+    answers. It is where Ray itself looks for `auto`."""
+    address = os.environ.get("RAY_ADDRESS", "")
+    if not address:
+        directory = os.environ.get("RAY_TMPDIR") or os.environ.get("TMPDIR") or "/tmp"
+        with suppress(OSError):
+            address = (Path(directory) / "ray" / "ray_current_cluster").read_text().strip()
+    if not address.rpartition(":")[2].isdecimal() or "//" in address.removeprefix(CLIENT_SCHEME):
+        return ""
+    try:
+        _check_reachable(address)
+    except RayError:
+        return ""
+    return address
+
+
+def leave(session: RaySession) -> None:
+    """This use is over: disconnect if it was the last one. A Ray of our own is stopped then, and its
+    processes and files are gone when this returns. Idempotent."""
+    with _lock:
+        ours = _ours()
+        if ours is None or session not in ours.sessions:
+            return
+        ours.sessions.discard(session)
+        ours.uses -= 1
+        if not ours.uses:
+            _end(ours)
+
+
+def _ours() -> _Connection | None:
+    """The connection, if it was made here. The program may have ended it since, by `ray.shutdown`."""
+    if _connection is not None and not _connection.ray.is_connected:
+        _end(_connection)
+    return _connection
+
+
+def _end(ours: _Connection) -> None:
+    global _connection
+    _connection = None
+    if ours.ray.is_connected:
+        import ray
+
+        has_failed = bool(_dead_process(ours.ray))
+        # Now, because a worker that has begun to exit can no longer be recognised.
+        processes = _own_processes(ours.ray.directory) if ours.ray.is_own else []
+        with _calls.none():
+            ray.shutdown()
+        if has_failed:
+            ray_directory.end_processes(ours.ray.directory)
+        wait_until_gone(processes, 10.0)
+    _own_ray_ended.set()
+    if not is_connected():
+        ray_settings.put_back()
+    ray_directory.remove(ours.ray.directory)
+
+
+def _own_processes(directory: str) -> list[int]:
+    """The processes of the Ray that this process started, workers and their children included."""
+    started = ray_directory.processes_of(directory)
+    return sorted({*started, *(below for process_id in started for below in descendants(process_id))})
+
+
+_TOO_SLOW: Final = "timed out during startup"
+
+
+def _discard(directory: Path) -> None:
+    """What is left of a Ray that did not start."""
+    ray_directory.end_processes(str(directory))
+    ray_directory.remove(str(directory))
+
+
+def _has_chosen_authentication() -> bool:
+    """Whether the user has set a token, or disabled tokens. RAY_AUTH_MODE=token alone does not count: Ray
+    2.60 sets it in the environment of every program that has used it."""
+    mode = os.environ.get("RAY_AUTH_MODE", "token")
+    return mode.lower() != "token" or "RAY_AUTH_TOKEN" in os.environ or "RAY_AUTH_TOKEN_PATH" in os.environ
+
+
+def _with_token(path: str) -> ray_settings.Changes:
+    """Settings for the token in this file. RAY_AUTH_TOKEN would take precedence."""
+    return {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN_PATH": path, "RAY_AUTH_TOKEN": None}

@@ -1,0 +1,118 @@
+"""Settings that apply during one `ray.init`, and the restoring of what Ray changes in the process.
+
+A program may use Ray itself before, during and after its clusters, and start other processes. Ray's settings
+are environment variables, which Ray's processes inherit and the driver reads on demand. So they are set only
+while Ray starts or is joined, and the program's own are reloaded when the connection ends.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from types import FrameType
+from typing import Final
+
+from etcray.runtime import idle_agent, ray_private
+
+CHANGED_BY_RAY: Final = ("PYTHONBREAKPOINT", "RAY_AUTH_MODE", "RAY_USAGE_STATS_ENABLED")
+
+PRESTARTED_WORKERS_MAX: Final = 3
+"""The smallest cluster uses them all: supervisor, member, gateway. Ray's default is one for each core."""
+
+Changes = dict[str, str | None]
+"""Environment variables. None unsets one."""
+
+
+@contextmanager
+def settings(
+    changes: Changes, *, on_loopback: bool, is_new: bool = False, alone: bool = False
+) -> Iterator[None]:
+    """For one call of `ray.init`. `is_new`: it starts a Ray. `alone`: see `without_helpers`. Raises
+    MissingNameError."""
+    before = {name: os.environ.get(name) for name in (*changes, *CHANGED_BY_RAY)}
+    # Other settings are for the processes that Ray starts, or are read again when this one connects.
+    needed = {name: value for name, value in changes.items() if name.startswith("RAY_AUTH") and value}
+    if all(before[name] == value for name, value in needed.items()):
+        needed = {}
+    elif is_new:  # its token file will be gone
+        needed["RAY_AUTH_TOKEN_PATH"] = "FILE_WITH_A_SECRET"
+    with ExitStack() as stack:
+        if on_loopback:
+            stack.enter_context(ray_private.on_loopback(is_needed=is_new))
+        stack.enter_context(ray_private.without_uv_upload())
+        stack.enter_context(ray_private.few_prestarted_workers(PRESTARTED_WORKERS_MAX))
+        if alone:
+            stack.enter_context(without_helpers())
+        stack.callback(_set, before)
+        _set(changes)
+        ray_private.reload_settings(needed)
+        with _same_logger(), _same_reaction_to_sigterm():
+            yield
+
+
+def put_back() -> None:
+    """After the connection has ended."""
+    ray_private.reload_settings()
+    if _is_main_thread() and signal.getsignal(signal.SIGTERM) is _exit:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+@contextmanager
+def without_helpers() -> Iterator[None]:
+    """Start Ray without the Python processes that a cluster does not need. Each costs a second of CPU."""
+    with ray_private.without_helpers(), with_idle_agents():
+        yield
+
+
+def with_idle_agents() -> AbstractContextManager[None]:
+    """Start a node with an `idle_agent` in place of each of its two agents."""
+    return ray_private.with_stand_in_agents(
+        lambda port_file: [sys.executable, "-IS", idle_agent.__file__, port_file or idle_agent.NEVER]
+    )
+
+
+def _set(variables: Changes) -> None:
+    for name, value in variables.items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
+
+
+@contextmanager
+def _same_logger() -> Iterator[None]:
+    logger = logging.getLogger("ray")
+    level = logger.level
+    formatters = [(handler, handler.formatter) for handler in logger.handlers]
+    try:
+        yield
+    finally:
+        logger.setLevel(level)
+        for handler, formatter in formatters:
+            handler.setFormatter(formatter)
+
+
+@contextmanager
+def _same_reaction_to_sigterm() -> Iterator[None]:
+    """Ray installs its own SIGTERM handler. Restore the program's; if it had none, exit normally on the
+    signal, so that its clusters are stopped first."""
+    before = signal.getsignal(signal.SIGTERM)
+    try:
+        yield
+    finally:
+        if _is_main_thread() and before is not None:  # None: it was not set by Python
+            signal.signal(signal.SIGTERM, _exit if before is signal.SIG_DFL else before)
+
+
+def _exit(number: int, _frame: FrameType | None) -> None:
+    sys.exit(number)
+
+
+def _is_main_thread() -> bool:
+    """Only the main thread can install signal handlers."""
+    return threading.current_thread() is threading.main_thread()

@@ -1,0 +1,1 @@
+"""Keeps a gateway on each machine that needs one."""

@@ -1,0 +1,104 @@
+"""In a joined Ray cluster: keeps a gateway on each machine that is not idle, as machines come and go."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from math import inf
+from typing import Final
+
+from etcray.protocol.spec import NodePin
+from etcray.supervisor.gateways.gateway_plan import gateways_on
+from etcray.supervisor.gateways.idle_machines import IdleMachines, Machine
+from etcray.supervisor.keeper import Keeper
+from etcray.supervisor.placement.autoscaling import Usage
+from etcray.supervisor.placement.machines import Machines
+from etcray.supervisor.placement.matching import pins_of, suited
+from etcray.supervisor.spec_store import SpecStore
+from etcray.supervisor.supervision import Phase
+from etcray.supervisor.watched import WatchedGateway
+from etcray.support.event_log import Note
+
+IDLE_STOP_SECONDS: Final = 3.0
+"""For the gateway of an idle machine to answer a request that has just arrived."""
+
+
+class GatewayKeeper:
+    """Used only by the supervisor's control loop."""
+
+    def __init__(self, keeper: Keeper, spec_store: SpecStore, machines: Machines, note: Note) -> None:
+        self._keeper = keeper
+        self._spec_store = spec_store
+        self._machines = machines
+        self._note = note
+        self._served: tuple[NodePin, ...] = ()
+        self._policy: IdleMachines | None = None
+        self._usage: Usage | None = None
+        """The last one that the policy has seen."""
+        self._idle: frozenset[str] = frozenset()
+        """The addresses of idle machines."""
+        self._requests: dict[str, int] = {}
+        """How many each gateway had received by then."""
+
+    def turn(self, usage: Usage | None) -> None:
+        """Stop the gateways of machines that are gone or idle, and start one on each other machine."""
+        spec = self._spec_store.spec
+        if spec.gateway_plan is None:
+            return
+        nodes = suited(self._machines.living, spec.placement.gateways_on)
+        if usage is not self._usage:
+            self._usage = usage
+            ids = defaultdict(list)
+            for node in nodes:
+                ids[node["NodeManagerAddress"]].append(node["NodeID"])
+            self._idle = frozenset() if usage is None else self._find_idle(ids, usage)
+        seen = pins_of(node for node in nodes if node["NodeManagerAddress"] not in self._idle)
+        if not seen or seen == self._served:
+            return
+        self._served = seen
+        before = spec.gateways
+        now = gateways_on(spec.gateway_plan, seen, before)
+        self._spec_store.serve_by(now)
+        for gateway in before:
+            if gateway not in now:
+                is_idle = gateway.key in self._idle
+                if is_idle:
+                    self._note("gateway_idle", who=gateway.name)
+                self._keeper.dismiss(gateway.name, seconds=IDLE_STOP_SECONDS if is_idle else 0.0)
+        for gateway in now:
+            if gateway not in before:
+                watched = WatchedGateway(spec.name, gateway, has_history=spec.history is not None)
+                watched.is_first = False
+                self._keeper.adopt(watched)
+        if now != before:
+            self._keeper.introduce_soon()
+
+    def _find_idle(self, ids: dict[str, list[str]], usage: Usage) -> frozenset[str]:
+        """`ids`: those of the Ray nodes at each address."""
+        gateways = {
+            one.spec.key: one for one in self._keeper.watched.values() if isinstance(one, WatchedGateway)
+        }
+        requests = {key: one.counters.requests for key, one in gateways.items() if one.counters is not None}
+        machines = {}
+        for address in sorted(ids):
+            gateway = gateways.get(address)
+            live = [node for node in ids[address] if node in usage.nodes]  # a draining node starts no actor
+            has_clients = gateway is not None and (
+                self._has_clients(gateway) or requests.get(address) != self._requests.get(address)
+            )
+            machines[address] = Machine(
+                is_in_use=has_clients
+                or not usage.in_use.isdisjoint(live if gateway is None else ids[address]),
+                is_serving=gateway is not None and self._keeper.is_serving(gateway),
+                idle_seconds=min((usage.nodes[node].idle_seconds for node in live), default=inf),
+                is_shared=not usage.shared.isdisjoint(live),
+            )
+        self._requests = requests
+        self._policy = self._policy or IdleMachines(usage.timeout)
+        return self._policy.update(machines, usage.time)
+
+    def _has_clients(self, gateway: WatchedGateway) -> bool:
+        """One that is starting may be about to have some."""
+        charge = self._keeper.supervision.charges[gateway.name]
+        if charge.phase is not Phase.SERVING:
+            return not charge.problem
+        return gateway.counters is None or gateway.counters.has_clients

@@ -1,0 +1,1 @@
+"""Keeps the wanted number of history copies, one of them active."""

@@ -1,0 +1,1 @@
+"""Keeps the member list at its goal: `reconciler` decides each step, and `controller` performs it."""

@@ -1,0 +1,53 @@
+# etcray: pure
+"""What a member's directory must hold, by what the cluster has heard from that member.
+
+A clone of a disk looks like the disk, but has forgotten the votes and acknowledgements that came after it was
+taken. Four rules keep it from giving one member two votes:
+
+1. A member has one named actor, and gets another only when Ray has declared the first one dead, and no leader
+   hears from it any more (`is_heard`).
+2. A directory with a lower incarnation, or without an entry that the member acknowledged, is not used
+   (`member.recovery`). The member is then missing, and is replaced like any other.
+3. A member that opens does not vote in any term that had begun before.
+4. Its peers are told its incarnation, and ignore earlier ones (`member.consensus.fence`).
+
+The minimum state follows the members' status, twice a second. It is stored in the spec when a member opens or
+goes missing, and every `STORE_SECONDS`: so after the loss of the supervisor it may be that much too low.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from etcray.protocol.member import MemberStatus
+from etcray.protocol.spec import MinimumState
+from etcray_storage.types import MemberId
+
+STORE_SECONDS: Final = 30.0
+
+HEARD_SECONDS: Final = 2.0
+"""A member that its leader heard from this recently may still be running."""
+
+
+def raised(known: MinimumState, member: MemberId, status: MemberStatus, *, is_synced: bool) -> MinimumState:
+    """With what the status of any member adds. Only committed entries count, as others may be overwritten;
+    and none unless logs are synced, as a power loss may take them."""
+    incarnation, index = known.incarnation, known.index
+    if status.member == member:
+        incarnation, index = max(incarnation, status.incarnation), max(index, status.applied_index)
+    for peer in status.peers:
+        if peer.member == member:
+            index = max(index, min(peer.match_index, status.commit_index))
+    return MinimumState(
+        incarnation=incarnation, term=max(known.term, status.term), index=index if is_synced else known.index
+    )
+
+
+def is_heard(member: MemberId, statuses: Iterable[MemberStatus]) -> bool:
+    """Whether a leader still gets messages from it, as across a partition that only cuts off Ray's head."""
+    return any(
+        peer.member == member and peer.heard_seconds_ago < HEARD_SECONDS
+        for status in statuses
+        for peer in status.peers
+    )

@@ -1,0 +1,466 @@
+# etcray: pure
+"""Decides the next step that makes the actors, the replicated member list and the user's goal agree.
+
+Facts in, the next steps out. Nothing is remembered between two calls: the replicated list says how far a
+change has come, so a new supervisor goes on where the last one ended.
+
+Replacing a lost member:
+1. A voter is lost: its disk is damaged, or no Ray node has had its directory for longer than the deadline.
+2. A learner with a new id, name and directory is added. Its peer URL says which voter it replaces.
+3. An actor is created for it, on the node that `spread` chooses. It catches up.
+4. The lost voter is removed, and the learner is promoted.
+Until 4 the number of voters does not change, and between the two halves of 4 the quorum shrinks with it:
+no step makes a majority harder to reach than it was. If the voter comes back before it was removed, the
+learner is removed instead. If the learner is lost between the two halves, the leader's peer URL records the
+vacancy until the next learner is in the list.
+
+When a node is drained, its leader hands over at once. Its voter is replaced in the same way, while it still
+serves, but only if `spread` allows it; otherwise the cluster waits for the node's return.
+
+A healthy voter is moved when that improves the spread. Its successor is promoted before it is removed, so
+that the cluster tolerates as many failures throughout.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from etcray.protocol.goals import (
+    Add,
+    Change,
+    Goal,
+    HandOver,
+    Lead,
+    Promote,
+    Propose,
+    Remove,
+    Replace,
+    Resize,
+    StartActor,
+    StopActor,
+    Update,
+)
+from etcray.protocol.spec import derive_member_id, peer_url
+from etcray.supervisor.membership.facts import Facts, Seen
+from etcray.supervisor.placement import spread
+from etcray_storage.commands import (
+    CommandKind,
+    MemberAdd,
+    MemberPromote,
+    MemberPublish,
+    MemberRemove,
+    MemberUpdate,
+)
+from etcray_storage.errors import BAD_LEADER_TRANSFEREE
+from etcray_storage.types import NOBODY, MemberId
+
+_VOTER: Final = "?voter"
+_REPLACES: Final = "?replaces="
+_MOVES: Final = "?moves="
+"""Endings of the peer URL of a learner that is to become a voter; see `Seen.intent`."""
+_VACANCY: Final = "?vacancy="
+"""Ending of the peer URL of a voter, while another voter is missing; see `Seen.vacancy`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What to do now. The caller does all of it, and asks again when it has heard how it went."""
+
+    actors: tuple[StartActor | StopActor, ...] = ()
+    change: Change | None = None
+    """At most one at a time: no second one is decided before the first is seen in the list."""
+    doing: str = ""
+    """In words, for people; empty when everything is as it should be."""
+    is_done: bool = False
+    """The goal is reached."""
+    refusal: str = ""
+    """Why the goal cannot be reached; it is given up then."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Step:
+    """Toward a goal or a replacement: a change, or waiting, or that it cannot be."""
+
+    change: Change | None = None
+    doing: str = ""
+    refusal: str = ""
+
+
+def plan(facts: Facts, goal: Goal | None) -> Plan:
+    """The next steps. Call it whenever a fact may have changed."""
+    actors = _actors_due(facts)
+    if facts.leader == NOBODY:
+        return Plan(actors, doing="waiting for a leader" if goal else "")
+    urgent = _leave_drained_node(facts) or _publication(facts)
+    if urgent is not None:
+        return Plan(actors, urgent, urgent.reason)
+    step = _next(facts, goal)
+    if step is not None:
+        return Plan(
+            actors,
+            step.change,
+            step.doing or (step.change.reason if step.change else ""),
+            False,
+            step.refusal,
+        )
+    waiting = _unsettled(facts)
+    is_waited_for = bool(actors) or (bool(waiting) and isinstance(goal, Resize | Add | Replace))
+    return Plan(actors, doing=waiting, is_done=goal is not None and not is_waited_for)
+
+
+def _next(facts: Facts, goal: Goal | None) -> _Step | None:
+    """None: the goal is reached and nobody has to be replaced, as far as the list goes."""
+    match goal:
+        case Remove() | Promote() | Update() | Lead():
+            return _toward(facts, goal)
+        case Resize() | Add():
+            return _heal(facts) or (
+                _resize(facts, goal.voters) if isinstance(goal, Resize) else _add(facts, goal)
+            )
+        case Replace():
+            return _exchange(facts, goal)
+    return _heal(facts) or _replicate(facts) or _seat(facts) or _respread(facts) or _await_drained(facts)
+
+
+# --- actors -----------------------------------------------------------------------------------
+
+
+def _actors_due(facts: Facts) -> tuple[StartActor | StopActor, ...]:
+    # A member that led when it was removed may be needed until there is another leader.
+    stops = [
+        StopActor(name)
+        for name, member_id in facts.actors
+        if member_id in facts.removed and facts.leader not in (NOBODY, member_id)
+    ]
+    known = {member_id for _, member_id in facts.actors}
+    names = {name for name, _ in facts.actors} | {member.name for member in facts.members}
+    starts = []
+    for member in facts.members:
+        if member.id in known or member.id in facts.removed:
+            continue
+        name = member.name or next_name(facts, names)
+        names.add(name)
+        starts.append(StartActor(member.id, name, member.is_replica))
+    return (*stops, *starts)
+
+
+def next_name(facts: Facts, taken: set[str] | None = None) -> str:
+    """The first `memberN` that nobody has or had: an id is derived from a name, and a removed id never
+    comes back."""
+    names = taken or {name for name, _ in facts.actors} | {member.name for member in facts.members}
+    ids = facts.removed | {member.id for member in facts.members}
+    number = 1
+    while f"member{number}" in names or _id_of(facts, f"member{number}") in ids:
+        number += 1
+    return f"member{number}"
+
+
+def _id_of(facts: Facts, name: str) -> MemberId:
+    return derive_member_id(facts.cluster, facts.token, name)
+
+
+def _publication(facts: Facts) -> Propose | None:
+    """A member that serves tells its name and where clients find it; a voter's URL says no more that it is
+    on its way."""
+    for member in facts.members:
+        if not member.serves:
+            continue
+        if (member.name, member.client_urls) != (member.actor, facts.client_urls):
+            content = MemberPublish(member.id, member.actor, facts.client_urls)
+            return Propose(
+                CommandKind.MEMBER_PUBLISH, content, f"publishing the client URL of {member.actor}"
+            )
+        has_arrived = not member.is_learner and facts.member(member.predecessor) is None
+        if has_arrived and member.intent and not member.vacancy:
+            return _url_update(facts, member, "", f"{member.name} has become a voter")
+    return None
+
+
+def _unsettled(facts: Facts) -> str:
+    waiting = [member.name or f"{member.id:x}" for member in facts.members if not member.serves]
+    return f"waiting for {', '.join(waiting)}" if waiting else ""
+
+
+# --- replacement ------------------------------------------------------------------------------
+
+
+def _leave_drained_node(facts: Facts) -> HandOver | None:
+    leader = facts.member(facts.leader)
+    staying = [voter for voter in facts.voters if voter.serves and not voter.is_leaving]
+    if leader is None or not leader.is_leaving or not staying:
+        return None
+    successor = max(staying, key=lambda one: (facts.is_caught_up(one), one.may_lead, one.applied, one.id))
+    return HandOver(
+        successor.id,
+        f"transferring leadership to {successor.name}: the node of {leader.name} is being drained",
+    )
+
+
+def _heal(facts: Facts) -> _Step | None:
+    for new in facts.voters:
+        if (old := facts.member(new.predecessor)) is not None:
+            step = _remove(facts, new if old.serves and not new.serves else old)
+            return _Step(step.change, step.refusal)
+    # Lost ones first: one that is only about to go still counts for a majority.
+    going = sorted(filter(facts.has_to_go, facts.voters), key=lambda voter: not facts.is_lost(voter))
+    lost = [voter for voter in going if spread.can_replace(facts, voter)]
+    recording = next((voter for voter in facts.voters if voter.vacancy), None)
+    for learner in facts.learners:
+        # One that the user added stays in the list, unless it is in the way of a voter.
+        if facts.is_lost(learner) and (learner.is_coming or lost or recording):
+            leader = facts.member(facts.leader)
+            if learner.replaces in facts.removed and recording is None and leader is not None:
+                reason = f"recording that {learner.name} is lost and a voter is missing"
+                return _Step(_url_update(facts, leader, f"{_VACANCY}{learner.replaces:x}", reason))
+            return _Step(_removal(learner, f"removing {learner.name}, which was lost before it could vote"))
+    if recording is not None:
+        return _fill_vacancy(facts, recording)
+    for coming in facts.learners:
+        if coming.is_coming:
+            return _give_up(facts, coming) or _bring_in(facts, coming)
+    return _replace(facts, lost[0]) if lost else None
+
+
+def _fill_vacancy(facts: Facts, recording: Seen) -> _Step:
+    if not facts.learners:
+        name = next_name(facts)
+        reason = f"adding {name} in place of the missing voter"
+        return _Step(_addition(facts, name, f"{_REPLACES}{recording.vacancy:x}", reason))
+    learner = facts.learners[0]
+    if learner.is_coming:
+        return _Step(
+            _url_update(facts, recording, "", f"{learner.name} takes the place of the missing voter")
+        )
+    return _Step(
+        doing=f"a voter is missing; promote or remove the learner {learner.name} to let one be added"
+    )
+
+
+def _give_up(facts: Facts, coming: Seen) -> _Step | None:
+    """Remove a learner that the supervisor added, if it is no longer of use where it is."""
+    old = facts.member(coming.predecessor)
+    if old is None:
+        return None
+    if coming.is_leaving or coming.gone_since is not None:
+        return _Step(_removal(coming, f"removing {coming.name}, whose node is drained or gone"))
+    if coming.moves and not spread.is_worth_moving(facts, old, coming):
+        return _Step(_removal(coming, f"removing {coming.name}: {old.name} is not moved after all"))
+    if coming.replaces and old.is_leaving and not spread.can_replace(facts, old, coming):
+        return _Step(_removal(coming, f"removing {coming.name}, which would not keep the spread"))
+    return None
+
+
+def _respread(facts: Facts) -> _Step | None:
+    crowded = spread.voter_to_move(facts)
+    if crowded is not None:
+        name = next_name(facts)
+        reason = f"adding {name} to spread the members: it takes over from {crowded.name}"
+        return _Step(_addition(facts, name, f"{_MOVES}{crowded.id:x}", reason))
+    replica = spread.replica_to_move(facts)
+    if replica is not None:
+        return _Step(
+            _removal(replica, f"removing the replica {replica.name}: another node has fewer members")
+        )
+    return None
+
+
+def _await_drained(facts: Facts) -> _Step | None:
+    names = ", ".join(voter.name for voter in facts.voters if voter.is_leaving and facts.replace_after > 0)
+    if not names:
+        return None
+    return _Step(
+        doing=f"waiting for the drained node of {names} to return, or for a node that keeps the spread"
+    )
+
+
+def _replace(facts: Facts, lost: Seen) -> _Step:
+    if lost.serves and len(facts.voters) % 2 == 0:
+        # One less can lose as many.
+        return _Step(_removal(lost, f"removing {lost.name}, whose node is being drained"))
+    if not facts.leaves_majority(lost) and not lost.serves:
+        return _Step(doing=f"{lost.name} is lost, but removing it would leave no quorum")
+    if facts.learners:
+        in_the_way = facts.learners[0].name
+        return _Step(
+            doing=f"{lost.name} is lost; promote or remove the learner {in_the_way} to let it be replaced"
+        )
+    name = next_name(facts)
+    return _Step(_addition(facts, name, f"{_REPLACES}{lost.id:x}", f"adding {name} to replace {lost.name}"))
+
+
+def _bring_in(facts: Facts, coming: Seen) -> _Step:
+    """A learner that is to vote: let it catch up, make room for it, promote it."""
+    name = coming.name or coming.actor or f"{coming.id:x}"
+    old = facts.member(coming.replaces)
+    if old is not None and not facts.has_to_go(old) and old.serves:
+        return _Step(_removal(coming, f"removing {name}: {old.name} is back"))
+    if not facts.is_caught_up(coming):
+        return _Step(doing=f"{name} is catching up ({coming.applied} of {facts.commit} entries)")
+    if old is None or (old.serves and len(facts.voters) == 1):
+        return _Step(Propose(CommandKind.MEMBER_PROMOTE, MemberPromote(coming.id), f"promoting {name}"))
+    if not facts.leaves_majority(old):
+        return _Step(doing=f"{old.name} is not removed: that would leave no quorum")
+    return _Step(_removal(old, f"removing {old.name}, which {name} replaces"))
+
+
+def _replicate(facts: Facts) -> _Step | None:
+    """As many replicas as are wanted, where they can be of use."""
+    surplus = len(facts.replicas) - facts.replicas_wanted
+    gone = [replica for replica in facts.replicas if facts.is_lost(replica)]
+    if gone:
+        return _Step(_removal(gone[0], f"removing {gone[0].name}, a replica whose disk or node is lost"))
+    if surplus > 0:
+        spare = min(facts.replicas, key=lambda replica: (replica.serves, -facts.members.index(replica)))
+        return _Step(_removal(spare, f"removing {spare.name}, a surplus replica"))
+    if surplus < 0:
+        name = next_name(facts)
+        return _Step(_addition(facts, name, "", f"adding the replica {name}", is_replica=True))
+    return None
+
+
+def _seat(facts: Facts) -> _Step | None:
+    """The leader where it is wanted, if a voter there has all but the newest entries."""
+    leader = facts.member(facts.leader)
+    able = [
+        voter
+        for voter in facts.voters
+        if voter.may_lead and facts.is_caught_up(voter) and not voter.is_leaving
+    ]
+    if leader is None or leader.may_lead or not able:
+        return None
+    successor = max(able, key=lambda voter: (voter.applied, voter.id))
+    return _Step(
+        HandOver(successor.id, f"transferring leadership to {successor.name}, which matches --leader-on")
+    )
+
+
+def _addition(facts: Facts, name: str, intent: str, reason: str, *, is_replica: bool = False) -> Propose:
+    url = peer_url(facts.cluster, name) + intent
+    content = MemberAdd(_id_of(facts, name), name, (url,), True, is_replica)
+    return Propose(CommandKind.MEMBER_ADD, content, reason)
+
+
+def _url_update(facts: Facts, member: Seen, intent: str, reason: str) -> Propose:
+    url = peer_url(facts.cluster, member.actor or member.name) + intent
+    return Propose(CommandKind.MEMBER_UPDATE, MemberUpdate(member.id, (url,)), reason)
+
+
+def _removal(member: Seen, reason: str) -> Propose:
+    return Propose(CommandKind.MEMBER_REMOVE, MemberRemove(member.id), reason)
+
+
+# --- the user's goals -------------------------------------------------------------------------
+
+
+def _toward(facts: Facts, goal: Remove | Promote | Update | Lead) -> _Step | None:
+    member = facts.member(goal.member)
+    if member is None:
+        if isinstance(goal, Remove) and goal.member in facts.removed:
+            return None
+        absent = _absent(goal.member)
+        return _bad_transferee(absent) if isinstance(goal, Lead) else _Step(refusal=absent)
+    match goal:
+        case Remove():
+            return _remove(facts, member)
+        case Promote():
+            if member.is_replica:
+                return _Step(
+                    refusal=f"{member.name} is a read replica and cannot be promoted: `etcray resize` adds "
+                    "voters"
+                )
+            if not member.is_learner:
+                return None
+            change = Propose(CommandKind.MEMBER_PROMOTE, MemberPromote(member.id), f"promoting {member.name}")
+            return (
+                _Step(change) if facts.is_caught_up(member) else _Step(doing=f"{member.name} is catching up")
+            )
+        case Update():
+            if member.peer_urls == goal.peer_urls:
+                return None
+            content = MemberUpdate(member.id, goal.peer_urls)
+            return _Step(Propose(CommandKind.MEMBER_UPDATE, content, f"updating {member.name}"))
+    if member.is_learner:
+        return _bad_transferee(f"{member.name} is a learner and cannot lead")
+    if member.is_leaving and facts.leader != member.id:
+        return _bad_transferee(f"the node of {member.name} is being drained")
+    return (
+        None
+        if facts.leader == member.id
+        else _Step(HandOver(member.id, f"transferring leadership to {member.name}"))
+    )
+
+
+def _bad_transferee(why: str) -> _Step:
+    return _Step(refusal=f"{BAD_LEADER_TRANSFEREE.message}: {why}")
+
+
+def _remove(facts: Facts, member: Seen) -> _Step:
+    name = member.name or f"{member.id:x}"
+    if member.is_learner:
+        return _Step(_removal(member, f"removing {name}"))
+    if len(facts.voters) == 1:
+        return _Step(refusal=f"{name} is the only voter")
+    if not facts.leaves_majority(member):
+        return _Step(refusal=f"removing {name} would leave no quorum")
+    if facts.leader == member.id:
+        successor = _successor(facts, member)
+        return _Step(
+            HandOver(successor.id, f"transferring leadership to {successor.name} before removing {name}")
+        )
+    return _Step(_removal(member, f"removing {name}"))
+
+
+def _successor(facts: Facts, leaving: Seen) -> Seen:
+    """Who is furthest. There is somebody: a majority is at work without the one that leaves."""
+    others = [voter for voter in facts.voters if voter.id != leaving.id and voter.serves]
+    return max(others, key=lambda voter: (not voter.is_leaving, voter.applied, voter.id))
+
+
+def _add(facts: Facts, goal: Add) -> _Step | None:
+    if any(member.name == goal.name for member in facts.members):
+        return None
+    if _id_of(facts, goal.name) in facts.removed:
+        return _Step(refusal=f"the name {goal.name} belonged to a removed member: choose another name")
+    if facts.learners:
+        return _Step(refusal=f"{facts.learners[0].name} is still a learner; promote or remove it first")
+    return _Step(_addition(facts, goal.name, "" if goal.is_learner else _VOTER, f"adding {goal.name}"))
+
+
+def _exchange(facts: Facts, goal: Replace) -> _Step | None:
+    """The old one goes last, as it may be well: until then there is a voter more, never one less. If it was
+    lost meanwhile, or is already, healing brings another one in its place."""
+    old = facts.member(goal.member)
+    if old is None:
+        return _heal(facts) if goal.member in facts.removed else _Step(refusal=_absent(goal.member))
+    if old.is_learner:
+        return _Step(refusal=f"{old.name} is a learner: remove it, and add another one")
+    if any(member.name == goal.name and not member.is_learner for member in facts.members):
+        return _remove(facts, old)
+    return _heal(facts) or _add(facts, Add(goal.name))
+
+
+def _absent(member: MemberId) -> str:
+    return f"there is no member {member:x}"
+
+
+def _resize(facts: Facts, wanted: int) -> _Step | None:
+    voters = facts.voters
+    if len(voters) < wanted:
+        return _add(facts, Add(next_name(facts)))
+    if len(voters) > wanted:
+        return _remove(facts, _least_needed(facts, voters))
+    return None
+
+
+def _least_needed(facts: Facts, voters: Sequence[Seen]) -> Seen:
+    """Lost ones first, then those that do not serve, then one of those that share a node; then the
+    youngest. The leader only if everything else is equal."""
+
+    def need(voter: Seen) -> tuple[bool, bool, int, bool, int]:
+        sharing = len([other for other in voters if other.place == voter.place])
+        place_in_list = facts.members.index(voter)
+        return (not facts.is_lost(voter), voter.serves, -sharing, voter.id == facts.leader, -place_in_list)
+
+    return min(voters, key=need)

@@ -1,0 +1,134 @@
+# etcray: pure
+"""How the members are spread over zones and Ray nodes: where a new one goes, which one is worth moving, and
+which single failure would cost the quorum.
+
+Two spreads are compared by the numbers of voters per zone, largest first, and then by those per node. Every
+move makes these strictly smaller, so moves come to an end.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from etcray.supervisor.membership.facts import Facts, Node, Seen
+
+Crowding = tuple[list[int], list[int]]
+"""Voters per zone and per node, largest first. Less is better."""
+
+
+def _crowding(voters: Iterable[Seen], without: Seen | None = None, added: Node | None = None) -> Crowding:
+    nodes = [_node_of(voter) for voter in voters if without is None or voter.id != without.id]
+    nodes += [added] if added is not None else []
+    zones, places = Counter(node.zone for node in nodes), Counter(node.id for node in nodes)
+    return sorted(zones.values(), reverse=True), sorted(places.values(), reverse=True)
+
+
+def _node_of(member: Seen) -> Node:
+    return Node(member.place or member.name, member.zone)
+
+
+def _best_node(facts: Facts, beside: Sequence[Seen], *, is_replica: bool = False) -> Node | None:
+    """The least crowded for one more member `beside` these."""
+
+    def load(node: Node) -> tuple[bool, int, int, int, str]:
+        in_zone = sum(one.zone == node.zone for one in beside if one.place)
+        on_node = sum(one.place == node.id for one in beside)
+        first, second = (on_node, in_zone) if is_replica else (in_zone, on_node)
+        return not node.is_fit, first, second, sum(one.place == node.id for one in facts.members), node.id
+
+    return min(facts.nodes or (), key=load, default=None)
+
+
+def _successor_node(facts: Facts, old: Seen) -> Node | None:
+    return _best_node(facts, [voter for voter in facts.voters if voter.id != old.id])
+
+
+def node_for(facts: Facts, new: Seen) -> Node | None:
+    """Where a member goes that has no actor yet; None if no node may take it."""
+    if new.is_replica:
+        return _best_node(facts, facts.members, is_replica=True)
+    gone = (new.id, new.predecessor)
+    return _best_node(facts, [one for one in facts.members if not one.is_replica and one.id not in gone])
+
+
+def can_replace(facts: Facts, old: Seen, new: Seen | None = None) -> bool:
+    """Whether a lost or drained voter may be replaced, by `new` or on the best node. A drained one only
+    without more crowding, unless the drains would take the quorum with them."""
+    node = _node_of(new) if new is not None and new.place else _successor_node(facts, old)
+    if not old.is_leaving:
+        return node is not None or facts.nodes is None
+    if node is None:
+        return False
+    staying = [voter for voter in facts.voters if not voter.is_leaving]
+    if old.serves and len(staying) * 2 <= len(facts.voters) and facts.leaves_majority(old):
+        return True
+    return _crowding(facts.voters, old, node) <= _crowding(facts.voters)
+
+
+def _is_steady(facts: Facts) -> bool:
+    return facts.replace_after > 0 and all(
+        one.serves and one.place and not one.is_leaving for one in facts.voters
+    )
+
+
+def is_worth_moving(facts: Facts, old: Seen, new: Seen | None = None) -> bool:
+    """Whether the spread improves if `new`, or a member on the best node, takes the place of `old`."""
+    node = _successor_node(facts, old)
+    if new is not None and new.place:
+        node = next((one for one in facts.nodes or () if one.id == new.place), None)
+    if node is None or not node.is_fit or not _is_steady(facts):
+        return False
+    return _crowding(facts.voters, old, node) < _crowding(facts.voters)
+
+
+def voter_to_move(facts: Facts) -> Seen | None:
+    """The one whose move improves the spread most; if possible not the leader, and the youngest."""
+    if facts.learners:
+        return None
+
+    def cost(voter: Seen) -> tuple[Crowding, bool, bool, int]:
+        after = _crowding(facts.voters, voter, _successor_node(facts, voter))
+        return after, voter.may_lead, voter.id == facts.leader, -facts.members.index(voter)
+
+    return min((voter for voter in facts.voters if is_worth_moving(facts, voter)), key=cost, default=None)
+
+
+def replica_to_move(facts: Facts) -> Seen | None:
+    """One that shares its node while another node has fewer members, or as few if its own is drained."""
+    for replica in facts.replicas if facts.replace_after > 0 else ():
+        others = [one for one in facts.members if one.id != replica.id]
+        node = _best_node(facts, others, is_replica=True)
+        if node is not None and node.is_fit and replica.place and (replica.serves or replica.is_leaving):
+            here, there = (sum(one.place == at for one in others) for at in (replica.place, node.id))
+            if there < here or (replica.is_leaving and there == here):
+                return replica
+    return None
+
+
+def quorum_warning(facts: Facts) -> str:
+    """Which single failure of a member, a node or a zone would cost the quorum; empty if none would. The
+    loss of a Ray's only node or only zone is not mentioned."""
+    needed = len(facts.voters) // 2 + 1
+    serving = [voter for voter in facts.voters if voter.serves]
+    count = f"{len(serving)} of {len(facts.voters)} voters are serving, and the quorum is {needed}"
+    if len(serving) < needed:
+        return f"there is no quorum: {count}"
+    if len(serving) == needed > 1:
+        return f"one more failure would cost the quorum: {count}"
+    domains: dict[str, list[Seen]] = {}
+    for voter in serving if facts.node_count > 1 else ():
+        domains.setdefault(voter.place, []).append(voter)
+    groups = [(f"node {voters[0].place_name}", voters) for voters in domains.values()]
+    zones = sorted(({voter.zone for voter in serving} | {node.zone for node in facts.nodes or ()}) - {""})
+    for zone in zones if len(zones) > 1 else ():
+        groups.append((f"zone {zone}", [voter for voter in serving if voter.zone == zone]))
+    for name, voters in groups:
+        if len(serving) - len(voters) < needed:
+            names = ", ".join(voter.name for voter in voters)
+            return f"one more failure would cost the quorum: the loss of {name}, which has {names}"
+    staying = [voter for voter in serving if not voter.is_leaving]
+    if len(staying) <= needed < len(serving):
+        names = ", ".join(voter.name for voter in serving if voter.is_leaving)
+        return f"once the drained node of {names} ends, one more failure would cost the quorum"
+    return ""

@@ -1,0 +1,1 @@
+"""Durable files: syncing, free space, errors, and a member's data directory."""

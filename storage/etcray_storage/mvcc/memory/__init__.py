@@ -1,0 +1,1 @@
+"""The key index, the value cache and the reads that use them."""

@@ -1,0 +1,1 @@
+"""Exports the tables as a snapshot, and installs one."""

@@ -1,0 +1,1 @@
+"""The DuckDB tables: their layout, flushes, lookups and rewrites."""

@@ -1,0 +1,51 @@
+"""Rows in bulk, for whoever keeps a copy of all revisions: whole revisions, in order, as Arrow.
+
+From the disk they go from DuckDB's columns to Arrow's without ever being Python objects, which costs a
+fifth of reading them as rows. A piece ends with a whole revision, because a copy's position is a revision.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from etcray_storage.engine import Engine
+from etcray_storage.limits import MIB
+from etcray_storage.mvcc.columns import CHUNK_ROWS, Rows
+from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.tables.layout import revision_after
+from etcray_storage.mvcc.tables.schema import REVISIONS, REVISIONS_ARROW
+from etcray_storage.mvcc.tables.staged import as_arrow
+
+STAGED_PIECE_BYTES: Final = 1 * MIB
+"""A piece is copied four times on its way out. The copies of a small one fit into memory that was just freed;
+for a large one a busy leader takes new pages from the system. From the disk each piece costs a query."""
+
+
+class FeedRows(NamedTuple):
+    """A piece of all revisions, ordered by (main, sub)."""
+
+    rows: pa.Table
+    """With the columns of `schema.REVISIONS_ARROW`."""
+    through: int
+    """The rows up to this revision are complete."""
+
+
+def read_feed(engine: Engine, first: int, last: int, bytes_max: int) -> FeedRows:
+    """The rows of some revisions until `bytes_max` are reached; at least one revision."""
+    reached = revision_after(engine, first, bytes_max)
+    through = last if reached is None else min(last, reached)
+    batches = engine.stream(f"{REVISIONS} main BETWEEN {first:d} AND {through:d}", CHUNK_ROWS)
+    return FeedRows(pa.Table.from_batches(batches, REVISIONS_ARROW), through)
+
+
+def feed_staged(staged: Sequence[Flush], first: int, last: int, bytes_max: int) -> FeedRows:
+    """What is in memory from revision `first` to `last`, as `read_feed` does it with what is on the disk."""
+    rows = Rows([chunk for flush in staged if flush.revision >= first for chunk in flush.rows.chunks])
+    begin = rows.place(first)
+    end = rows.end_of_piece(begin, last, min(bytes_max, STAGED_PIECE_BYTES))
+    if end < len(rows):
+        last = min(last, rows.main(end) - 1)
+    return FeedRows(as_arrow(rows, begin, end), last)

@@ -1,0 +1,61 @@
+"""HashKV: a number that two members share exactly if they hold the same keys at a revision.
+
+It is computed over rows in a canonical form, not over files, and over those rows that a compaction at
+that very revision leaves, not over those that happen to be there. So it follows from the revision alone: it
+does not depend on when a member flushed, how far it was compacted, whether a rewrite has dropped what
+compaction allows to drop, or in which format rows are stored. Members are comparable at any moment, and a
+revision has the same hash as long as it can be read. The past is compared by asking for older revisions.
+
+Everything of a row takes part, its time too. The number itself is not etcd's: that one is computed over
+etcd's own encoding of its own files, and changes when an earlier revision is compacted.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Final, NamedTuple
+
+from zlib_ng import zlib_ng as zlib
+
+from etcray_storage import errors
+from etcray_storage.engine import Engine
+from etcray_storage.errors import error_by_number
+from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
+from etcray_storage.mvcc.tables.layout import row_ranges
+from etcray_storage.mvcc.tables.schema import needed_revisions, read_meta
+
+_NUMBERS: Final = Struct(">qqqqqq?III")
+
+
+class KvHash(NamedTuple):
+    """The hash of all keys as they were at a revision."""
+
+    hash: int
+    """CRC-32."""
+    revision: int
+    compact_revision: int
+    """Of the tables at that moment, which the hash does not depend on; -1: never compacted."""
+
+
+def hash_revisions(engine: Engine, revision: int) -> KvHash:
+    """Hash what the tables behind `engine`, a connection that nobody else uses, hold at one moment.
+    Revision 0 is their newest. Raises COMPACTED or FUTURE_REV."""
+    meta = read_meta(engine)
+    if 0 < revision < meta.compact_revision:
+        raise error_by_number(errors.COMPACTED.number)
+    if revision > meta.revision:
+        raise error_by_number(errors.FUTURE_REV.number)
+    through = revision if revision > 0 else meta.revision
+    crc = 0
+    needed = needed_revisions(engine, through, through)
+    for batch in (
+        one for among in row_ranges(engine) for one in engine.query_batches(f"{needed} AND {among}")
+    ):
+        parts: list[bytes] = []
+        for main, sub, key, value, create, version, lease, tombstone, time_ms, author in batch:
+            name = b"" if author == EXPIRY_AUTHOR else author.encode()
+            sizes = (len(key), len(value), len(name))
+            numbers = (main, sub, create, version, lease, time_ms, tombstone, *sizes)
+            parts += (_NUMBERS.pack(*numbers), key, value, name)
+        crc = zlib.crc32(b"".join(parts), crc)
+    return KvHash(crc, through, meta.compact_revision)

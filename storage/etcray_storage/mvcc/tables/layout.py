@@ -1,0 +1,156 @@
+"""How revisions are laid out in DuckDB, so that one value is cheap to read and none has to be read to start.
+
+Compression is chosen for each row group. DuckDB compresses 2,048 values as one stream, and decompresses it
+from the start to reach one of them. That is cheap for small values only, so row groups with many large values
+are stored uncompressed. Measured with DuckDB 2.0.1, for one random value that DuckDB has not cached:
+
+    value     zstd: median, slowest     uncompressed: median, slowest
+    1 kB      1.6 ms, 7 ms              0.6 ms, 3 ms
+    10 kB     3.2 ms, 40 ms             0.9 ms, 2 ms
+
+Files of earlier versions declare zstd for all values. They are read as they are, and rewritten in the
+background once they hold `SLOW_BYTES_MIN` of large values, unless their quota needs the compression.
+
+DuckDB cannot tell the size of a value without reading it. So `value_sizes` has one row for each row of
+`revisions`, with the same row id. Earlier versions ignore that table: they append revisions without sizes,
+and their rewrites drop it. `complete_sizes` adds what is missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from typing import Final
+
+import pyarrow as pa
+
+from etcray_storage.engine import Engine
+from etcray_storage.limits import KIB, MIB
+from etcray_storage.mvcc.columns import CHUNK_ROWS, ROW_BYTES
+from etcray_storage.mvcc.rows import RevisionRow
+from etcray_storage.mvcc.tables.schema import CREATE_SIZES, REVISIONS
+
+LARGE_ROW_BYTES: Final = 1 * KIB
+LARGE_BYTES_MIN: Final = 2 * MIB
+"""A row group is not compressed if this many of its bytes are in batches of such large rows."""
+
+SLOW_BYTES_MIN: Final = 32 * MIB
+
+SCAN_BYTES: Final = 8 * MIB
+"""A scan reads this much with one statement, or one row more."""
+
+_SIZE: Final = "coalesce(octet_length(value), 0)"
+_VALUE_SIZES: Final = "value_sizes", f"size + {ROW_BYTES}"
+_KEY_SIZES: Final = "revisions", "octet_length(key)"
+
+
+def large_bytes(rows: pa.Table) -> int:
+    """The bytes in batches of large rows."""
+    sizes = ((batch.nbytes, batch.num_rows) for batch in rows.to_batches(CHUNK_ROWS))
+    return sum(size for size, count in sizes if size >= count * LARGE_ROW_BYTES)
+
+
+def choose_compression(engine: Engine, large: int) -> None:
+    """For the row groups that are written next, which have so many `large_bytes`. Files of earlier versions
+    declare zstd for their values, which overrides this until they are rewritten."""
+    engine.query(f"SET force_compression = '{'uncompressed' if large >= LARGE_BYTES_MIN else 'zstd'}'")
+
+
+def compresses_all(engine: Engine) -> bool:
+    """Whether the file declares zstd for its values."""
+    ((sql,),) = engine.query("SELECT sql FROM duckdb_tables() WHERE table_name = 'revisions'")
+    return "zstd" in sql.lower()
+
+
+def large_values_bytes(engine: Engine) -> int:
+    """The size of all large values together."""
+    return int(
+        engine.query(f"SELECT coalesce(sum(size), 0) FROM value_sizes WHERE size >= {LARGE_ROW_BYTES}")[0][0]
+    )
+
+
+def insert_revisions(engine: Engine, rows: pa.Table) -> None:
+    """Append rows with the columns of `REVISIONS_ARROW`, and their sizes."""
+    engine.insert("revisions", rows)
+    engine.insert("value_sizes", rows.select(["value"]), _SIZE)
+
+
+def append_revisions(engine: Engine, rows: Sequence[RevisionRow]) -> None:
+    """The same for a few rows."""
+    engine.append("revisions", rows)
+    engine.append("value_sizes", [(len(row.value),) for row in rows])
+
+
+def has_sizes(engine: Engine) -> bool:
+    """Whether the table of sizes exists."""
+    return bool(engine.query("SELECT 1 FROM duckdb_tables() WHERE table_name = 'value_sizes'"))
+
+
+def complete_sizes(engine: Engine) -> None:
+    """Add the sizes of the rows that an earlier version wrote, which reads their values once. An interrupted
+    call is continued by the next."""
+    ((known,),) = engine.query("SELECT count(*) FROM value_sizes")
+    ((rows,),) = engine.query("SELECT count(*) FROM revisions")
+    if known < rows:
+        source = engine.cursor()
+        try:
+            sql = f"SELECT {_SIZE}::INTEGER FROM revisions WHERE rowid >= {known}"
+            sizes = pa.Table.from_batches(source.stream(sql, CHUNK_ROWS))
+        finally:
+            source.close()
+        engine.insert("value_sizes", sizes)
+
+
+def create_sizes(engine: Engine) -> None:
+    """Add the empty table to a file of an earlier version. The caller checkpoints before rows are added."""
+    engine.execute(CREATE_SIZES)
+
+
+def scan(engine: Engine, condition: str, first_row: int = 0) -> Iterator[pa.RecordBatch]:
+    """The revisions that meet a condition, in order, from a row id on. However large keys and values are, no
+    batch holds much more than SCAN_BYTES of either."""
+    for among in row_ranges(engine, first_row):
+        yield from engine.stream(f"{REVISIONS} {among} AND ({condition})", CHUNK_ROWS)
+
+
+def row_ranges(engine: Engine, first_row: int = 0) -> Iterator[str]:
+    """Conditions that divide the rows from a row id on into consecutive parts, each with about SCAN_BYTES of
+    values at most, and as much of keys."""
+    starts = {first_row}
+    for sizes in (_VALUE_SIZES, _KEY_SIZES):
+        totals = _totals(sizes, f"rowid >= {first_row:d}")
+        found = engine.query(f"SELECT min(place) FROM {totals} GROUP BY total // {SCAN_BYTES}")
+        starts.update(start for (start,) in found)
+    for start, end in pairwise([*sorted(starts), None]):
+        engine.wait_for_long_write()
+        yield f"rowid >= {start}" if end is None else f"rowid >= {start} AND rowid < {end}"
+
+
+def first_row_from(engine: Engine, main: int) -> int | None:
+    """The id of the first row of this revision or a later one."""
+    found = engine.query(f"SELECT rowid FROM revisions WHERE main >= {main:d} LIMIT 1")
+    return int(found[0][0]) if found else None
+
+
+def revision_after(engine: Engine, main: int, size_bytes: int) -> int | None:
+    """The revision in which the values or the keys from revision `main` on reach a size; None if both are
+    smaller."""
+    first_row = first_row_from(engine, main)
+    if first_row is None:
+        return None
+    among, reached = f"rowid >= {first_row:d}", None
+    for sizes in (_VALUE_SIZES, _KEY_SIZES):
+        sql = f"SELECT place FROM {_totals(sizes, among)} WHERE total >= {size_bytes:d} LIMIT 1"
+        if found := engine.query(sql):
+            ((reached,),) = found
+            among = f"rowid BETWEEN {first_row:d} AND {reached:d}"
+    if reached is None:
+        return None
+    return int(engine.query(f"SELECT main FROM revisions WHERE rowid = {reached:d}")[0][0])
+
+
+def _totals(sizes: tuple[str, str], among: str) -> str:
+    """The id of each of these rows, and the bytes from the first of them up to and including it."""
+    table, size = sizes
+    return f"""(SELECT rowid AS place, sum({size}) OVER (ROWS UNBOUNDED PRECEDING) AS total
+                FROM {table} WHERE {among})"""

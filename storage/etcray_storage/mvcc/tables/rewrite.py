@@ -1,0 +1,89 @@
+"""Space compaction: the rows that are still needed, copied into a fresh file while writes go on.
+
+DuckDB gives no space back for deleted rows, so nothing is deleted: what remains is copied. `Rewrite`
+does the long part in the background and a short last part while writes wait:
+
+1. `copy` reads what the source's newest meta row describes, however long it takes: rows are never changed, so
+   those up to its revision and applied index are the same at any later moment.
+2. `catch_up` copies what was written since the applied index it reached last. Repeated until little is
+   left; new rows are found by `main`, which only grows.
+3. The caller stops writes, calls `catch_up` once more, then `builder.finish`, publishes the file and
+   goes on with it. Both files hold the same applied index at that moment.
+
+Source and target are two DuckDB instances, so that the target can be built without syncs and the
+source keeps its own settings and its own memory limit; rows travel as Arrow batches. The target takes them
+piece by piece, and no more of the disk than can be spared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+import pyarrow as pa
+
+from etcray_storage.engine import Engine
+from etcray_storage.limits import MIB
+from etcray_storage.mvcc.tables.generations import Builder
+from etcray_storage.mvcc.tables.layout import first_row_from, scan
+from etcray_storage.mvcc.tables.schema import Meta, current_items, insert_meta, is_needed, read_meta
+
+_BATCH_ROWS: Final = 2_048
+
+CATCH_UP_REVISIONS: Final = 5_000
+CATCH_UP_BYTES: Final = 32 * MIB
+"""So few revisions and bytes may be left for the last catch-up, during which writes wait."""
+
+CATCH_UP_ROUNDS_MAX: Final = 16
+"""A writer that is faster than the copy waits for the rest after so many rounds."""
+
+
+class Rewrite:
+    """One rewrite of the tables behind `source`, a connection that nobody else uses."""
+
+    def __init__(
+        self, directory: Path, source: Engine, compact_revision: int, compress_all: bool = False
+    ) -> None:
+        """`compact_revision`: at which the copy is compacted; the tables' own, or one below it."""
+        self._source = source
+        self._compact_revision = compact_revision
+        self.builder = Builder(directory, "rewrite", compress_all)
+        self._reached: Meta | None = None
+
+    def copy(self) -> None:
+        """The rows that the compaction leaves, then nearly everything newer."""
+        source = self._source
+        meta = read_meta(source)
+        if self._compact_revision != meta.compact_revision:  # the first row tells: `read_complete_from`
+            insert_meta(self.builder.engine, meta._replace(compact_revision=self._compact_revision))
+        revisions = scan(source, is_needed(source, self._compact_revision, meta.revision))
+        self._copy_rows(meta, revisions, current_items(source, meta.applied_index))
+        for _ in range(CATCH_UP_ROUNDS_MAX):
+            before, size_before = meta.revision, self.builder.size_bytes
+            meta = self.catch_up()
+            copied_bytes = self.builder.size_bytes - size_before
+            if meta.revision - before <= CATCH_UP_REVISIONS and copied_bytes <= CATCH_UP_BYTES:
+                break
+
+    def catch_up(self) -> Meta:
+        """Everything that was written since the last copy. Returns what the target holds now."""
+        since = self._reached
+        assert since is not None, "catch_up comes after copy"
+        meta = read_meta(self._source)
+        assert meta.revision >= since.revision, f"revision {meta.revision} is behind {since.revision}"
+        if meta.applied_index > since.applied_index:
+            first_row = first_row_from(self._source, since.revision + 1)
+            self._copy_rows(
+                meta,
+                () if first_row is None else scan(self._source, f"main <= {meta.revision}", first_row),
+                f"""SELECT * FROM items
+                    WHERE applied_index > {since.applied_index} AND applied_index <= {meta.applied_index}""",
+            )
+        return meta
+
+    def _copy_rows(self, meta: Meta, revisions: Iterable[pa.RecordBatch], items: str) -> None:
+        self.builder.insert("revisions", revisions)
+        self.builder.insert("items", self._source.stream(items, _BATCH_ROWS))
+        insert_meta(self.builder.engine, meta)
+        self._reached = meta

@@ -1,0 +1,72 @@
+"""Flushes on their way to the disk: handed over by the state machine, not written yet, but to be found."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import pyarrow as pa
+
+from etcray_storage.engine import Engine
+from etcray_storage.limits import MIB
+from etcray_storage.mvcc.columns import Chunk, Rows
+from etcray_storage.mvcc.flush import Flush
+from etcray_storage.mvcc.rows import RevisionRow
+from etcray_storage.mvcc.tables.layout import LARGE_ROW_BYTES, append_revisions, insert_revisions
+from etcray_storage.mvcc.tables.schema import REVISIONS_ARROW
+
+SMALL_INSERT_ROWS: Final = 128
+SMALL_INSERT_BYTES: Final = 1 * MIB
+"""Up to here DuckDB's appender is cheaper than Arrow, whose fixed cost is 1 to 2 ms."""
+
+
+def as_arrow(rows: Rows, begin: int, end: int) -> pa.Table:
+    """The rows from one place to another, in the same memory, with the columns of `REVISIONS_ARROW`."""
+    batches: list[pa.RecordBatch] = []
+    for chunk in rows.chunks:
+        if begin < chunk.count and end > 0:
+            batches.append(_batch(chunk)[max(begin, 0) : end])
+        begin, end = begin - chunk.count, end - chunk.count
+    return pa.Table.from_batches(batches, REVISIONS_ARROW)
+
+
+def _batch(chunk: Chunk) -> pa.RecordBatch:
+    arrays = [
+        pa.Array.from_buffers(field.type, chunk.count, [None, *map(pa.py_buffer, buffers)])
+        for field, buffers in zip(REVISIONS_ARROW, chunk.columns, strict=True)
+    ]
+    return pa.RecordBatch.from_arrays(arrays, schema=REVISIONS_ARROW)
+
+
+def first_of(staged: Sequence[Flush], bytes_max: int) -> Sequence[Flush]:
+    """The first flushes that have at most so many bytes together; the very first in any case."""
+    size = 0
+    for count, flush in enumerate(staged):
+        size += flush.rows.size
+        if count and size > bytes_max:
+            return staged[:count]
+    return staged
+
+
+def rows_between(staged: Sequence[Flush], first: int, last: int) -> Iterator[RevisionRow]:
+    """The rows of some revisions, both included, of flushes in their order."""
+    for flush in staged:
+        rows = flush.rows
+        yield from rows.between(rows.place(first), rows.place(last + 1))
+
+
+def insert_staged(engine: Engine, staged: Sequence[Flush]) -> None:
+    """Write the rows of flushes, in their order."""
+    rows = Rows([chunk for flush in staged for chunk in flush.rows.chunks])
+    if len(rows) > SMALL_INSERT_ROWS or rows.size > SMALL_INSERT_BYTES:
+        insert_revisions(engine, as_arrow(rows, 0, len(rows)))
+    elif rows:
+        append_revisions(engine, list(rows))
+
+
+def large_bytes_of(staged: Sequence[Flush]) -> int:
+    """As `layout.large_bytes`."""
+    sizes = (
+        (chunk.bytes_before(chunk.count), chunk.count) for flush in staged for chunk in flush.rows.chunks
+    )
+    return sum(size for size, count in sizes if size >= count * LARGE_ROW_BYTES)
