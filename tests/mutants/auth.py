@@ -67,7 +67,7 @@ MUTANTS = (
     Mutant(
         "the user root can be deleted while authentication is on",
         "A11",
-        (Edit("auth.Auth.delete_user", "if self.is_enabled and request.name == ROOT:", "if False:"),),
+        (Edit("machine.auth.Auth.delete_user", "if self.is_enabled and request.name == ROOT:", "if False:"),),
         (_AUTH + "::test_a_refused_change_changes_nothing",),
     ),
     Mutant(

@@ -149,5 +149,5 @@ def test_a_member_that_closes_ends_what_it_began(
     wait_for(lambda: opened.backups._saving, "a process")
     opened.backups.close()
     asking.join(10)
-    assert pieces[0].problem == "its process ended with status -9"
-    assert ask(member).problem == "the member is being closed"
+    # With neither a piece nor a problem, the gateway tries the next member, and then says UNAVAILABLE.
+    assert [(reply.piece, reply.problem) for reply in (pieces[0], ask(member))] == [(b"", "")] * 2

@@ -102,7 +102,8 @@ class Backups:
                 return self._reply(Outcome.BUSY)
             number = self._make()
         except (StorageFullError, SaveFailedError) as error:
-            return self._reply(Outcome.ANSWERED, problem=str(error))
+            # A member that closes names no problem: the client then gets UNAVAILABLE, and can retry.
+            return self._reply(Outcome.ANSWERED, problem="" if self._is_closed else str(error))
         finally:
             self._making.release()
         return self._read(number, 0, request.bytes_max)
