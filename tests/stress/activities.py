@@ -315,8 +315,18 @@ def hashes(user: User) -> None:
     """Asked twice, perhaps of two members."""
     revision = user.revision()
     for _ in range(2):
-        found = user.call("Maintenance/HashKV", rpc.HashKVRequest(revision=revision), rpc.HashKVResponse)
-        assert user.world.hashes.setdefault(revision, found.hash) == found.hash, f"two hashes of {revision}"
+        found = hash_at(user, revision)
+        assert user.world.hashes.setdefault(revision, found) == found, f"two hashes of {revision}"
+
+
+def hash_at(user: User, revision: int) -> int:
+    """As in etcd, one member responds by itself: a revision that it has not applied yet is in its future."""
+    try:
+        return user.call("Maintenance/HashKV", rpc.HashKVRequest(revision=revision), rpc.HashKVResponse).hash
+    except grpc.RpcError as error:
+        if error.details() == errors.FUTURE_REVISION.message:
+            raise NotYetError("the member has not applied that revision yet") from error
+        raise
 
 
 def snapshots(user: User) -> None:

@@ -11,8 +11,16 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from etcray_bench import failures
-from etcray_storage.proto import rpc_pb2 as rpc
-from tests.stress.activities import ACTIVITIES, WRITES_AT_ONCE, WRITTEN, Activity, User, World, initial_writes
+from tests.stress.activities import (
+    ACTIVITIES,
+    WRITES_AT_ONCE,
+    WRITTEN,
+    Activity,
+    User,
+    World,
+    hash_at,
+    initial_writes,
+)
 from tests.stress.data import check_list
 from tests.stress.plan import Plan
 from tests.stress.served import OWN_PROGRAM, CommandError, Served
@@ -102,20 +110,17 @@ class Round:
                     counter[name] += 1
 
     def _compare_after_restart(self, world: World) -> None:
-        def hash_at(user: User, revision: int) -> int:
-            request = rpc.HashKVRequest(revision=revision)
-            return patiently(lambda: user.call("Maintenance/HashKV", request, rpc.HashKVResponse)).hash
-
         with closing(User(world, "before")) as user:
             revision = patiently(user.revision)
-            expected = hash_at(user, revision)
+            expected = patiently(lambda: hash_at(user, revision))
         world.served.stop()
         world.served.start()
         with closing(User(world, "after")) as user:
             found = patiently(lambda: user.kv.range(WRITTEN, prefix=True))
             check_list(found.kvs)
             world.ledger.check(found)
-            assert hash_at(user, revision) == expected, f"the restart has changed revision {revision}"
+            found_hash = patiently(lambda: hash_at(user, revision))
+            assert found_hash == expected, f"the restart has changed revision {revision}"
         assert patiently(world.served.status)["alarms"] == []
         if self.succeeded["backups"]:
             world.served.run("backup", "--check", "backups")
