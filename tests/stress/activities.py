@@ -324,7 +324,7 @@ def hash_at(user: User, revision: int) -> int:
     try:
         return user.call("Maintenance/HashKV", rpc.HashKVRequest(revision=revision), rpc.HashKVResponse).hash
     except grpc.RpcError as error:
-        if error.details() == errors.FUTURE_REVISION.message:
+        if error.details() == errors.FUTURE_REV.message:
             raise NotYetError("the member has not applied that revision yet") from error
         raise
 
