@@ -37,19 +37,13 @@ def test_experiments_and_reports(machine):
 
 
 def test_a_sweep(machine):
-    printed = machine.run(example("experiments.md", "experiment sweep"), seconds=HOURS)
+    printed = machine.run(example("experiments.md", "sweep members="), seconds=HOURS)
     assert "12 of 12 points done, run 1" in printed
 
 
 @sizes
-def test_measurements_of_ray_programs(machine, size):
-    """The commands fail if a guarantee does not hold."""
-    for command in commands([example("ray-programs.md", "programs kills")], size):
-        assert re.search(r"\d", machine.run(command, seconds=HOURS))
-
-
-@sizes
 def test_commands_behind_the_published_figures(machine, size):
+    """Those for Ray programs also fail if a guarantee does not hold."""
     for command in commands(examples("/benchmarks/README.md", "sh"), size):
         printed = machine.run(command.replace("/usr/local/bin/etcd", str(require_etcd())), seconds=HOURS)
         assert re.search(r"\d", printed)

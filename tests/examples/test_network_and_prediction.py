@@ -1,4 +1,4 @@
-"""The examples of network-model.md and prediction.md. Those that measure for minutes are made shorter."""
+"""The examples of network emulation and prediction. Those that measure for minutes are made shorter."""
 
 import re
 
@@ -15,13 +15,13 @@ def shorter(block):
 
 
 def test_sweeps_with_a_network_and_cpu_limits(machine):
-    assert "direct" in machine.run(example("network-model.md", "rtt_ms=0,30"), seconds=SECONDS)
-    assert "2+2+1" in machine.run(example("network-model.md", "run geo"), seconds=SECONDS)
-    assert "leader" in machine.run(example("network-model.md", "pinned=none"), seconds=SECONDS)
+    assert "direct" in machine.run(example("experiments.md", "rtt_ms=0,30"), seconds=SECONDS)
+    assert "2+2+1" in machine.run(example("experiments.md", "run geo"), seconds=SECONDS)
+    assert "leader" in machine.run(example("experiments.md", "pinned=none"), seconds=SECONDS)
 
 
 def test_a_partition_of_the_leaders_region(machine):
-    printed = machine.python(example("network-model.md", "Partition("))
+    printed = machine.python(example("experiments.md", "Partition("))
     rows = re.findall(r"(ray|direct) +([\d.]+) +([\d.]+)$", printed, re.MULTILINE)
     assert [transport for transport, _, _ in rows] == ["ray", "direct"]
     assert all(float(p50) > 75 and float(pause) > 500 for _, p50, pause in rows)

@@ -23,7 +23,7 @@ def names(machine):
 
 @pytest.mark.long("changes the membership several times, as tests/cluster does")
 def test_transport_membership_and_loss_of_quorum(machine):
-    assert "transport direct" in machine.run(example("transports.md", "up --detach --transport"))
+    assert "transport direct" in machine.run(example("ray-cluster.md", "up --detach --transport"))
     machine.run("etcray put greeting hello")
 
     machine.run(example("membership.md", "etcray resize"))
@@ -31,7 +31,7 @@ def test_transport_membership_and_loss_of_quorum(machine):
     assert re.search(r"replace-after\W.*5m", machine.run(example("membership.md", "--replace-after")))
 
     machine.run("mkdir lost && mv etcray-data/default/member[135] lost")
-    machine.run(example("disaster-recovery.md", "etcray recover"))
+    machine.run(example("failures.md", "etcray recover"))
     assert len(names(machine)) == 3
     assert machine.run("etcray get greeting") == "greeting\nhello\n"
 
@@ -100,11 +100,11 @@ def test_on_a_ray_cluster_that_is_lost_and_started_again(tmp_path):
     start_ray = example("ray-cluster.md", "ray start --head")
     with Machine(tmp_path) as machine:
         machine.run(start_ray)
-        assert "is ready" in machine.run(example("ray-cluster.md", "--address auto"))
+        assert "is ready" in machine.run(example("ray-cluster.md", "etcray status --name jobs"))
         assert re.search(r"\[\d+, \d+, \d+\]", machine.python(example("ray-cluster.md", "@ray.remote")))
     with Machine(tmp_path) as machine:
         machine.run(start_ray)
-        machine.run(example("disaster-recovery.md", "--data-dir"))
+        machine.run(example("failures.md", "--data-dir"))
         values = machine.run(f"etcdctl --endpoints {ADDRESS}:2379 get '' --prefix --print-value-only")
         assert values.split() == ["done", "done", "done", "hello"]
 
@@ -112,8 +112,18 @@ def test_on_a_ray_cluster_that_is_lost_and_started_again(tmp_path):
 @pytest.mark.long("starts a Ray cluster for one example; tests/cluster/test_hosts.py tests the ports")
 def test_ports_of_the_direct_transport(machine):
     machine.run(example("ray-cluster.md", "ray start --head"))
-    assert "transport direct" in machine.run(example("transports.md", "--transport-ports 2380"))
+    assert "transport direct" in machine.run(example("ray-cluster.md", "--transport-ports 2380"))
     assert "2380-2389" in machine.run("etcray config show --name jobs")
+
+
+@pytest.mark.long("starts a cluster three times")
+def test_a_lost_root_password_is_reset(machine):
+    machine.run("etcray up --detach --nodes 1 --no-history && etcray put greeting hello")
+    machine.run(example("security.md", "auth enable"), answers=["lost"] * 3)
+    machine.run(example("failures.md", "reset.key"), answers=["new"] * 2)
+    assert machine.run("etcray get greeting --user root:new") == "greeting\nhello\n"
+    assert "authentication failed" in machine.run("! etcray get greeting --user root:lost")
+    assert "invalid auth token" in machine.run('! etcray get greeting --auth-jwt-token "$token"')
 
 
 @pytest.mark.long("starts a cluster five times")

@@ -31,7 +31,7 @@ def run_own_experiment(machine):
     (machine.home / "contention.py").write_text(EXPERIMENT)
     command = example("experiments.md", "contention.py --quick\n")
     machine.run(f"(cd\n{command})")
-    cell = EXPERIMENT + example("experiments.md", "results = run(")
+    cell = EXPERIMENT + example("experiments.md", "results = run(experiment, {")
     (machine.home / "cell.py").write_text(cell)
     assert "conflict_share" in machine.run("(cd && python cell.py 2>/dev/null)")
     for run in read_runs(machine.home / "etcray-results.duckdb"):

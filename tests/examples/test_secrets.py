@@ -43,9 +43,9 @@ def test_redaction_erasure_and_following(machine):
     assert files_with(b"hunter2", machine.home / "backups")
 
     machine.run("etcray put /jobs/17/state queued && etcray put /jobs/17/state running && etcdctl compact 6")
-    (machine.home / "consumer.py").write_text(example("changes.md", "position.txt"))
+    (machine.home / "consumer.py").write_text(example("sql.md", "position.txt"))
     consumer = machine.start("python consumer.py", until="queued -> running")
-    log = machine.start(example("changes.md", "log --follow"), until=r"v2  running  \(was: queued\)")
+    log = machine.start(example("sql.md", "log --follow"), until=r"v2  running  \(was: queued\)")
     machine.run("etcray del /jobs/17/state")
     log.wait_for(r"deleted  \(was: running\)")
     log.interrupt()

@@ -12,13 +12,13 @@ pytestmark = pytest.mark.cluster
 
 def test_psql_psycopg_and_duckdb_read_the_history_of_a_real_cluster(machine):
     program("psql")
-    assert re.search(r"2 \| greeting \| hello", machine.run(example("postgres.md", "--listen-sql")))
-    assert machine.python(example("postgres.md", "import psycopg")) == "[('greeting', b'hello')]\n"
+    assert re.search(r"2 \| greeting \| hello", machine.run(example("sql-tools.md", "--listen-sql")))
+    assert machine.python(example("sql-tools.md", "import psycopg")) == "[('greeting', b'hello')]\n"
 
-    assert re.search(r"greeting +│ hello", machine.run(example("duckdb.md", "etcray history export")))
-    assert re.search(r"│ +1 │", machine.run(example("duckdb.md", "export_directory")))
-    assert machine.python(example("duckdb.md", "kv.duckdb()")) == "[('web', 1)]\n"
-    assert machine.python(example("duckdb.md", "import duckdb")) == "[('greeting',)]\n"
+    assert re.search(r"greeting +│ hello", machine.run(example("sql-tools.md", "etcray history export")))
+    assert re.search(r"│ +1 │", machine.run(example("sql-tools.md", "export_directory")))
+    assert machine.python(example("sql-tools.md", "kv.duckdb()")) == "[('web', 1)]\n"
+    assert machine.python(example("sql-tools.md", "import duckdb")) == "[('greeting',)]\n"
     assert "greeting\n(1 row" in machine.python(example("sql.md", "kv_as_of(?)"))
 
     machine.run("etcray put greeting canary-1; etcray put greeting new; etcray history export ./moved")

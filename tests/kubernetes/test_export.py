@@ -17,7 +17,9 @@ pytestmark = pytest.mark.slow
 
 def test_an_export_answers_the_manuals_queries_and_has_no_redacted_secret(tmp_path):
     newest = "'infinity'::TIMESTAMPTZ"  # an export does not know the state of `now()`
-    queries = [sql.replace("'2026-03-02 12:00:20+00'", newest) for sql in examples("kubernetes.md", "sql")]
+    queries = [
+        sql.replace("'2026-03-02 12:00:20+00'", newest) for sql in examples("kubernetes-history.md", "sql")
+    ]
     everything = ("kubernetes_history", "history_with_previous", f"changes(1, {newest})")
     queries += [f"FROM {source}" for source in everything]
     with serving(tmp_path / "live") as served:

@@ -32,7 +32,7 @@ def answers(directory):
     model = recorded_model()
     model.rows = [row._replace(time_ms=NOON_MS + row.time_ms // 1000 * 1000) for row in model.rows]
     store = store_of(directory, model)
-    queries = examples("kubernetes.md", "sql")
+    queries = examples("kubernetes-history.md", "sql")
     found = [
         table_of(ask(store, f"SELECT coalesce(COLUMNS(*)::VARCHAR, 'NULL') FROM ({sql})")) for sql in queries
     ]
@@ -42,7 +42,7 @@ def answers(directory):
 
 
 def test_the_page_shows_the_answers_to_its_queries(tmp_path):
-    page = (DOCS / "kubernetes.md").read_text()
+    page = (DOCS / "kubernetes-history.md").read_text()
     for answer in answers(tmp_path):
         assert answer.count("\n") > 1
         assert f"```text\n{answer}```" in page
@@ -75,7 +75,7 @@ def shown(place, revision, *, with_managers=False):
 @pytest.mark.slow
 def test_the_commands_of_the_page(served):
     run, revisions = served
-    lines = example("kubernetes.md", "etcray log").splitlines()
+    lines = example("kubernetes-history.md", "etcray log").splitlines()
     log, values, diff = (run(*shlex.split(line, comments=True)[1:]).splitlines() for line in lines)
     assert '{"apiVersion": "apps/v1", "kind": "Deployment"' in log[-2]
     assert log[-2].endswith("by kubectl  changed metadata.generation, spec.replicas")

@@ -67,7 +67,8 @@ def http_page():
     return [
         "# HTTP routes",
         (
-            "Every gateway serves these routes and gRPC on its port, and the [console](../console.md) at "
+            "Every gateway serves these routes and gRPC on its port, and the "
+            "[console](../quick-start.md#the-console) at "
             "`/`, with its files under `/console/`. [HTTP API](../http-api.md) has examples."
         ),
         "## Health, metrics and etcray's own routes",

@@ -20,7 +20,8 @@ COLUMNS = {
     "value": "The value; NULL if it was erased or redacted.",
     "key_text": "The key as text; NULL if it is not valid UTF-8.",
     "value_text": "The value as text; NULL if it is not valid UTF-8.",
-    "value_json": "The value as JSON, with [Kubernetes objects](../kubernetes.md) decoded; NULL for others.",
+    "value_json": "The value as JSON, with [Kubernetes objects](../kubernetes-history.md) decoded; "
+    "NULL for others.",
     "mod_revision": "Revision of the change.",
     "sub_revision": "Position within the transaction; NULL for users who may not read all keys.",
     "create_revision": "Revision at which the key was created.",
@@ -49,7 +50,8 @@ COLUMNS = {
     "namespace": "The object's namespace; NULL if it is cluster-scoped.",
     "kubernetes_history.name": "The object's name, which is the last part of its key.",
     "uid": "The object's UID, which tells objects with the same name apart.",
-    "field_manager": "The [tool that made the change](../kubernetes.md#field-managers); NULL if unknown.",
+    "field_manager": "The [tool that made the change](../kubernetes-history.md#field-managers); "
+    "NULL if unknown.",
     "changed_paths": "The JSON paths that changed, without `resourceVersion` and `managedFields`.",
     "object": "The object after the change; NULL for a delete.",
     "previous_object": "The object before the change; NULL if there was none, or it is in a gap.",
