@@ -10,10 +10,19 @@ import typer.main
 
 from etcray.cli.cluster.up_options import launch_options
 from etcray.cli.main import app
-from etcray.config.client_auth import ClientAuthOptions, chosen, notes, settings
+from etcray.config.client_auth import ClientAuthOptions, check, notes
+from etcray.config.option_table import BLANK_SPEC, LaunchOptions
+from etcray.config.options import with_settings
 from etcray.errors import OptionsError
 from etcray.protocol.spec import DEFAULT_AUTH, ClientAuth, ClusterSpec
+from etcray.support.quantities import settled
 from etcray_storage.types import ClusterId
+
+
+def chosen(stored: ClientAuth, options: ClientAuthOptions) -> ClientAuth:
+    spec = with_settings(settled(BLANK_SPEC, client_auth=stored), LaunchOptions(client_auth=options))
+    check(spec.client_auth)
+    return spec.client_auth
 
 
 def parse(*arguments: str) -> ClientAuthOptions:
@@ -45,12 +54,7 @@ def test_a_start_that_says_nothing_leaves_it_as_it_was(
     )
     assert chosen(first, ClientAuthOptions()) == chosen(first, ClientAuthOptions(auth_token="")) == first
     simple = chosen(first, ClientAuthOptions(auth_token="simple"))
-    assert settings(simple) == {
-        "auth-token": "simple",
-        "auth-token-ttl": "60",
-        "bcrypt-cost": "12",
-        "cors": "private",
-    }
+    assert simple == ClientAuth(token="simple", token_ttl_seconds=60, bcrypt_cost=12)
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from etcray.config.history_options import compose_history, with_history
-from etcray.config.options import LaunchOptions
+from etcray.config.options import LaunchOptions, merged
 from etcray.errors import OptionsError
 from etcray.protocol.spec import ClusterSpec, HistorySpec, compose_members, derive_cluster_id
 from etcray.runtime import state_file
@@ -68,14 +67,14 @@ def test_the_options_reach_the_specification(tmp_path: Path) -> None:
         history_retention_bytes=1 << 30,
         audit=1 << 28,
     )
-    assert compose_history(options, spec_in(tmp_path), tmp_path) == HistorySpec(
+    assert merged(spec_in(tmp_path), options, tmp_path).history == HistorySpec(
         directory=str(tmp_path / "history"),
         retention_seconds=60,
         retention_revisions=1_000,
         retention_bytes=1 << 30,
         audit_bytes=1 << 28,
     )
-    assert compose_history(LaunchOptions(history=False), spec_in(tmp_path), tmp_path) is None
+    assert merged(spec_in(tmp_path), LaunchOptions(history=False), tmp_path).history is None
 
 
 def test_retention_stays_in_force_until_it_is_changed_or_switched_off(tmp_path: Path) -> None:
@@ -86,11 +85,11 @@ def test_retention_stays_in_force_until_it_is_changed_or_switched_off(tmp_path: 
         (LaunchOptions(), (60, None, 1 << 30)),
         (LaunchOptions(history=False), None),
         (LaunchOptions(history=False), None),
-        (LaunchOptions(history_retention_revisions=7), (60, 7, 1 << 30)),
+        (LaunchOptions(history=True, history_retention_revisions=7), (60, 7, 1 << 30)),
         (LaunchOptions(history_retention_seconds=OFF, history_retention_bytes=5), (None, 7, 5)),
         (LaunchOptions(history_retention_revisions=OFF, history_retention_bytes=OFF), (None, None, None)),
     ):
-        spec = with_history(spec, options, tmp_path)
+        spec = merged(spec, options, tmp_path)
         state_file.save(tmp_path, spec)
         loaded = state_file.load(tmp_path, tmp_path.name)
         assert loaded is not None
@@ -131,7 +130,7 @@ def test_a_moved_directory_takes_its_history_along(tmp_path: Path) -> None:
     old, new = tmp_path / "old" / "x", tmp_path / "new" / "x"
     old.mkdir(parents=True)
     spec = spec_in(old)
-    state_file.save(old, msgspec.structs.replace(spec, history=compose_history(LaunchOptions(), spec, old)))
+    state_file.save(old, msgspec.structs.replace(spec, history=merged(spec, LaunchOptions(), old).history))
     new.parent.mkdir()
     old.rename(new)
     loaded = state_file.load(new, "x")

@@ -12,6 +12,7 @@ from etcray.cli.main import app
 from etcray.client import Put, Value
 from etcray.config import history_options
 from etcray.config.option_table import LaunchOptions
+from etcray.config.options import merged
 from etcray.errors import OptionsError
 from etcray.history import cluster_reads
 from etcray.history.ingest import following
@@ -316,7 +317,7 @@ def test_redacted_prefixes_add_to_the_stored_ones(tmp_path):
         (["/b/=off"], ("/a/", "/c/", "/d/")),
         (["off", "/e/"], ("/e/",)),
     ):
-        spec = history_options.with_history(spec, LaunchOptions(history_redact=given), tmp_path)
+        spec = merged(spec, LaunchOptions(history_redact=given), tmp_path)
         assert spec.history.redact == expected
     for given, has_history in (([""], True), (["\udcff"], True), (["/a/"], False)):
         with pytest.raises(OptionsError, match="--history-redact"):

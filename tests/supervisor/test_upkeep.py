@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
-from etcray.config.upkeep import chosen
+from etcray.config.option_table import BLANK_SPEC, LaunchOptions
+from etcray.config.options import merged
 from etcray.errors import OptionsError
 from etcray.protocol.spec import DEFAULT_UPKEEP, NO_UPKEEP, Upkeep
-from etcray.support.quantities import OFF
+from etcray.support.quantities import OFF, Limit, settled
 
 GIB = 1 << 30
+
+
+def chosen(stored: Upkeep, quota: Limit, mode: str | None, retention: str | None) -> Upkeep:
+    options = LaunchOptions(
+        quota_backend_bytes=quota, auto_compaction_mode=mode, auto_compaction_retention=retention
+    )
+    return merged(settled(BLANK_SPEC, upkeep=stored), options, Path("/data")).upkeep
 
 
 def test_a_new_cluster_has_etcds_quota_and_one_that_had_none_goes_on_without() -> None:
@@ -18,7 +28,9 @@ def test_a_new_cluster_has_etcds_quota_and_one_that_had_none_goes_on_without() -
 
 
 def test_another_mode_needs_a_retention_if_one_is_stored() -> None:
-    assert chosen(DEFAULT_UPKEEP, None, "revision", None) == DEFAULT_UPKEEP
+    disabled = chosen(NO_UPKEEP, None, "revision", None)
+    assert (disabled.keep_revisions, disabled.keep_seconds) == (0, 0)
+    assert chosen(disabled, None, None, "5000") == Upkeep(keep_revisions=5000)
     with pytest.raises(OptionsError, match="needs --auto-compaction-retention"):
         chosen(Upkeep(keep_revisions=5), None, "periodic", None)
 

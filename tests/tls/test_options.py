@@ -12,11 +12,11 @@ import typer.main
 from etcray.cli.client_options import At
 from etcray.cli.cluster.up_options import launch_options
 from etcray.cli.main import app
+from etcray.config import client_tls
 from etcray.config.client_tls import (
     ClientTlsOptions,
     authority_for,
     check_listen,
-    chosen,
     notes,
     secured,
     settings,
@@ -29,6 +29,12 @@ from etcray.runtime.ray_connection import RaySession
 from etcray_storage.types import ClusterId, MemberId
 from tests.gateway.serving import ServingGateway
 from tests.tls.authority import Identity
+
+
+def chosen(stored: ClientTls | None, options: ClientTlsOptions, directory: Path) -> ClientTls | None:
+    tls = client_tls.chosen(stored, options, directory)
+    client_tls.check_files(tls)
+    return tls
 
 
 def parse(command: str, *arguments: str) -> dict[str, Any]:

@@ -37,8 +37,7 @@ NOTHING_SAID: Final = ClientTlsOptions()
 
 
 def chosen(stored: ClientTls | None, options: ClientTlsOptions, directory: Path) -> ClientTls | None:
-    """The stored settings, updated by the options: omitting a flag never disables TLS. Raises OptionsError,
-    also for unusable files."""
+    """The stored settings, updated by the options. Omitting a flag keeps TLS on. Raises OptionsError."""
     if options.cert_file == OFF:
         return None
     if stored is not None and stored.is_made and options.auto_tls is False:
@@ -98,7 +97,11 @@ def _check(tls: ClientTls) -> None:
                 raise OptionsError(f"--{flag} needs --client-cert-auth or --trusted-ca-file")
     if bool(tls.client_cert_file) != bool(tls.client_key_file):
         raise OptionsError("--client-cert-file and --client-key-file must be given together")
-    if not tls.is_made:
+
+
+def check_files(tls: ClientTls | None) -> None:
+    """Raises OptionsError if the certificate files are unusable on this machine."""
+    if tls is not None and not tls.is_made:
         try:
             server_context(tls)
         except TlsFileError as error:

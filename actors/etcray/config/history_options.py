@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from etcray.config.option_table import BackupOptions, LaunchOptions
+from etcray.config.option_types import PREFIXES
 from etcray.errors import OptionsError
 from etcray.protocol.spec import HISTORY_NAME, BackupPlan, ClusterSpec, HistorySpec
 from etcray.support.job_paths import lasting
@@ -19,7 +19,6 @@ EVERY_SECONDS_MIN: Final = 10
 EVERY_SECONDS: Final = 3600
 KEEP: Final = 24
 """The default number of backups."""
-REDACTED_PREFIXES_MAX: Final = 64
 
 AS_STORED: Final = BackupOptions()
 
@@ -40,7 +39,7 @@ def check(options: LaunchOptions, *, has_history: bool) -> None:
     if options.history_replicas is not None and not has_history:
         raise OptionsError("--history-replicas cannot be used with --no-history")
     _check_audit(options, has_history)
-    if _redacted((), options.history_redact) and not has_history:
+    if PREFIXES.merge((), options.history_redact) and not has_history:
         raise OptionsError("--history-redact cannot be used with --no-history")
     every_seconds = options.backups.every_seconds
     if every_seconds is not None and every_seconds < EVERY_SECONDS_MIN:
@@ -59,46 +58,19 @@ def _check_audit(options: LaunchOptions, has_history: bool) -> None:
         raise OptionsError("--audit cannot be used with --no-history: the history stores the audit log")
 
 
-def _redacted(stored: tuple[str, ...], given: Sequence[str]) -> tuple[str, ...]:
-    """Prefixes add to the stored ones, so that naming another one exposes nothing. Raises OptionsError."""
-    prefixes = set(stored)
-    for word in (word for words in given for word in words.split(",")):
-        if word == OFF:
-            prefixes.clear()
-        elif word.endswith(f"={OFF}"):
-            prefixes.discard(word.removesuffix(f"={OFF}"))
-        elif not word or word != word.encode(errors="replace").decode():
-            raise OptionsError(f"--history-redact needs a prefix in UTF-8, such as /secrets/, not {word!r}")
-        else:
-            prefixes.add(word)
-    if len(prefixes) > REDACTED_PREFIXES_MAX:
-        raise OptionsError(f"--history-redact: at most {REDACTED_PREFIXES_MAX} prefixes, not {len(prefixes)}")
-    return tuple(sorted(prefixes))
+def stored_history(spec: ClusterSpec) -> HistorySpec:
+    """The history's settings, which are also kept while the history is off."""
+    return spec.history or spec.history_before or HistorySpec(directory="")
 
 
-def with_history(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:
-    """With the history that these options ask for."""
-    history = compose_history(options, spec, directory)
-    return msgspec.structs.replace(spec, history=history, history_before=spec.history or spec.history_before)
-
-
-def compose_history(options: LaunchOptions, spec: ClusterSpec, directory: Path) -> HistorySpec | None:
-    """The stored history, updated by the options. Its first copy starts on the first member's machine."""
-    if not (spec.has_history if options.history is None else options.history):
-        return None
-    stored = spec.history or spec.history_before or HistorySpec(directory="")
-    history = settled(
-        stored,
-        directory=str(directory / HISTORY_NAME),
-        retention_seconds=options.history_retention_seconds,
-        retention_revisions=options.history_retention_revisions,
-        retention_bytes=options.history_retention_bytes,
-        audit_bytes=options.audit,
-        replicas=options.history_replicas,
-        redact=_redacted(stored.redact, options.history_redact),
-    )
-    backups = _plan(options.backups, stored.backups)
-    return msgspec.structs.replace(history, pin=spec.members[0].pin, backups=backups)
+def with_history(spec: ClusterSpec, backups: BackupOptions, directory: Path) -> ClusterSpec:
+    """Applies the backup options, and turns the history on or off as `has_history` says."""
+    stored = stored_history(spec)
+    if not spec.has_history:
+        return msgspec.structs.replace(spec, history=None, history_before=stored)
+    plan = _plan(backups, stored.backups)
+    history = msgspec.structs.replace(stored, directory=str(directory / HISTORY_NAME), backups=plan)
+    return msgspec.structs.replace(spec, history=history)
 
 
 def _plan(chosen: BackupOptions, stored: BackupPlan | None) -> BackupPlan | None:

@@ -21,13 +21,11 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 from etcray.config import option_types as types
 from etcray.config.option_types import AUTO, SWITCH, Option, integer, option, text
 from etcray.protocol.spec import (
-    DEFAULT_AUTH,
     DEFAULT_TIMING,
-    HISTORY_REPLICAS,
     HISTORY_REPLICAS_MAX,
     ClusterSpec,
     GatewaySpec,
-    Placement,
+    HistorySpec,
 )
 from etcray.protocol.tuning import KNOBS
 from etcray.support.quantities import OFF, Limit, show_bytes, show_seconds
@@ -43,7 +41,6 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 NODES_DEFAULT: Final = 3
 _FILE: Final = text("FILE")
-_NODES: Final = text("NODE,...")
 _TLS_VERSION: Final = text("[TLS1.2|TLS1.3]")
 
 
@@ -110,23 +107,25 @@ class ClientAuthOptions:
     """Tokens, password hashing and CORS. An empty string keeps the stored value, too."""
 
     auth_token: str | None = _etcds(
-        text("simple|jwt,..."),
+        types.AUTH_TOKEN,
         "The type of auth tokens. For JWT with your own key: "
         "jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m.",
-        DEFAULT_AUTH.token,
+        setting="client_auth.token",
     )
     auth_token_ttl: int | None = _etcds(
-        integer("SECONDS"), "A simple token expires after this long unused.", DEFAULT_AUTH.token_ttl_seconds
+        integer("SECONDS"),
+        "A simple token expires after this long unused.",
+        setting="client_auth.token_ttl_seconds",
     )
     bcrypt_cost: int | None = _etcds(
         integer("4..31"),
         "bcrypt cost for new passwords; each step doubles the time.",
-        DEFAULT_AUTH.bcrypt_cost,
+        setting="client_auth.bcrypt_cost",
     )
     cors: str | None = _etcds(
-        text("ORIGIN,..."),
+        types.nonempty_text("ORIGIN,..."),
         "Origins allowed by CORS. private: this machine and private networks. *: all.",
-        DEFAULT_AUTH.cors,
+        setting="client_auth.cors",
     )
 
 
@@ -169,7 +168,9 @@ class LaunchOptions:
         setting="replace_after_seconds",
     )
     members_on: str | Sequence[str] | None = option(
-        _NODES, "Ray nodes for members, by name, address, label (KEY=VALUE) or resource.", "any", stored=True
+        types.NODES,
+        "Ray nodes for members, by name, address, label (KEY=VALUE) or resource.",
+        setting="placement.members_on",
     )
     wait_for_nodes: int | None = option(
         integer(),
@@ -178,16 +179,17 @@ class LaunchOptions:
         within=(1, 1000),
     )
     gateways_on: str | Sequence[str] | None = option(
-        _NODES, "Ray nodes for gateways, as for --members-on.", "any", stored=True
+        types.NODES, "Ray nodes for gateways, as for --members-on.", setting="placement.gateways_on"
     )
     leader_on: str | Sequence[str] | None = option(
-        _NODES, "Prefer a leader on these Ray nodes, given as for --members-on.", "any", stored=True
+        types.NODES,
+        "Prefer a leader on these Ray nodes, given as for --members-on.",
+        setting="placement.leader_on",
     )
     zone_label: str | None = option(
-        text("KEY"),
+        types.nonempty_text("KEY"),
         "The Ray node label that names a node's zone. Members are spread over zones first.",
-        Placement().zone_label,
-        stored=True,
+        setting="placement.zone_label",
     )
 
     # --- clients ---
@@ -253,11 +255,10 @@ class LaunchOptions:
 
     # --- replication ---
     transport: str | None = option(
-        text("[ray|direct]"),
+        types.TRANSPORT,
         "What carries messages between the actors: Ray's actor calls, which need no port beside Ray's, or "
         "sockets of their own, which are faster.",
-        "ray",
-        stored=True,
+        setting="transport",
     )
     transport_ports: tuple[int, int] | Literal["off"] | None = option(
         types.PORTS,
@@ -291,7 +292,7 @@ class LaunchOptions:
         integer(),
         "The commands and file formats that the cluster may use. Raise it to finish an upgrade; after that "
         "there is no rollback.",
-        versions.NEWEST,
+        setting="upkeep.cluster_version",
         changeable=True,
         within=(1, versions.NEWEST),
     )
@@ -304,7 +305,7 @@ class LaunchOptions:
         types.QUOTA,
         "Raise the NOSPACE alarm and refuse puts when a member's data exceeds this size, such as 8G. 0: the "
         "default. off or -1: no quota.",
-        "2G",
+        setting="upkeep.quota_bytes",
         changeable=True,
     )
     cache_bytes: int | str | None = option(
@@ -316,6 +317,7 @@ class LaunchOptions:
         types.PREFIX_SIZES,
         "Limit the size of the keys and values under a prefix: /jobs/=500M, or /jobs/=off; may be repeated.",
         unset=(),
+        setting="upkeep.prefix_quotas",
         changeable=True,
     )
     auto_compaction_mode: str | None = _etcds(
@@ -343,28 +345,35 @@ class LaunchOptions:
     history_replicas: int | None = option(
         integer(),
         "Number of copies of the history, each on another node that has a member.",
-        str(HISTORY_REPLICAS),
+        setting="history.replicas",
         within=(1, HISTORY_REPLICAS_MAX),
         changeable=True,
     )
     history_retention_seconds: Limit = option(
         types.AGE_LIMIT,
         "Drop history older than this: 90d, 12h, 30m, 45s, or off.",
-        OFF,
+        setting="history.retention_seconds",
         name="history-retention-age",
         changeable=True,
     )
     history_retention_revisions: Limit = option(
-        types.COUNT_LIMIT, "Keep this many revisions of history, or off.", OFF, changeable=True
+        types.COUNT_LIMIT,
+        "Keep this many revisions of history, or off.",
+        setting="history.retention_revisions",
+        changeable=True,
     )
     history_retention_bytes: Limit = option(
-        types.SIZE_LIMIT, "Keep this much history: 500M, 20G, or off.", OFF, changeable=True
+        types.SIZE_LIMIT,
+        "Keep this much history: 500M, 20G, or off.",
+        setting="history.retention_bytes",
+        changeable=True,
     )
     history_redact: Sequence[str] = option(
         types.PREFIXES,
         "Keep no values under this prefix in the history, and remove those it has; may be repeated. Backups "
         "still have the current values. PREFIX=off stops redacting one prefix, and off all.",
         unset=(),
+        setting="history.redact",
         changeable=True,
     )
     sql_memory_bytes: int | str | None = option(
@@ -391,8 +400,7 @@ class LaunchOptions:
     audit: Limit = option(
         types.SIZE_LIMIT,
         "Record client requests in the SQL table `requests`, keeping this much of the newest: 256M, or off.",
-        OFF,
-        stored=True,
+        setting="history.audit_bytes",
     )
     backups: BackupOptions = BackupOptions()
 
@@ -424,10 +432,9 @@ class LaunchOptions:
     )
 
     is_command: bool = False
-    """See RunRecord."""
+    """True if `etcray up` launches the cluster, and not a Python program."""
     placed_gateways: tuple[GatewaySpec, ...] = ()
-    """Gateways that the caller has placed itself, instead of by `listen`. Experiments do, to have several on
-    each of several machines."""
+    """Gateways to use instead of those that follow from `listen`. Experiments place several per machine."""
 
     @property
     def has_past(self) -> bool:
@@ -435,8 +442,13 @@ class LaunchOptions:
         return self.from_snapshot is not None or self.from_backup is not None
 
 
+BLANK_SPEC: Final = ClusterSpec(
+    name="", token="", cluster_id=ClusterId(0), members=(), gateways=(), history=HistorySpec(directory="")
+)
+"""Has the default of every setting."""
+
+
 def _rows(group: Any, path: tuple[str, ...] = ()) -> Iterator[Option]:
-    blank = ClusterSpec(name="", token="", cluster_id=ClusterId(0), members=(), gateways=())
     for field in dataclasses.fields(group):
         if dataclasses.is_dataclass(field.default):
             yield from _rows(field.default, (*path, field.name))
@@ -445,7 +457,7 @@ def _rows(group: Any, path: tuple[str, ...] = ()) -> Iterator[Option]:
                 row,
                 name=row.name or field.name.replace("_", "-"),
                 path=(*path, field.name),
-                default=row.show(attrgetter(row.setting)(blank)) if row.setting else row.default,
+                default=row.show(attrgetter(row.setting)(BLANK_SPEC)) if row.setting else row.default,
             )
 
 

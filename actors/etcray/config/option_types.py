@@ -1,13 +1,15 @@
-"""What declares an option: its type, which reads and prints its values, and its row of `option_table`."""
+"""The building blocks of `option_table`: types, which parse, merge and print values, and `Option` rows."""
 
 from __future__ import annotations
 
+import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from etcray.errors import OptionsError
+from etcray.protocol.spec import DEFAULT_UPKEEP, Transport
 from etcray.protocol.tuning import parse_numbers
 from etcray.support.quantities import (
     OFF,
@@ -19,12 +21,20 @@ from etcray.support.quantities import (
     show_duration,
     show_seconds,
 )
+from etcray_storage.limits import MIB
 
 AUTO: Final = "auto"
 """Resets a stored option whose default depends on the Ray cluster."""
 ROW: Final = "option"
 """The key of an `Option` in the metadata of its dataclass field."""
+ANY_NODE: Final = "any"
+QUOTA_BYTES_MIN: Final = 16 * MIB
+"""Leaves space for the files of an empty store."""
+PREFIX_QUOTAS_MAX: Final = 32
+"""Each put is checked against all of them."""
+REDACTED_PREFIXES_MAX: Final = 64
 
+_TRANSPORT_ALIASES: Final = {"calls": "ray", "streams": "direct"}
 _BOOLEANS: Final = dict.fromkeys(("true", "t", "yes", "on", "1"), True) | dict.fromkeys(
     ("false", "f", "no", "off", "0"), False
 )
@@ -43,6 +53,8 @@ class Type:
     reset: str = ""
     """The word that removes a stored value."""
     is_repeated: bool = False
+    merge: Callable[[Any, Any], Any] = lambda stored, given: given
+    """Computes the value to store from the stored and the given one. Raises OptionsError."""
 
     def read(self, value: object) -> Any:
         """Raises OptionsError."""
@@ -76,6 +88,80 @@ def _ports(text: str) -> tuple[int, int]:
     return first, last
 
 
+def _merge_quota(_stored: int, given: int | str) -> int:
+    """As in etcd, 0 is the default quota, and a negative value disables it."""
+    if isinstance(given, str) or given < 0:
+        return 0
+    if 0 < given < QUOTA_BYTES_MIN:
+        raise OptionsError(f"--quota-backend-bytes must be at least {QUOTA_BYTES_MIN // MIB}M, or off")
+    return given or DEFAULT_UPKEEP.quota_bytes
+
+
+def _prefix_quotas(stored: tuple[tuple[str, int], ...], given: Sequence[str]) -> tuple[tuple[str, int], ...]:
+    """Updates the quotas that are named as PREFIX=SIZE. PREFIX=off removes one, and `off` all."""
+    quotas = dict(stored)
+    for one in given:
+        if one == OFF:
+            quotas.clear()
+            continue
+        prefix, equals, size = one.rpartition("=")
+        if not equals or not prefix:
+            raise OptionsError(f"--quota-prefix must be PREFIX=SIZE, such as /jobs/=500M, not {one!r}")
+        quotas.pop(prefix, None)
+        if size != OFF:
+            quotas[prefix] = parse_bytes(size)
+            if not quotas[prefix]:
+                raise OptionsError(f"--quota-prefix {one} would reject every put: use a size above 0, or off")
+    if len(quotas) > PREFIX_QUOTAS_MAX:
+        raise OptionsError(
+            f"--quota-prefix: at most {PREFIX_QUOTAS_MAX} prefixes may have a quota, not {len(quotas)}"
+        )
+    return tuple(sorted(quotas.items()))
+
+
+def _redacted(stored: tuple[str, ...], given: Sequence[str]) -> tuple[str, ...]:
+    """Prefixes add to the stored ones, so that naming another one exposes nothing. Raises OptionsError."""
+    prefixes = set(stored)
+    for word in (word for words in given for word in words.split(",")):
+        if word == OFF:
+            prefixes.clear()
+        elif word.endswith(f"={OFF}"):
+            prefixes.discard(word.removesuffix(f"={OFF}"))
+        elif not word or word != word.encode(errors="replace").decode():
+            raise OptionsError(f"--history-redact needs a prefix in UTF-8, such as /secrets/, not {word!r}")
+        else:
+            prefixes.add(word)
+    if len(prefixes) > REDACTED_PREFIXES_MAX:
+        raise OptionsError(f"--history-redact: at most {REDACTED_PREFIXES_MAX} prefixes, not {len(prefixes)}")
+    return tuple(sorted(prefixes))
+
+
+def _with_absolute_paths(setting: str) -> str:
+    """Each machine with a gateway reads the keys at the same path."""
+    parts = []
+    for part in setting.split(","):
+        name, equals, value = part.partition("=")
+        is_file = name in ("pub-key", "priv-key") and bool(value)
+        parts.append(name + equals + (os.path.abspath(os.path.expanduser(value)) if is_file else value))
+    return ",".join(parts)
+
+
+def _nodes(_stored: tuple[str, ...], given: str) -> tuple[str, ...]:
+    return tuple(word for word in map(str.strip, given.split(",")) if word and word != ANY_NODE)
+
+
+def _transport(_stored: Transport, given: str) -> Transport:
+    try:
+        return Transport(_TRANSPORT_ALIASES.get(given, given))
+    except ValueError:
+        raise OptionsError(f"--transport must be ray or direct, not {given!r}") from None
+
+
+def nonempty_text(metavar: str) -> Type:
+    """An empty string keeps the stored value."""
+    return Type(metavar, str, merge=lambda stored, given: given or stored)
+
+
 def text(metavar: str, reset: str = "") -> Type:
     return Type(metavar, str, reset=reset)
 
@@ -92,11 +178,24 @@ SIZE: Final = Type("BYTES", parse_bytes, show_bytes, (int,))
 AGE_LIMIT: Final = Type("DURATION", parse_seconds, show_seconds, (int,), OFF)
 COUNT_LIMIT: Final = Type("N", parse_count, str, (int,), OFF)
 SIZE_LIMIT: Final = Type("BYTES", parse_bytes, show_bytes, (int,), OFF)
-QUOTA: Final = Type("BYTES", _quota, show_bytes, (int,), OFF)
+QUOTA: Final = Type(
+    "BYTES", _quota, lambda size: show_bytes(size) if size else OFF, (int,), OFF, merge=_merge_quota
+)
 PORTS: Final = Type("FIRST-LAST", _ports, lambda ports: f"{ports[0]}-{ports[1]}", reset=OFF)
 NUMBERS: Final = Type("NAME=VALUE", parse_numbers, python=(Mapping,), is_repeated=True)
-PREFIXES: Final = Type("PREFIX", tuple, is_repeated=True)
-PREFIX_SIZES: Final = Type("PREFIX=SIZE", tuple, is_repeated=True)
+PREFIXES: Final = Type("PREFIX", tuple, ",".join, is_repeated=True, merge=_redacted)
+PREFIX_SIZES: Final = Type(
+    "PREFIX=SIZE",
+    tuple,
+    lambda quotas: ",".join(f"{prefix}={show_bytes(size)}" for prefix, size in quotas),
+    is_repeated=True,
+    merge=_prefix_quotas,
+)
+NODES: Final = Type("NODE,...", str, lambda words: ",".join(words) or ANY_NODE, merge=_nodes)
+TRANSPORT: Final = Type("[ray|direct]", str, merge=_transport)
+AUTH_TOKEN: Final = Type(
+    "simple|jwt,...", str, merge=lambda stored, given: _with_absolute_paths(given) or stored
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -114,9 +213,10 @@ class Option:
     etcd: str | bool = False
     """etcd's name for it, or True if that is the same."""
     setting: str = ""
-    """The field of `ClusterSpec` that stores the value as it is, such as `client_api.max_txn_ops`."""
+    """The field of `ClusterSpec` that stores the value, such as `client_api.max_txn_ops`."""
     stored: bool = False
-    """Later starts keep it. Without a `setting`, `options.in_force` stores it and `settings` prints it."""
+    """Later starts keep the value. Options that depend on each other have no `setting`: `options.merged`
+    stores them together, and `settings` prints them."""
     changeable: bool = False
     """`etcray config set` changes it in a running cluster."""
     within: tuple[float, float] | None = None
@@ -150,7 +250,7 @@ class Option:
             raise OptionsError(f"--{self.name} must be from {least} to {most}, not {value}")
 
     def show(self, value: Any) -> str:
-        """A value of its `setting`."""
+        """Formats a value of its `setting` as the user would write it."""
         return self.type.reset if value in (None, "") else self.type.show(value)
 
 

@@ -5,14 +5,15 @@ The options themselves are declared in `option_table`."""
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
-from etcray.config import client_auth, client_tls, history_options, placement_options, transports, upkeep
+from etcray.config import client_auth, client_tls, history_options, upkeep
 from etcray.config.gateways import extra_addresses, parse_client_urls, parse_listen
-from etcray.config.option_table import OPTIONS, value_of
+from etcray.config.option_table import BLANK_SPEC, OPTIONS, value_of
 from etcray.config.option_table import LaunchOptions as LaunchOptions
 from etcray.config.restore_options import BackupMoment, RestoreOptions
 from etcray.errors import OptionsError
@@ -22,9 +23,9 @@ from etcray.protocol.spec import (
     NAME,
     VOTERS,
     ClusterSpec,
+    Placement,
     Timing,
     Transport,
-    Upkeep,
 )
 from etcray.protocol.tuning import DEFAULT_TUNING, tuned, unused_choices
 from etcray.supervisor.gateways.gateway_plan import GATEWAYS_MAX
@@ -60,11 +61,14 @@ def check_options(options: LaunchOptions) -> None:
     restore_options(options).check(has_source=options.has_past)
     history_options.check(options, has_history=options.history is not False)
     tuned(DEFAULT_TUNING, options.durability, options.tune)
-    transports.chosen(Transport.RAY, options.transport)
     unused_choices(options.gateways_in, options.tune)
     parse_client_urls(options.advertise_client_urls)
-    upkeep_of(options, DEFAULT_UPKEEP)
     parse_listen(options.listen, gateways)
+    with_settings(BLANK_SPEC, options)
+    if options.auto_compaction_mode is not None:  # otherwise the stored mode decides what is valid
+        upkeep.with_compaction(
+            DEFAULT_UPKEEP, options.auto_compaction_mode, options.auto_compaction_retention
+        )
 
 
 def restore_source(options: LaunchOptions) -> str | BackupMoment | None:
@@ -91,32 +95,48 @@ def restore_options(options: LaunchOptions) -> RestoreOptions:
     )
 
 
-def in_force(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:
-    """The spec with the given options applied; all other settings stay. Raises OptionsError."""
-    tls = client_tls.chosen(spec.client_tls, options.client_tls, directory)
-    client_tls.check_listen(options.listen, tls)
+def merged(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:
+    """The spec with the given options applied; all other settings stay. `up`, `config set` and `config show`
+    all use this merge. It reads no certificate or key, so it works on any machine. Raises OptionsError."""
     spec = with_settings(spec, options)
     history_options.check(options, has_history=spec.has_history)
+    tls = client_tls.chosen(spec.client_tls, options.client_tls, directory)
+    client_tls.check_listen(options.listen, tls)
+    mode, retention = options.auto_compaction_mode, options.auto_compaction_retention
     return msgspec.structs.replace(
-        history_options.with_history(spec, options, directory),
+        history_options.with_history(spec, options.backups, directory),
         extra_addresses=extra_addresses(spec.client_api),
-        placement=placement_options.chosen(spec.placement, options),
         client_tls=tls,
-        client_auth=client_auth.chosen(spec.client_auth, options.client_auth),
-        transport=transports.chosen(spec.transport, options.transport),
         tuning=tuned(spec.tuning, options.durability, options.tune),
         timing=timed(options, spec.timing),
-        upkeep=upkeep_of(options, spec.upkeep),
+        upkeep=upkeep.with_compaction(spec.upkeep, mode, retention),
     )
 
 
+def in_force(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:
+    """`merged`, for a launch on this machine: also checks the certificate and key files, and places the first
+    copy of the history with the first member. Raises OptionsError."""
+    spec = merged(spec, options, directory)
+    client_tls.check_files(spec.client_tls)
+    client_auth.check(spec.client_auth)
+    history = spec.history and msgspec.structs.replace(spec.history, pin=spec.members[0].pin)
+    return msgspec.structs.replace(spec, history=history)
+
+
+def placement_of(stored: Placement, options: LaunchOptions) -> Placement:
+    """The merged placement alone, which a launch needs before it has read the other nodes' disks."""
+    return with_settings(msgspec.structs.replace(BLANK_SPEC, placement=stored), options).placement
+
+
 def with_settings(spec: ClusterSpec, options: LaunchOptions) -> ClusterSpec:
-    """Applies the options that have a `setting` in the table. Raises OptionsError."""
+    """Applies the options that have a `setting` in the table. The result has the history's settings in
+    `history` even if the history is off. Raises OptionsError."""
+    spec = msgspec.structs.replace(spec, history=history_options.stored_history(spec))
     if options.listen is not None and options.listen != spec.client_api.listen:
         spec = _with_field(spec, ("client_api", "advertise_client_urls"), OFF)  # they led to the old address
     for row in OPTIONS.values():
-        if row.setting and (value := value_of(options, row)) is not None:
-            value = row.read(value)
+        if row.setting and (given := value_of(options, row)) is not None:
+            value = row.type.merge(attrgetter(row.setting)(spec), row.read(given))
             spec = _with_field(spec, row.setting.split("."), OFF if value == row.type.reset else value)
     return spec
 
@@ -133,14 +153,6 @@ def notes(spec: ClusterSpec, options: LaunchOptions) -> Iterator[str]:
         yield "warning: --transport-ports has no effect with --transport ray, which uses only Ray's ports"
 
 
-def upkeep_of(options: LaunchOptions, stored: Upkeep) -> Upkeep:
-    chosen = upkeep.chosen(
-        stored, options.quota_backend_bytes, options.auto_compaction_mode, options.auto_compaction_retention
-    )
-    quotas = upkeep.prefix_quotas(stored.prefix_quotas, options.quota_prefix)
-    return settled(chosen, prefix_quotas=quotas, cluster_version=options.cluster_version)
-
-
 def check_cluster_version(options: LaunchOptions, stored: ClusterSpec) -> None:
     """Raises OptionsError: only a new cluster may have an older version."""
     if options.cluster_version is not None and options.cluster_version < stored.upkeep.cluster_version:
@@ -148,7 +160,7 @@ def check_cluster_version(options: LaunchOptions, stored: ClusterSpec) -> None:
 
 
 def timed(options: LaunchOptions, stored: Timing) -> Timing:
-    """Raises OptionsError. The rules are etcd's, but for the least interval."""
+    """Raises OptionsError. The limits are etcd's, except for the minimum heartbeat interval."""
     if options.heartbeat_interval is None and options.election_timeout is None:
         return stored
     timing = settled(stored, heartbeat_ms=options.heartbeat_interval, election_ms=options.election_timeout)
@@ -170,7 +182,7 @@ def timed(options: LaunchOptions, stored: Timing) -> Timing:
 
 
 def check_against_stored(options: LaunchOptions, stored: ClusterSpec) -> None:
-    """Raises OptionsError if the options ask for another cluster than is stored."""
+    """Raises OptionsError if the options contradict the stored cluster."""
     check_cluster_version(options, stored)
     if options.has_past:
         kind = "backup" if options.from_backup is not None else "snapshot"

@@ -7,20 +7,18 @@ from operator import attrgetter
 
 import msgspec
 
-from etcray.config import client_auth, client_tls
+from etcray.config import client_tls, upkeep
+from etcray.config.history_options import stored_history
 from etcray.config.option_table import OPTIONS
-from etcray.config.upkeep import PERIODIC, REVISION
-from etcray.protocol.spec import HISTORY_REPLICAS, BackupPlan, ClusterSpec, HistorySpec
+from etcray.protocol.spec import BackupPlan, ClusterSpec
 from etcray.protocol.tuning import DEFAULT_TUNING
-from etcray.supervisor.placement.matching import ANY
-from etcray.support.quantities import OFF, show_bytes, show_seconds
+from etcray.support.quantities import OFF, show_seconds
 
 
 def settings_of(spec: ClusterSpec) -> dict[str, str]:
-    """By option, without the dashes in front."""
-    upkeep, tuning = spec.upkeep, msgspec.to_builtins(spec.tuning)
-    by_revision = upkeep.keep_revisions > 0
-    kept = str(upkeep.keep_revisions) if by_revision else show_seconds(upkeep.keep_seconds)
+    """By option name."""
+    history, tuning = stored_history(spec), msgspec.to_builtins(spec.tuning)
+    spec = msgspec.structs.replace(spec, history=history)
     numbers = [
         f"{name}={value}"
         for name, value in tuning.items()
@@ -29,39 +27,13 @@ def settings_of(spec: ClusterSpec) -> dict[str, str]:
     return {
         "nodes": str(spec.nodes),
         **{row.name: row.show(attrgetter(row.setting)(spec)) for row in OPTIONS.values() if row.setting},
-        "transport": str(spec.transport),
-        "cluster-version": str(upkeep.cluster_version),
         "durability": str(tuning["durability"]),
         "tune": ",".join(numbers),
         "heartbeat-interval": str(spec.timing.heartbeat_ms),
         "election-timeout": str(spec.timing.election_ms),
-        "quota-backend-bytes": show_bytes(upkeep.quota_bytes) if upkeep.quota_bytes else OFF,
-        "quota-prefix": ",".join(f"{prefix}={show_bytes(size)}" for prefix, size in upkeep.prefix_quotas),
-        "auto-compaction-mode": REVISION if by_revision else PERIODIC,
-        "members-on": ",".join(spec.placement.members_on) or ANY,
-        "gateways-on": ",".join(spec.placement.gateways_on) or ANY,
-        "leader-on": ",".join(spec.placement.leader_on) or ANY,
-        "zone-label": spec.placement.zone_label,
-        "auto-compaction-retention": kept if by_revision or upkeep.keep_seconds else "0",
+        **upkeep.settings(spec.upkeep),
         **client_tls.settings(spec.client_tls),
-        **client_auth.settings(spec.client_auth),
-        **_retention(spec.history or spec.history_before),
-    }
-
-
-def _retention(history: HistorySpec | None) -> dict[str, str]:
-    seconds = history.retention_seconds if history else None
-    revisions = history.retention_revisions if history else None
-    size = history.retention_bytes if history else None
-    audit = history.audit_bytes if history else None
-    return {
-        "history-retention-age": OFF if seconds is None else show_seconds(seconds),
-        "history-retention-revisions": OFF if revisions is None else str(revisions),
-        "history-retention-bytes": OFF if size is None else show_bytes(size),
-        "history-replicas": str(history.replicas if history else HISTORY_REPLICAS),
-        "history-redact": ",".join(history.redact if history else ()),
-        "audit": OFF if audit is None else show_bytes(audit),
-        **_backups(history.backups if history else None),
+        **_backups(history.backups),
     }
 
 
@@ -76,7 +48,7 @@ def _backups(plan: BackupPlan | None) -> dict[str, str]:
 
 
 def changes(before: ClusterSpec, now: ClusterSpec) -> Iterator[str]:
-    """What a launch has changed, a line for each: stored settings outlive the command that made them."""
+    """One line for each changed setting. Changes are announced because they outlive the command."""
     old = settings_of(before)
     for option, value in settings_of(now).items():
         if value != old.get(option, ""):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -14,27 +14,10 @@ from etcray.runtime import ray_runtime
 from etcray.runtime.ray_connection import RaySession
 from etcray.support.own_address import is_loopback
 
-NAMES: Final[Mapping[str, Transport]] = {
-    "ray": Transport.RAY,
-    "direct": Transport.DIRECT,
-    "calls": Transport.RAY,
-    "streams": Transport.DIRECT,
-}
-"""The last two are aliases."""
-
 NOT_ENCRYPTED: Final = (
     "clients use TLS, but this Ray does not encrypt, so --transport ray would send keys and values between "
     "machines in the clear"
 )
-
-
-def chosen(stored: Transport, said: str | None) -> Transport:
-    """Raises OptionsError."""
-    if said is None:
-        return stored
-    if said not in NAMES:
-        raise OptionsError(f"--transport must be ray or direct, not {said!r}")
-    return NAMES[said]
 
 
 def kept_private(

@@ -1,68 +1,48 @@
-"""The options for quotas and automatic compaction, with etcd's meanings."""
+"""The options for automatic compaction, with etcd's meanings."""
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Sequence
 from typing import Final
 
 from etcray.errors import OptionsError
-from etcray.protocol.spec import DEFAULT_UPKEEP, Upkeep
-from etcray.support.quantities import OFF, Limit, parse_bytes, parse_count, parse_duration, settled
-from etcray_storage.limits import MIB
+from etcray.protocol.spec import Upkeep
+from etcray.support.quantities import parse_count, parse_duration, settled, show_seconds
 
-QUOTA_BYTES_MIN: Final = 16 * MIB
-"""An empty store takes some itself."""
-PREFIX_QUOTAS_MAX: Final = 32
-"""Each put looks at all of them."""
 PERIODIC: Final = "periodic"
 REVISION: Final = "revision"
 
 
-def chosen(stored: Upkeep, quota: Limit, mode: str | None, retention: str | None) -> Upkeep:
-    """Raises OptionsError."""
-    if isinstance(quota, int) and quota <= 0:  # as in etcd
-        quota = OFF if quota else DEFAULT_UPKEEP.quota_bytes
-    upkeep = settled(stored, quota_bytes=quota)
-    if 0 < upkeep.quota_bytes < QUOTA_BYTES_MIN:
-        raise OptionsError(f"--quota-backend-bytes must be at least {QUOTA_BYTES_MIN // MIB}M, or off")
+def mode_of(upkeep: Upkeep) -> str:
+    return REVISION if upkeep.is_by_revision or upkeep.keep_revisions else PERIODIC
+
+
+def with_compaction(stored: Upkeep, mode: str | None, retention: str | None) -> Upkeep:
+    """A retention without a mode is read in the stored mode. Raises OptionsError."""
     if mode not in (None, PERIODIC, REVISION):
         raise OptionsError(f"--auto-compaction-mode must be {PERIODIC} or {REVISION}, not {mode!r}")
+    mode = mode or mode_of(stored)
     if retention is None:
-        if (mode == PERIODIC and stored.keep_revisions) or (mode == REVISION and stored.keep_seconds):
+        if mode == mode_of(stored):
+            return stored
+        if stored.keep_revisions or stored.keep_seconds:
             raise OptionsError("changing --auto-compaction-mode needs --auto-compaction-retention")
-        return upkeep
+        retention = "0"
     if mode == REVISION:
-        return settled(upkeep, keep_revisions=parse_count(retention), keep_seconds=0)
-    return settled(upkeep, keep_seconds=parse_span(retention), keep_revisions=0)
+        count = parse_count(retention)
+        return settled(stored, keep_revisions=count, keep_seconds=0, is_by_revision=not count)
+    return settled(stored, keep_seconds=parse_span(retention), keep_revisions=0, is_by_revision=False)
 
 
-def prefix_quotas(stored: tuple[tuple[str, int], ...], said: Sequence[str]) -> tuple[tuple[str, int], ...]:
-    """PREFIX=SIZE each: those that are not named stay as they are stored. PREFIX=off ends one, and `off` all.
-    Raises OptionsError."""
-    quotas = dict(stored)
-    for one in said:
-        if one == OFF:
-            quotas.clear()
-            continue
-        prefix, equals, size = one.rpartition("=")
-        if not equals or not prefix:
-            raise OptionsError(f"--quota-prefix must be PREFIX=SIZE, such as /jobs/=500M, not {one!r}")
-        quotas.pop(prefix, None)
-        if size != OFF:
-            quotas[prefix] = parse_bytes(size)
-            if not quotas[prefix]:
-                raise OptionsError(f"--quota-prefix {one} would reject every put: use a size above 0, or off")
-    if len(quotas) > PREFIX_QUOTAS_MAX:
-        raise OptionsError(
-            f"--quota-prefix: at most {PREFIX_QUOTAS_MAX} prefixes may have a quota, not {len(quotas)}"
-        )
-    return tuple(sorted(quotas.items()))
+def settings(upkeep: Upkeep) -> dict[str, str]:
+    """By option name."""
+    kept = show_seconds(upkeep.keep_seconds) if upkeep.keep_seconds else str(upkeep.keep_revisions)
+    return {"auto-compaction-mode": mode_of(upkeep), "auto-compaction-retention": kept}
 
 
 def parse_span(text: str) -> int:
-    """As etcd reads it: a Go duration, or a number of hours. Raises OptionsError."""
+    """Seconds, from etcd's forms: a Go duration, or a number of hours. Raises OptionsError."""
     try:
         return math.ceil(parse_duration(text + "h" if re.fullmatch(r"[\d.]+", text.strip()) else text))
     except OptionsError as error:

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from etcray.config.option_table import LaunchOptions
-from etcray.config.placement_options import chosen
+from etcray.config.options import placement_of
 from etcray.errors import NodeError, OptionsError
 from etcray.protocol.spec import Placement
 from etcray.runtime import ray_runtime
@@ -105,7 +105,7 @@ def prepare(options: LaunchOptions, stored: Placement, tell: Callable[[str], Non
 
     Raises NodeError if this node, or one that may get a member, cannot; for other nodes it warns."""
     mode, added = parse(options.runtime_env)
-    placement, nodes = chosen(stored, options), ray_runtime.nodes_from_here()
+    placement, nodes = placement_of(stored, options), ray_runtime.nodes_from_here()
     needed = [nodes[0], *suited(nodes[1:], placement.members_on)]
     others = [node for node in suited(nodes, placement.gateways_on) if node not in needed]
     survey = _Survey([*needed, *others], tell)

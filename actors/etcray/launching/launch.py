@@ -38,10 +38,10 @@ from etcray.config.options import (
     check_options,
     in_force,
     notes,
+    placement_of,
     restore_options,
     restore_source,
 )
-from etcray.config.placement_options import chosen
 from etcray.config.settings import changes
 from etcray.errors import ClusterRunningError
 from etcray.launching import environments, existing_data, restoring, survivors
@@ -255,7 +255,7 @@ def _prepare_nodes(
     if stored is not None:
         survivors.check(stored, () if before is None else before.endpoints, tell)
     spec = stored or new
-    words = chosen(spec.placement, options).members_on
+    words = placement_of(spec.placement, options).members_on
     wait_for_nodes(options.name, options.wait_for_nodes, spec.nodes, words, tell)
     return environments.prepare(options, spec.placement, tell)
 
@@ -286,7 +286,7 @@ def _start(
     _refuse_running(options.name)
     if stored is None and not options.has_past:
         _check_empty_start(options, directory, nodes, tell)
-    placement = chosen((stored or new).placement, options)
+    placement = placement_of((stored or new).placement, options)
     spec = stored or place_members(new, nodes, placement, first_is_here=options.has_past)
     spec = transports.kept_private(in_force(spec, options, directory), options.transport, session, tell)
     # Gateways that have outlived their supervisor hold their ports, and are taken over.

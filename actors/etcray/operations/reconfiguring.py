@@ -7,10 +7,9 @@ from typing import Any, Final
 
 import msgspec
 
-from etcray.config import history_options
-from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, value_of, with_value
-from etcray.config.options import check_cluster_version, upkeep_of
-from etcray.config.settings import changes, settings_of
+from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, value_of
+from etcray.config.options import check_cluster_version, merged
+from etcray.config.settings import changes
 from etcray.errors import CommandFailedError, NotReadyError, OptionsError
 from etcray.protocol.erasing import EraseReply, EraseRequest, StoredErasure
 from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec, encode_spec
@@ -33,14 +32,8 @@ def reconfigured(spec: ClusterSpec, options: LaunchOptions) -> ClusterSpec:
     """Raises OptionsError."""
     check_changeable(options)
     check_cluster_version(options, spec)
-    history_options.check(options, has_history=spec.history is not None)
-    if options.auto_compaction_mode is None:
-        options = with_value(options, ["auto_compaction_mode"], settings_of(spec)["auto-compaction-mode"])
-    history = spec.history
-    if history is not None:
-        chosen = history_options.compose_history(options, spec, Path(cluster_directory(spec)))
-        history = chosen and msgspec.structs.replace(chosen, pin=history.pin)
-    return msgspec.structs.replace(spec, upkeep=upkeep_of(options, spec.upkeep), history=history)
+    spec = msgspec.structs.replace(spec, has_history=spec.history is not None)  # older specs lack the field
+    return merged(spec, options, Path(cluster_directory(spec)))
 
 
 def reconfigure(supervisor: Any, options: LaunchOptions, seconds: float) -> list[str]:

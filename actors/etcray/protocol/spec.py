@@ -241,6 +241,8 @@ class Upkeep(msgspec.Struct, frozen=True, kw_only=True):
     """Prefixes, and the bytes that the keys below each may take with their values; in order."""
     cluster_version: int = versions.NEWEST
     """The leader raises the cluster version to this, once all members support it."""
+    is_by_revision: bool = False
+    """Remembers `--auto-compaction-mode revision` while compaction is disabled."""
 
 
 NO_UPKEEP: Final = Upkeep()

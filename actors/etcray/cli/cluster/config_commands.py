@@ -36,11 +36,7 @@ def show(
     A source is the environment, the configuration file, the stored settings or the default. Settings that
     `up` would reject are rejected here too.
     """
-    from rich.console import Console
-    from rich.table import Table
-
     from etcray.cli.output import print_json
-    from etcray.runtime import state_file
 
     root = context.find_root()
     chosen = {
@@ -50,11 +46,21 @@ def show(
     }
     words = [f"--{option}={value}" for option, (value, default) in chosen.items() if value != default]
     up = root.command.commands["up"].make_context("up", words, parent=root)  # type: ignore[attr-defined]
-    settings = in_force(up)
+    settings, refusal = effective_settings(up)
     if json:
         print_json({option: {"value": s.value, "from": s.source} for option, s in settings.items()})
-        check(up.params)
-        return
+    else:
+        _print_table(settings)
+    if refusal is not None:
+        raise refusal
+
+
+def _print_table(settings: dict[str, Setting]) -> None:
+    from rich.console import Console
+    from rich.table import Table
+
+    from etcray.runtime import state_file
+
     table = Table(box=None, pad_edge=False, header_style="dim")
     for title in ("option", "value", "from"):
         table.add_column(title, overflow="fold")
@@ -68,7 +74,6 @@ def show(
     console.print(table)
     for path in stored:
         console.print(f"\nstored: in {path}", soft_wrap=True)
-    check(up.params)
 
 
 @config_app.command("set", context_settings={"ignore_unknown_options": True})
@@ -109,29 +114,36 @@ def parse_settings(words: Iterable[str]) -> LaunchOptions:
     return options_from(values)
 
 
-def in_force(up: typer.Context) -> dict[str, Setting]:
-    """By option, for that call of `up`. Raises DataDirectoryError."""
+def effective_settings(up: typer.Context) -> tuple[dict[str, Setting], OptionsError | None]:
+    """The value and source of each option for that call of `up`, and the error with which `up` would refuse
+    them. Refused values are shown as they were given. Raises DataDirectoryError."""
+    from etcray.config.options import check_options, in_force
     from etcray.config.settings import settings_of
+    from etcray.launching.launch import checked
     from etcray.runtime import state_file
 
     name, data_dir = up.params["name"] or UNSET.name, up.params["data_dir"] or UNSET.data_dir
     directory = lasting(data_dir) / name
     found = {row.name: Setting(row.default or "-", "default") for row in OPTIONS.values() if not row.hidden}
-    if (stored := state_file.read(directory)) is not None:
+    if (stored := state_file.load(directory, name)) is not None:
         source = str(directory / state_file.FILE_NAME)
         found |= {option: Setting(value or "-", source) for option, value in settings_of(stored).items()}
-    found |= up.meta[AROUND]
+    given = up.meta[AROUND]
+    found |= given
     for option, value in (("name", name), ("data-dir", data_dir)):
         if found[option].value != value:
             found[option] = Setting(value, f"--{option}")
-    return found
-
-
-def check(parameters: dict[str, Any]) -> None:
-    """Raises what `up` with these parameters would before it starts anything."""
-    from etcray.config.options import check_options
-    from etcray.launching.launch import checked
-
-    options = launch_options(parameters)
-    check_options(options)
-    checked(options, lasting(options.data_dir) / options.name)
+    try:
+        options = launch_options(up.params)
+        check_options(options)
+        stored, new = checked(options, directory)
+        before, after = settings_of(stored or new), settings_of(in_force(stored or new, options, directory))
+    except OptionsError as error:
+        return found, error
+    for option in before | after:
+        value = after.get(option) or "-"
+        if option in given:
+            found[option] = Setting(value, given[option].source)
+        elif value not in (before.get(option) or "-", found[option].value):
+            found[option] = Setting(value, "other options")
+    return found, None
