@@ -18,7 +18,7 @@ from etcray.gateway.watch.stream import WatchStream
 from etcray.member.member import Member
 from etcray.protocol import member as api
 from etcray.supervisor.gateways.gateway_plan import GATEWAYS_MAX
-from etcray.supervisor.watched import MEMBER_THREADS
+from etcray.supervisor.records import MEMBER_THREADS
 from etcray.support.waiters import run
 from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.proto.kv_pb2 import Event

@@ -8,7 +8,7 @@ from etcray.gateway.operations.feed import SupervisorUnreachableError
 from etcray.protocol.goals import Goal, decode_goal, encode_forecast
 from etcray.protocol.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport, encode_status
 from etcray.supervisor.membership.forecast import foresee
-from etcray.supervisor.membership.reconciler import Facts, Seen
+from etcray.supervisor.membership.reconciler import Facts, ObservedMember
 from etcray_storage.types import NOBODY
 from tests.metrics.served_cluster import ServedCluster
 
@@ -76,7 +76,7 @@ class PlanningSupervisor:
     def _facts(self) -> Facts:
         seen = self.seen()
         members = tuple(
-            Seen(
+            ObservedMember(
                 id=member.id,
                 name=member.name,
                 is_learner=False,

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from etcray.protocol.goals import Goal, HandOver, Propose, StartActor, StopActor
 from etcray.protocol.spec import derive_member_id
-from etcray.supervisor.membership.facts import Facts, Node, Seen
+from etcray.supervisor.membership.facts import Facts, Node, ObservedMember
 from etcray.supervisor.membership.reconciler import Plan, plan
 from etcray.supervisor.placement.spread import node_for
 from etcray_storage.commands import MemberAdd, MemberPromote, MemberPublish, MemberRemove, MemberUpdate
@@ -21,8 +21,8 @@ def id_of(name: str) -> MemberId:
     return derive_member_id("c", "token", name)
 
 
-def voter(name: str) -> Seen:
-    return Seen(
+def voter(name: str) -> ObservedMember:
+    return ObservedMember(
         id=id_of(name),
         name=name,
         is_learner=False,
@@ -40,7 +40,7 @@ def voter(name: str) -> Seen:
 class Model:
     """Members by id; the change of one plan takes effect at once."""
 
-    members: dict[MemberId, Seen]
+    members: dict[MemberId, ObservedMember]
     removed: set[MemberId] = field(default_factory=set)
     actors: dict[str, MemberId] = field(default_factory=dict)
     leader: MemberId = NOBODY
@@ -59,17 +59,17 @@ class Model:
         return model
 
     @property
-    def voters(self) -> list[Seen]:
+    def voters(self) -> list[ObservedMember]:
         return [member for member in self.members.values() if not member.is_learner]
 
     @property
     def names(self) -> list[str]:
         return sorted(member.name for member in self.members.values())
 
-    def named(self, name: str) -> Seen:
+    def named(self, name: str) -> ObservedMember:
         return next(member for member in self.members.values() if member.name == name)
 
-    def change(self, member: Seen, **changes: object) -> None:
+    def change(self, member: ObservedMember, **changes: object) -> None:
         self.members[member.id] = replace(member, **changes)  # type: ignore[arg-type]
         self.elect()
 
@@ -132,7 +132,7 @@ class Model:
                 assert is_learner
                 others = [one for one in self.members.values() if one.is_learner and not one.is_replica]
                 assert is_replica or not others
-                added = Seen(
+                added = ObservedMember(
                     id=member_id,
                     name=name,
                     is_learner=True,

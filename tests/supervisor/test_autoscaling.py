@@ -1,4 +1,4 @@
-"""Gateways and node requests follow what Ray reports. Ray and the keeper are simulated."""
+"""Gateways and node requests follow what Ray reports. Ray and the lifecycle are simulated."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.spec import ClientApi, ClusterSpec, GatewayPlan, Placement, compose_members
 from etcray.runtime import autoscaler, ray_private
 from etcray.runtime.autoscaler import NodeUsage
-from etcray.supervisor.gateways.controller import GatewayKeeper
+from etcray.supervisor.gateways.controller import GatewayController
 from etcray.supervisor.placement import autoscaling
 from etcray.supervisor.placement.autoscaling import GATEWAY_IDLE_SECONDS, Autoscaling
 from etcray.supervisor.placement.machines import Machines
+from etcray.supervisor.records import GatewayRecord, members_of, records_of
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
-from etcray.supervisor.watched import WatchedGateway, members_of, watched_of
 from etcray.support.event_log import nothing
 
 LONG = int(GATEWAY_IDLE_SECONDS) + 15
 
 
 class World:
-    """Stands in for the keeper, too: its actors serve at once. Nodes have their names as id and address."""
+    """Also fakes the life cycle: actors serve at once. The name of a node is its ID and address."""
 
     node = "head"
 
@@ -42,12 +42,12 @@ class World:
             placement=Placement(members_on=members_on),
             client_api=ClientApi(gateway_idle_seconds=timeout),
         )
-        self.watched = {one.name: one for one in watched_of(spec)}
-        self.supervision = SimpleNamespace(charges={})
+        self.records = {one.name: one for one in records_of(spec)}
+        self.supervision = SimpleNamespace(states={})
         self.move(homes)
         self._store = SpecStore(spec)
         self.autoscaling = Autoscaling(spec, self.machines, nothing)
-        self._gateways = GatewayKeeper(self, self._store, self.machines, nothing)
+        self._gateways = GatewayController(self, self._store, self.machines, nothing)
         self._busy_at = {}
         monkeypatch.setattr(autoscaling, "time", SimpleNamespace(monotonic=lambda: self.now))
         monkeypatch.setattr(autoscaler, "has_autoscaler", lambda head, is_here: scales)
@@ -60,7 +60,7 @@ class World:
         self.machines.living += (names | {"Resources": dict.fromkeys(resources, 1)},)
 
     def move(self, homes):
-        for member, home in zip(members_of(self.watched), homes, strict=True):
+        for member, home in zip(members_of(self.records), homes, strict=True):
             member.placed_on = home
 
     def run(self, seconds):
@@ -74,7 +74,7 @@ class World:
 
     @property
     def gateways(self):
-        return {one.spec.key: one for one in self.watched.values() if isinstance(one, WatchedGateway)}
+        return {one.spec.key: one for one in self.records.values() if isinstance(one, GatewayRecord)}
 
     def _usage(self):
         for node in (*self.tasks, *self.gateways, *dict(self.actors)):
@@ -87,12 +87,12 @@ class World:
         return SimpleNamespace(cancel=lambda: self.requests.remove((count, selector)))
 
     def adopt(self, gateway):
-        self.watched[gateway.name] = gateway
-        self.supervision.charges[gateway.name] = SimpleNamespace(phase=Phase.SERVING, problem="")
+        self.records[gateway.name] = gateway
+        self.supervision.states[gateway.name] = SimpleNamespace(phase=Phase.SERVING, problem="")
         gateway.counters = GatewayCounters(has_clients=False)
 
     def dismiss(self, name, seconds):
-        del self.watched[name]
+        del self.records[name]
 
     def is_serving(self, _watched):
         return True

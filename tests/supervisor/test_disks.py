@@ -1,4 +1,4 @@
-"""Members follow their directories. The keeper and the directories are real; Ray is played by this test."""
+"""Members follow their directories. The life cycle and the directories are real; Ray is faked."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from etcray.member.member import Member
 from etcray.protocol.member import PeerView, encode
 from etcray.protocol.spec import HistorySpec, MinimumState, NodePin, Timing, decode_spec
 from etcray.runtime import ray_runtime, state_file
-from etcray.supervisor import keeper as keeping
-from etcray.supervisor.keeper import Keeper
+from etcray.supervisor import lifecycle as lifecycle_module
+from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.membership.minimum_state import raised
 from etcray.supervisor.placement import disks
 from etcray.supervisor.placement.disks import DiskSearch
 from etcray.supervisor.placement.locating import SearchingError, locate
+from etcray.supervisor.records import ActorRecord, HistoryRecord, MemberRecord
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
-from etcray.supervisor.watched import Watched, WatchedHistory, WatchedMember
 from etcray_storage.errors import QuarantinedError
 from etcray_storage.files.data_directory import DataDirectory
 from tests.member.local_cluster import make_spec, wait_for
-from tests.supervisor.test_keeper import SlowActor, done
+from tests.supervisor.test_lifecycle import SlowActor, done
 
 OLD = NodePin(hostname="old", address="10.0.0.1")
 
@@ -41,7 +41,7 @@ class Ray:
         spec = make_spec(root / "data", 3, Timing())
         members = tuple(msgspec.structs.replace(member, pin=OLD) for member in spec.members)
         self.spec = msgspec.structs.replace(spec, members=members, formed=True)
-        self.members = [WatchedMember("test", member, place) for place, member in enumerate(members)]
+        self.members = [MemberRecord("test", member, place) for place, member in enumerate(members)]
         self.nodes: list[dict[str, Any]] = []
         self.volumes: dict[str, str] = {}
         self.silent: dict[str, Callable[[], None] | None] = {}
@@ -81,8 +81,8 @@ class Ray:
             answer()
         return SimpleNamespace(future=lambda: future)
 
-    def locate(self, watched: Watched | None = None, now: float = 0.0) -> str:
-        return locate(watched or self.members[0], self.members, self.spec, self.nodes, "head", now)
+    def locate(self, record: ActorRecord | None = None, now: float = 0.0) -> str:
+        return locate(record or self.members[0], self.members, self.spec, self.nodes, "head", now)
 
 
 @pytest.fixture
@@ -97,7 +97,7 @@ def test_members_and_the_history_are_found_under_new_and_swapped_hostnames(ray, 
     for name in "bc":
         ray.join(name)
     (tmp_path / "b" / "history" / "rows").mkdir(parents=True)
-    history = WatchedHistory("test", HistorySpec(directory=str(tmp_path / "data" / "history"), pin=OLD))
+    history = HistoryRecord("test", HistorySpec(directory=str(tmp_path / "data" / "history"), pin=OLD))
     assert [ray.locate(one) for one in (*ray.members, history)] == ["c", "a", "b", "b"]
     given = decode_spec(ray.members[0].arguments(ray.spec)[0])
     assert given.members[0].pin == NodePin(hostname="c", address="c.ip"), "the address that it binds"
@@ -147,8 +147,8 @@ def test_a_large_ray_is_searched_in_batches(ray):
     names = [f"n{number}" for number in range(200)]
     ray.silent = dict.fromkeys(names)
     search = DiskSearch("m1", "head", 0.0)
-    assert not search.look(names, 0.0).is_complete
-    assert not search.look(names, 1.0).is_complete
+    assert not search.poll(names, 0.0).is_complete
+    assert not search.poll(names, 1.0).is_complete
     assert len(ray.asked) == disks.TASKS_MAX
 
 
@@ -192,11 +192,11 @@ def test_on_a_shared_file_system_members_are_spread_and_wait_for_a_new_node(ray)
 def test_a_machine_that_returns_before_its_volume_is_waited_for(ray, tmp_path):
     ray.join("a", hostname="old")
     member = ray.members[0]
-    history = WatchedHistory("test", HistorySpec(directory=str(tmp_path / "data" / "history"), pin=OLD))
+    history = HistoryRecord("test", HistorySpec(directory=str(tmp_path / "data" / "history"), pin=OLD))
     for now in range(1, 590):
-        for watched in (member, history):
+        for record in (member, history):
             with pytest.raises(LookupError, match=r"is up, but lacks .*Mount its volume"):
-                ray.locate(watched, now)
+                ray.locate(record, now)
     assert (member.gone_since, member.is_quarantined) == (1, False)
     ray.write("a")
     soon = 590 + disks.REPEAT_SECONDS_MIN
@@ -217,8 +217,8 @@ def test_the_volume_of_a_drained_machine_has_the_usual_time_from_its_return(ray)
 
 def test_what_never_had_a_directory_does_not_wait_for_one(ray, tmp_path):
     ray.join("a", hostname="old")
-    new = WatchedMember("test", msgspec.structs.replace(ray.spec.members[0], joining=True), 0)
-    history = WatchedHistory("test", HistorySpec(directory=str(tmp_path / "data" / "history"), pin=OLD))
+    new = MemberRecord("test", msgspec.structs.replace(ray.spec.members[0], joining=True), 0)
+    history = HistoryRecord("test", HistorySpec(directory=str(tmp_path / "data" / "history"), pin=OLD))
     assert (ray.locate(new), ray.locate(history)) == ("a", "a")
 
 
@@ -255,19 +255,19 @@ def test_the_keeper_passes_over_a_refused_clone_and_stores_where_the_original_op
     monkeypatch.setattr(ray_runtime, "create_actor", create)
     monkeypatch.setattr(ray_runtime, "end_actor", lambda handle: None)
     for pause in ("LOOP_INTERVAL_SECONDS", "NODE_PAUSE_SECONDS"):
-        monkeypatch.setattr(keeping, pause, 0.01)
+        monkeypatch.setattr(lifecycle_module, pause, 0.01)
     member = ray.members[0]
-    keeper = Keeper([member], {WatchedMember: lambda: SlowActor}, lambda: ray.spec, lambda news: None)
-    charge = keeper.supervision.charges["m1"]
+    lifecycle = Lifecycle([member], {MemberRecord: lambda: SlowActor}, lambda: ray.spec, lambda news: None)
+    state = lifecycle.supervision.states["m1"]
 
     def until(is_true: Callable[[], object], what: str) -> None:
-        wait_for(lambda: keeper.turn() or keeper.wait() or is_true() or None, what)
+        wait_for(lambda: lifecycle.turn() or lifecycle.wait() or is_true() or None, what)
 
     ray.join("clone")
     ray.write("clone", at=9)
     until(lambda: created, "an actor")
     created[0][1].opens[0].set_exception(QuarantinedError("it is outdated"))
-    until(lambda: "the copy on clone.ip is not used: it is outdated" in charge.problem, "the reason")
+    until(lambda: "the copy on clone.ip is not used: it is outdated" in state.problem, "the reason")
     assert (member.is_quarantined, member.gone_since is None, len(created)) == (False, False, 1)
 
     ray.write("original")
@@ -276,7 +276,7 @@ def test_the_keeper_passes_over_a_refused_clone_and_stores_where_the_original_op
     assert created[1][0] == "original"
     opened = msgspec.structs.replace(closed, role="follower", incarnation=2, term=4, applied_index=30)
     created[1][1].opens[0].set_result(encode(opened))
-    until(lambda: charge.phase is Phase.SERVING, "an open member")
+    until(lambda: state.phase is Phase.SERVING, "an open member")
     directory = Path(member.directory).parent
     directory.mkdir()
     state_file.save(directory, ray.spec)
@@ -287,4 +287,4 @@ def test_the_keeper_passes_over_a_refused_clone_and_stores_where_the_original_op
         "original",
         MinimumState(incarnation=2, term=4, index=30),
     )
-    assert WatchedMember("test", stored, 0).is_drained, "a new supervisor waits for it, too"
+    assert MemberRecord("test", stored, 0).is_drained, "a new supervisor waits for it, too"

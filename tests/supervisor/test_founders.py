@@ -12,11 +12,11 @@ from etcray.protocol.goals import Remove
 from etcray.protocol.member import encode
 from etcray.protocol.spec import MinimumState, NodePin, Timing, decode_spec
 from etcray.runtime import ray_runtime
-from etcray.supervisor.keeper import Keeper, News
-from etcray.supervisor.membership.controller import FOUNDERS_SECONDS, MembershipKeeper, Wish
+from etcray.supervisor.lifecycle import Lifecycle, News
+from etcray.supervisor.membership.controller import FOUNDERS_SECONDS, MembershipController, PendingGoal
 from etcray.supervisor.placement.machines import Machines
+from etcray.supervisor.records import members_of, records_of
 from etcray.supervisor.spec_store import SpecStore
-from etcray.supervisor.watched import members_of, watched_of
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.types import Membership
@@ -38,22 +38,22 @@ class Founders:
         self.store = SpecStore(
             msgspec.structs.replace(spec, members=tuple(pinned), replace_after_seconds=REPLACE_AFTER)
         )
-        self.keeper = Keeper(watched_of(self.store.spec), {}, lambda: self.store.spec, self._hear)
-        self.now, self.calls = self.keeper.clock(), []
-        self.keeper.clock = lambda: self.now
-        self.keeper.call = lambda watched, call, *_: self.calls.append(call)
+        self.lifecycle = Lifecycle(records_of(self.store.spec), {}, lambda: self.store.spec, self._hear)
+        self.now, self.calls = self.lifecycle.clock(), []
+        self.lifecycle.clock = lambda: self.now
+        self.lifecycle.call = lambda record, call, *_: self.calls.append(call)
         self.machines = Machines()
         names = ("NodeID", "NodeName", "NodeManagerHostname", "NodeManagerAddress")
         self.machines.living = tuple(dict.fromkeys(names, member.name) for member in pinned)
-        self.membership = MembershipKeeper(self.keeper, self.store, self.machines)
-        self.members = members_of(self.keeper.watched)
+        self.membership = MembershipController(self.lifecycle, self.store, self.machines)
+        self.members = members_of(self.lifecycle.records)
         for member in self.members:
             member.handle = SimpleNamespace(__ray_call__=None, propose=None)
             member.placed_on = member.name
-            self.keeper.supervision.created(member.name, self.now)
+            self.lifecycle.supervision.created(member.name, self.now)
         for member in self.members[:2]:
             self.tell(member, "open")
-        self.keeper._hear(News("m3", 1, "open", None, DataDirectoryError("read-only file system")))
+        self.lifecycle._hear(News("m3", 1, "open", None, DataDirectoryError("read-only file system")))
 
     def _hear(self, news):
         self.membership.hear(news)
@@ -70,8 +70,8 @@ class Founders:
             members=listed,
             membership=Membership(frozenset(one.id for one in listed)),
         )
-        generation = self.keeper.supervision.charges[member.name].generation
-        self.keeper._hear(News(member.name, generation, call, encode(status), None))
+        generation = self.lifecycle.supervision.states[member.name].generation
+        self.lifecycle._hear(News(member.name, generation, call, encode(status), None))
 
     def after(self, seconds):
         self.now += seconds
@@ -107,14 +107,14 @@ def test_it_is_replaced_on_another_node_after_the_usual_time(founders):
 
 
 def test_it_can_be_removed(founders):
-    founders.membership.add_wish(Wish(Remove(founders.members[2].spec.id)))
+    founders.membership.submit(PendingGoal(Remove(founders.members[2].spec.id)))
     founders.after(FOUNDERS_SECONDS)
     assert (founders.membership.doing, "propose" in founders.calls) == ("removing m3", True)
 
 
 def test_once_it_opens_it_is_kept_and_may_never_be_empty_again(founders):
     founders.after(FOUNDERS_SECONDS)
-    founders.keeper.supervision.created("m3", founders.now)
+    founders.lifecycle.supervision.created("m3", founders.now)
     founders.tell(founders.members[2], "open")
     founders.after(2 * REPLACE_AFTER)
     assert "propose" not in founders.calls

@@ -18,13 +18,13 @@ from etcray.member.member import Member
 from etcray.operations.reconfiguring import reconfigured
 from etcray.protocol.history import CopyStatus, HistoryStatus, QueryReply, QueryRequest, encode
 from etcray.protocol.spec import HistorySpec, NodePin, Timing
-from etcray.supervisor import keeper as keeping
-from etcray.supervisor.history.controller import HistoryKeeper
-from etcray.supervisor.keeper import Keeper, News
+from etcray.supervisor import lifecycle as lifecycle_module
+from etcray.supervisor.history.controller import HistoryController
+from etcray.supervisor.lifecycle import Lifecycle, News
 from etcray.supervisor.placement.machines import Machines
+from etcray.supervisor.records import members_of, records_of
 from etcray.supervisor.report import make_report
 from etcray.supervisor.spec_store import SpecStore
-from etcray.supervisor.watched import members_of, watched_of
 from etcray_storage.extents import EVERYTHING, Extent, continues
 from tests.member.local_cluster import make_spec
 
@@ -45,39 +45,41 @@ class Played:
             "end_actor": None,
             "wait_for": [],
         }.items():
-            monkeypatch.setattr(keeping.ray_runtime, name, lambda *_, value=value: value)
+            monkeypatch.setattr(lifecycle_module.ray_runtime, name, lambda *_, value=value: value)
         spec = make_spec(directory, 3, Timing())
         members = [msgspec.structs.replace(m, pin=pin(n)) for m, n in zip(spec.members, nodes, strict=True)]
         history = HistorySpec(directory=str(directory / A), pin=pin("n1"))
         self.store = SpecStore(msgspec.structs.replace(spec, members=tuple(members), history=history))
-        self.keeper = Keeper(watched_of(self.store.spec), {}, lambda: self.store.spec, lambda news: None)
-        self.now, self.revision = self.keeper.clock(), 10
-        self.keeper.clock = lambda: self.now
+        self.lifecycle = Lifecycle(
+            records_of(self.store.spec), {}, lambda: self.store.spec, lambda news: None
+        )
+        self.now, self.revision = self.lifecycle.clock(), 10
+        self.lifecycle.clock = lambda: self.now
         self.calls, self.answers = [], {}
-        self.keeper.call = lambda watched, call, *arguments: self.calls.append((watched.name, call))
+        self.lifecycle.call = lambda record, call, *arguments: self.calls.append((record.name, call))
         self.machines = Machines()
         self.machines.living = tuple({"NodeID": node} for node in nodes)
-        self.histories = HistoryKeeper(self.keeper, self.store, self.machines, lambda *_, **__: None)
+        self.histories = HistoryController(self.lifecycle, self.store, self.machines, lambda *_, **__: None)
         self._member_status = Member(spec, "m1").status()
-        for member in members_of(self.keeper.watched):
+        for member in members_of(self.lifecycle.records):
             self._open(member)
 
-    def _open(self, watched):
+    def _open(self, record):
         method = SimpleNamespace(remote=lambda: None)
-        watched.placed_on, watched.gone_since, watched.has_opened = watched.pin.hostname, None, True
-        watched.handle = SimpleNamespace(__ray_call__=method, discard=method, stop=method)
-        self.keeper.supervision.created(watched.name, self.now)
-        self.keeper.supervision.opened(watched.name, self.now)
+        record.placed_on, record.gone_since, record.has_opened = record.pin.hostname, None, True
+        record.handle = SimpleNamespace(__ray_call__=method, discard=method, stop=method)
+        self.lifecycle.supervision.created(record.name, self.now)
+        self.lifecycle.supervision.opened(record.name, self.now)
 
     def run(self, name, **answer):
-        if not self.keeper.is_serving(self.keeper.watched[name]):
-            self._open(self.keeper.watched[name])
+        if not self.lifecycle.is_serving(self.lifecycle.records[name]):
+            self._open(self.lifecycle.records[name])
         self.answers[name] = answer
 
     def lose(self, name):
         self.answers.pop(name, None)
-        self.keeper.supervision.died(name, "its node is gone", self.now)
-        self.keeper.watched[name].gone_since = self.now
+        self.lifecycle.supervision.died(name, "its node is gone", self.now)
+        self.lifecycle.records[name].gone_since = self.now
 
     def configure(self, **settings):
         self.store.configure(
@@ -87,7 +89,7 @@ class Played:
     def wait(self, seconds):
         for _ in range(seconds):
             self.now, self.revision = self.now + 1, self.revision + 1
-            for member in members_of(self.keeper.watched):
+            for member in members_of(self.lifecycle.records):
                 member.status = msgspec.structs.replace(self._member_status, revision=self.revision)
             for name, answer in self.answers.items():
                 self._answer(name, answer)
@@ -97,14 +99,14 @@ class Played:
                 if call == "discard":
                     del self.answers[name]
             self.calls.clear()
-        report = make_report(self.keeper, self.store.spec, "", "")
+        report = make_report(self.lifecycle, self.store.spec, "", "")
         return self.histories.complete(msgspec.structs.replace(report, serving=True, ready=True))
 
     def _answer(self, name, answer):
         fields = {one.name: 0 for one in msgspec.structs.fields(HistoryStatus) if one.required}
         fields |= {"revision": self.revision, "problem": "", "damage": [], "copy": CopyStatus()}
-        self.keeper.watched[name].status = HistoryStatus(**fields | answer)
-        self.keeper.supervision.answered(name, self.now)
+        self.lifecycle.records[name].status = HistoryStatus(**fields | answer)
+        self.lifecycle.supervision.answered(name, self.now)
 
 
 def places(status):
@@ -179,7 +181,7 @@ def test_the_last_copy_leaves_a_drained_node_at_once_but_one_of_two_waits(played
 
 
 def test_a_copy_leaves_a_node_that_has_no_member(played):
-    member = played.keeper.watched["m2"]
+    member = played.lifecycle.records["m2"]
     member.pin, member.placed_on = pin("n3"), "n3"
     played.wait(35)
     played.run(C)

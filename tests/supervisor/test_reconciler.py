@@ -20,7 +20,7 @@ from etcray.protocol.goals import (
     StopActor,
     Update,
 )
-from etcray.supervisor.membership.facts import Seen
+from etcray.supervisor.membership.facts import ObservedMember
 from etcray.supervisor.membership.reconciler import Plan, plan
 from etcray_storage.commands import CommandKind, MemberPublish
 from etcray_storage.types import NOBODY, MemberId
@@ -61,7 +61,9 @@ def test_between_two_leaders_a_whole_cluster_waits() -> None:
 
 def test_a_member_that_somebody_added_gets_an_actor_and_a_name() -> None:
     model = Model.of(3)
-    stranger = Seen(id=MemberId(77), name="", is_learner=False, peer_urls=("http://x:1",), client_urls=())
+    stranger = ObservedMember(
+        id=MemberId(77), name="", is_learner=False, peer_urls=("http://x:1",), client_urls=()
+    )
     model.members[stranger.id] = stranger
     assert model.step().actors == (StartActor(MemberId(77), "member4"),)
     model.start_all()
@@ -74,7 +76,7 @@ def test_a_member_that_somebody_added_gets_an_actor_and_a_name() -> None:
 def test_two_members_without_names_get_different_ones() -> None:
     model = Model.of(1)
     for number in (77, 78):
-        model.members[MemberId(number)] = Seen(
+        model.members[MemberId(number)] = ObservedMember(
             id=MemberId(number), name="", is_learner=False, peer_urls=(f"http://x:{number}",), client_urls=()
         )
     names = [step.name for step in model.step().actors]

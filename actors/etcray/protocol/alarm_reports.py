@@ -49,7 +49,8 @@ def warn_of_space(statuses: Sequence[MemberStatus]) -> str:
 
 
 def warn_of_history(directory: str, status: HistoryStatus) -> str:
-    """The same for a history that shares its disk with no member."""
+    """Warn if the disk of a history copy is nearly full. A disk shared with a member is covered by
+    `warn_of_space`."""
     if status.free_bytes is None or not is_nearly_full(status.free_bytes, status.size_bytes):
         return ""
     return (
@@ -59,7 +60,7 @@ def warn_of_history(directory: str, status: HistoryStatus) -> str:
 
 
 def _warn_of_prefix(statuses: Sequence[MemberStatus]) -> str:
-    """Of the fullest one."""
+    """Warn about the fullest prefix quota."""
     newest = max(statuses, key=lambda status: status.applied_index, default=None)
     uses = () if newest is None else newest.prefix_quotas
     prefix, used, quota = max(uses, key=lambda use: use[1] / use[2], default=(b"", 0, 1))
@@ -117,8 +118,8 @@ def _use_of_disk(name: str, status: MemberStatus) -> str:
 
 
 def _history_advice(directory: str, size_bytes: int, free_bytes: int) -> str:
-    """`directory` is any in the cluster's, which has the cluster's name. The command frees at least half of
-    the history, and enough to end the warning if the history is large enough for that."""
+    """`directory` is any subdirectory of the cluster's directory. The suggested command frees at least half
+    of the history, and enough to end the warning if possible."""
     keep_bytes = max(0, min(size_bytes // 2, size_bytes + free_bytes - 2 * DISK_FREE_WARNING_BYTES))
     unit = GIB if keep_bytes >= 10 * GIB else MIB
     keep = show_bytes(keep_bytes // unit * unit) if keep_bytes >= MIB else "0"
@@ -151,7 +152,7 @@ def _advice(kind: int, member: MemberId, name: str, status: MemberStatus | None)
 
 
 def _advice_on_space(name: str, status: MemberStatus | None) -> str:
-    """Of the disk and of the quota, if both are full."""
+    """Covers both the disk and the quota if both are full."""
     causes = []
     if status is not None and 0 < status.quota_bytes * QUOTA_ENOUGH_PERCENT < status.size_in_use_bytes * 100:
         causes.append(f"{_use_of_quota(status)}: {_QUOTA_ADVICE}. Puts resume at {QUOTA_ENOUGH_PERCENT} %")

@@ -1,5 +1,5 @@
 # etcray: pure
-"""What a person may want of the membership, and what the supervisor can do about it, as plain data."""
+"""Membership goals that an operator can set, and the actions with which the supervisor reaches them."""
 
 from __future__ import annotations
 
@@ -16,48 +16,47 @@ from etcray_storage.types import MemberId
 
 
 class Resize(msgspec.Struct, frozen=True, tag=True):
-    """So many voters."""
+    """Have this many voters."""
 
     voters: int
 
 
 class Add(msgspec.Struct, frozen=True, tag=True):
-    """A member of this name, which the caller chose: so asking twice adds once."""
+    """Add a member. The caller chooses the name, which makes the goal idempotent."""
 
     name: str
     is_learner: bool = False
-    """It stays a learner. Otherwise it is promoted as soon as it has caught up."""
+    """Keep the member a learner, instead of promoting it once it has caught up."""
 
 
 class Remove(msgspec.Struct, frozen=True, tag=True):
-    """That member gone. If it leads, it hands its leadership over first."""
+    """Remove a member. A leader transfers its leadership first."""
 
     member: MemberId
 
 
 class Replace(msgspec.Struct, frozen=True, tag=True):
-    """A new member of this name, which the caller chose, in place of that one, which goes once the new one
-    votes."""
+    """Add a voter called `name`, and then remove `member`."""
 
     member: MemberId
     name: str
 
 
 class Promote(msgspec.Struct, frozen=True, tag=True):
-    """That learner a voter."""
+    """Promote a learner to a voter."""
 
     member: MemberId
 
 
 class Update(msgspec.Struct, frozen=True, tag=True):
-    """Other peer URLs for that member."""
+    """Change a member's peer URLs."""
 
     member: MemberId
     peer_urls: tuple[str, ...]
 
 
 class Lead(msgspec.Struct, frozen=True, tag=True):
-    """That member the leader."""
+    """Transfer leadership to a member."""
 
     member: MemberId
 
@@ -66,16 +65,15 @@ Goal = Resize | Add | Remove | Replace | Promote | Update | Lead
 
 
 class Forecast(msgspec.Struct, frozen=True):
-    """What a goal would lead to, for people."""
+    """The result of a dry run."""
 
     steps: tuple[str, ...] = ()
-    """One sentence each, or two."""
     refusal: str = ""
-    """Why it would end there, without the goal."""
+    """Why the goal would be refused after these steps."""
 
 
 def find_member(status: ClusterStatus, which: str | int) -> MemberReport:
-    """By name, or by id: a number, or its hexadecimal text as etcd's tools print it. Raises
+    """Find a member by name or ID. An ID is a number, or hexadecimal as etcd's tools print it. Raises
     MembershipError."""
     for found in status.members:
         if which in (found.name, found.id, f"{found.id:x}", f"0x{found.id:x}"):
@@ -110,7 +108,7 @@ decode_forecast = msgspec.msgpack.Decoder(Forecast).decode
 
 @dataclass(frozen=True, slots=True)
 class StartActor:
-    """The member is in the replicated list, and nobody has made an actor for it yet."""
+    """Create the actor of a member that is in the replicated list."""
 
     member: MemberId
     name: str
@@ -119,7 +117,7 @@ class StartActor:
 
 @dataclass(frozen=True, slots=True)
 class StopActor:
-    """The member was removed: its actor ends, its directory is set aside."""
+    """Stop the actor of a removed member, and set its directory aside."""
 
     name: str
 

@@ -1,4 +1,4 @@
-"""What a cluster reports about itself, for people and programs. The supervisor makes it."""
+"""The cluster status that the supervisor reports."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from etcray_storage.types import NOBODY, ClusterId, Index, MemberId, Term
 
 
 class ActorReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What the supervisor knows of any actor that it keeps alive."""
+    """The fields that all supervised actors have."""
 
     name: str
     phase: str
     """waiting, opening, serving or refused; see `supervision.Phase`"""
     problem: str
-    """Why it does not serve, or did not before; empty if nothing ever went wrong."""
+    """The actor's current or most recent problem; empty if it had none."""
     restarts: int
     """How often it was created again since the supervisor started."""
     silent_seconds: float
@@ -29,20 +29,21 @@ class ActorReport(msgspec.Struct, frozen=True, kw_only=True):
     """0 while it has none."""
     ray_node: str
     node: str = ""
-    """That Ray node as people know it: by the name that it was given, or by its address."""
+    """The Ray node's name, or else its address."""
     unreachable: str = ""
-    """Which members it cannot reach, and what to do. With sockets, also at which address and port."""
+    """The members that the actor cannot reach, with advice. With the transport `direct`, also their
+    addresses."""
     version: str = ""
-    """Of the etcray that its process runs; empty while that is not known."""
+    """The etcray version of the actor's process; empty while unknown."""
 
     @property
     def doing(self) -> str:
-        """What is under way before it serves; empty if that is not known."""
+        """The actor's current start-up step; empty if unknown."""
         return "Ray is starting its process" if self.phase == "opening" and not self.process_id else ""
 
     @property
     def explanation(self) -> str:
-        """What it is doing before it serves, and why it does not yet; empty if there is nothing to say."""
+        """The actor's start-up step and problem, or for a serving actor the members that it cannot reach."""
         if self.phase == "serving":
             return self.unreachable
         return (
@@ -59,11 +60,11 @@ class MemberReport(ActorReport, frozen=True, kw_only=True):
     role: str = "unknown"
     """leader, candidate, pre-candidate or follower; unknown before the first answer"""
     learner: bool = False
-    """It has no vote, by the replicated list."""
+    """The member does not vote, according to the replicated list."""
     replica: bool = False
-    """And never will: it is there for reads."""
+    """The member is a read replica, and is never promoted."""
     lag: int = 0
-    """Entries that the leader has committed, and this member has not applied, as last heard of both."""
+    """Committed entries that this member has not applied."""
     term: Term = Term(0)
     leader: MemberId = NOBODY
     commit_index: Index = Index(0)
@@ -71,14 +72,14 @@ class MemberReport(ActorReport, frozen=True, kw_only=True):
     revision: int = 0
     ready: bool = False
     opening: Progress | None = None
-    """How far it is with its start; None once it is ready, or if nothing is heard of it."""
+    """The progress of the member's start; None once it is ready, or while unknown."""
     data_directory: str
     size_bytes: int = 0
     peer_urls: tuple[str, ...] = ()
     client_urls: tuple[str, ...] = ()
-    """As in the replicated list; both empty while the member is not in it."""
+    """Both URL fields come from the replicated list, and are empty while the member is not in it."""
     quarantined: bool = False
-    """Its disk is damaged, or lost what it had promised: it will not open again."""
+    """The member's disk is damaged or lacks acknowledged data, so it will not open again."""
 
     @property
     def doing(self) -> str:
@@ -90,7 +91,7 @@ class GatewayReport(ActorReport, frozen=True, kw_only=True):
 
     index: int
     endpoint: str
-    """HOST:PORT as clients are told."""
+    """The advertised HOST:PORT."""
     address: str = ""
     """HOST:PORT at which the machines of its Ray reach it."""
     is_cut_off: bool = False
@@ -98,7 +99,7 @@ class GatewayReport(ActorReport, frozen=True, kw_only=True):
 
 
 class HistoryReport(ActorReport, frozen=True, kw_only=True):
-    """One copy of the history; what it holds is from its last answer."""
+    """One copy of the history, as of its last status reply."""
 
     directory: str
     role: str = "active"
@@ -106,11 +107,11 @@ class HistoryReport(ActorReport, frozen=True, kw_only=True):
     is_usable: bool = False
     """It is built, has caught up to within seconds, and answers."""
     building: str = ""
-    """What it does before it can follow the members; empty once it does."""
+    """The copy's current build step; empty once it follows the members."""
     revision: int = 0
     """Complete through this revision."""
     first_revision: int = 0
-    """The oldest revision whose state can be asked for."""
+    """The oldest revision that can be queried."""
     lag_revisions: int = 0
     is_following: bool = False
     source: str = ""
@@ -118,23 +119,23 @@ class HistoryReport(ActorReport, frozen=True, kw_only=True):
     rows: int = 0
     size_bytes: int = 0
     note: str = ""
-    """What keeps it from following, or from forgetting; empty if nothing does."""
+    """Why the copy cannot replicate or apply its retention; empty if it can."""
     gaps: tuple[tuple[int, int], ...] = ()
-    """The first and the last of revisions that it lacks, in order."""
+    """The missing revisions, as sorted inclusive ranges."""
     retention_seconds: int | None = None
-    """What it keeps; None is everything. As in `HistorySpec`."""
+    """The retention limits of `HistorySpec`; None means unlimited."""
     retention_revisions: int | None = None
     retention_bytes: int | None = None
     backup_directory: str = ""
-    """Of scheduled backups; empty: there are none."""
+    """Where scheduled backups go; empty without a schedule."""
     backup_revision: int = 0
-    """Of the newest,"""
+    """The revision of the newest backup."""
     backup_time_ms: int = 0
-    """and its time; 0: there is none yet."""
+    """The time of the newest backup; 0 if there is none."""
     backup_warning: str = ""
     """Damage that the newest scheduled backup found in its directory."""
     backup_problem: str = ""
-    """Why there is no newer one."""
+    """Why the last backup attempt failed."""
     redact: tuple[str, ...] = ()
     """Prefixes whose values it does not store."""
 
@@ -146,21 +147,20 @@ class SupervisorReport(msgspec.Struct, frozen=True, kw_only=True):
     ray_node: str
     node: str = ""
     version: str = ""
-    """Both as an actor's."""
 
 
 class AlarmReport(msgspec.Struct, frozen=True, kw_only=True):
-    """One alarm that is raised; see `alarm_reports`."""
+    """An active alarm; see `alarm_reports`."""
 
     kind: str
     """NOSPACE or CORRUPT; a number if it is one that etcd does not know."""
     member: MemberId
     name: str
-    """The member's; empty if there is none of that id."""
+    """The member's name; empty if no member has that ID."""
     refuses: str
-    """What clients cannot do meanwhile: puts, or all writes; empty if it has no effect."""
+    """What the alarm blocks: `puts` or `writes`; empty if nothing."""
     advice: str
-    """What is the matter, and what to do, in one line."""
+    """The cause and the remedy, in one line."""
 
 
 class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -169,8 +169,8 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     cluster_id: ClusterId
     serving: bool
-    """A leader is known to a majority of the members, and every gateway serves; in a joined Ray with one on
-    each machine, all that it began with have tried to, and one does."""
+    """A majority knows a leader, and all gateways serve. With one gateway on each machine, one must serve,
+    and each initial gateway must have opened or failed."""
     ready: bool
     """It serves, the gateways that `serving` needs reach the leader, no alarm refuses what clients write, and
     the history is not down."""
@@ -184,13 +184,13 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     supervisor: SupervisorReport
     alarms: tuple[AlarmReport, ...] = ()
     warning: str = ""
-    """What will need somebody soon, in one line; empty if nothing will."""
+    """A problem that will soon need an operator, in one line; empty if there is none."""
     quorum_warning: str = ""
     """Which single failure of a member, node or zone would cost the quorum; empty if none would."""
     membership: str = ""
-    """What is being done about the membership, in words; empty when nothing is."""
+    """The membership change in progress; empty if there is none."""
     next_name: str = ""
-    """For a member that is to be added: one that no member has or had."""
+    """An unused name for a new member."""
     transport: str = "direct"
     """What carries messages between the actors: `ray` or `direct`."""
     cluster_version: int = 1
@@ -201,16 +201,16 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster version that the leader will set once all members support it."""
     tuning: Tuning = Tuning()
     client_tls: ClientTls | None = None
-    """None: clients speak without."""
+    """None if clients connect without TLS."""
     authority: str = ""
-    """The certificate of who issues the gateways' certificates, in PEM, if the cluster does that itself."""
+    """The PEM certificate of the cluster's own CA, if that issues the gateways' certificates."""
     history_standbys: tuple[HistoryReport, ...] = ()
     lost_histories: tuple[HistoryReport, ...] = ()
     """Copies that were replaced, and whose directories may still exist."""
     is_history_down: bool = False
     """No copy can answer queries or make backups. The first seconds of a start do not count."""
     history_warning: str = ""
-    """That fewer copies are complete than could be; empty otherwise."""
+    """Set if fewer history copies are complete than wanted."""
 
     @property
     def histories(self) -> list[HistoryReport]:
@@ -219,7 +219,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def actors(self) -> list[ActorReport]:
-        """All that are kept alive."""
+        """All supervised actors."""
         return [*self.members, *self.gateways, *self.histories]
 
     @property
@@ -234,8 +234,8 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def as_json(status: ClusterStatus) -> dict[str, Any]:
-    """For programs: ids in hexadecimal, as etcd's tools print them; the numbers of JavaScript do not hold
-    them."""
+    """The status as JSON values. IDs are hexadecimal strings, as in etcd's tools, because JavaScript numbers
+    cannot hold them."""
     content: dict[str, Any] = msgspec.to_builtins(status)
     content["cluster_id"] = f"{status.cluster_id:x}"
     content["leader"] = f"{status.leader:x}" if status.leader else None
@@ -251,8 +251,8 @@ def as_json(status: ClusterStatus) -> dict[str, Any]:
 
 
 def nearest_first(status: ClusterStatus, host: str) -> list[str]:
-    """Endpoints of all gateways, for who runs in the same Ray: the one on this host first, unless it is cut
-    off. Others are taken in any order, so that not all clients meet at one of them."""
+    """All gateway endpoints for a client in the same Ray cluster. The one on this host comes first, unless it
+    is cut off. The others are shuffled to spread the clients."""
     able = [gateway for gateway in status.gateways if gateway.phase != "refused"] or list(status.gateways)
 
     def distance(gateway: GatewayReport) -> tuple[bool, bool, bool, float]:

@@ -19,8 +19,8 @@ Modules
 -------
     actor       the Ray shell: one control-loop thread, and incoming calls
     supervision pure: the life-cycle state machine of an actor
-    keeper      runs that life cycle: create, open, connect, poll, clean up
-    watched     the kinds of actors, and how each is handled
+    lifecycle      runs that life cycle: create, open, connect, poll, clean up
+    record     the kinds of actors, and how each is handled
     locating    on which node an actor is created; `disks` searches the nodes for a directory
     minimum_state  pure: what a member's directory must hold, so that a clone cannot vote twice
     machines    Ray's nodes: which are alive, and which are draining

@@ -12,25 +12,25 @@ import msgspec
 from etcray.protocol.goals import Forecast, decode_goal, encode_forecast
 from etcray.protocol.spec import cluster_directory, decode_spec, encode_spec
 from etcray.protocol.status import ClusterStatus, encode_status
-from etcray.supervisor.gateways.controller import GatewayKeeper
-from etcray.supervisor.history.controller import HistoryKeeper
-from etcray.supervisor.keeper import Keeper, News
-from etcray.supervisor.membership.controller import MembershipKeeper, Wish
+from etcray.supervisor.gateways.controller import GatewayController
+from etcray.supervisor.history.controller import HistoryController
+from etcray.supervisor.lifecycle import Lifecycle, News
+from etcray.supervisor.membership.controller import MembershipController, PendingGoal
 from etcray.supervisor.membership.forecast import foresee
 from etcray.supervisor.placement.autoscaling import Autoscaling
 from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.ray_metrics import RayMetrics
-from etcray.supervisor.report import make_report
-from etcray.supervisor.settings import Request, SettingsKeeper, settings_in
-from etcray.supervisor.spec_store import SpecStore
-from etcray.supervisor.watched import (
+from etcray.supervisor.records import (
     ActorFactory,
-    Watched,
-    WatchedGateway,
-    WatchedHistory,
-    WatchedMember,
-    watched_of,
+    ActorRecord,
+    GatewayRecord,
+    HistoryRecord,
+    MemberRecord,
+    records_of,
 )
+from etcray.supervisor.report import make_report
+from etcray.supervisor.settings import Request, SettingsController, settings_in
+from etcray.supervisor.spec_store import SpecStore
 from etcray.support.event_log import EventLog, beside
 
 EXIT_DEFECT: Final = 70
@@ -56,24 +56,24 @@ class Supervisor:
         self._log = EventLog(beside(cluster_directory(self._spec_store.spec), "supervisor"), "supervisor")
         self._doing = ""
         """Of the membership, at the log's last look."""
-        self._keeper = Keeper(
-            watched_of(self._spec_store.spec),
+        self._lifecycle = Lifecycle(
+            records_of(self._spec_store.spec),
             {
-                WatchedMember: member_class,
-                WatchedGateway: gateway_class,
-                WatchedHistory: history_class,
+                MemberRecord: member_class,
+                GatewayRecord: gateway_class,
+                HistoryRecord: history_class,
             },
             lambda: self._spec_store.spec,
             self._hear,
             self._log.note,
         )
         self._machines = machines = Machines()
-        self._membership = MembershipKeeper(self._keeper, self._spec_store, machines)
-        self._gateways = GatewayKeeper(self._keeper, self._spec_store, machines, self._log.note)
+        self._membership = MembershipController(self._lifecycle, self._spec_store, machines)
+        self._gateways = GatewayController(self._lifecycle, self._spec_store, machines, self._log.note)
         self._autoscaling = Autoscaling(self._spec_store.spec, machines, self._log.note)
         self._metrics = RayMetrics(metrics)
-        self._histories = HistoryKeeper(self._keeper, self._spec_store, machines, self._log.note)
-        self._settings = SettingsKeeper(self._keeper, self._spec_store)
+        self._histories = HistoryController(self._lifecycle, self._spec_store, machines, self._log.note)
+        self._settings = SettingsController(self._lifecycle, self._spec_store)
         self._stopping = threading.Event()
         self._stop_lock = threading.Lock()
         self._report = self._make_report()
@@ -101,11 +101,11 @@ class Supervisor:
     def reach(self, goal: bytes, seconds: float) -> str:
         """Bring a goal about, and wait for it. Empty once it is reached; otherwise why not, or why not yet
         when the time is over. Asking again for the same goal is harmless."""
-        wish = Wish(decode_goal(goal))
-        self._membership.add_wish(wish)
-        if wish.ended.wait(seconds):
-            return wish.refusal
-        self._membership.give_up(wish)
+        pending = PendingGoal(decode_goal(goal))
+        self._membership.submit(pending)
+        if pending.ended.wait(seconds):
+            return pending.refusal
+        self._membership.withdraw(pending)
         return f"not finished within {seconds:.0f} s: {self._membership.described or 'no reason is known'}"
 
     def foresee(self, goal: bytes) -> bytes:
@@ -139,12 +139,12 @@ class Supervisor:
         supervisor does nothing any more then, and is for the caller to kill."""
         with self._stop_lock:
             self._stopping.set()
-            self._keeper.wake()
+            self._lifecycle.wake()
             self._thread.join()
-            watched = list(self._keeper.watched.values())
-            self._keeper.stop([one for one in watched if not isinstance(one, WatchedMember)])
-            members: list[Watched] = [one for one in watched if isinstance(one, WatchedMember)]
-            self._keeper.stop(members)
+            record = list(self._lifecycle.records.values())
+            self._lifecycle.stop([one for one in record if not isinstance(one, MemberRecord)])
+            members: list[ActorRecord] = [one for one in record if isinstance(one, MemberRecord)]
+            self._lifecycle.stop(members)
             self._log.note("closed")
             self._log.close()
 
@@ -152,18 +152,18 @@ class Supervisor:
 
     def _run(self) -> None:
         try:
-            self._keeper.find_living()
+            self._lifecycle.find_living()
             while not self._stopping.is_set():
-                self._histories.turn()  # first, so that the keeper introduces the copy that is active now
-                self._keeper.turn()
+                self._histories.turn()  # first, so that the lifecycle introduces the copy that is active now
+                self._lifecycle.turn()
                 self._membership.turn()
-                self._autoscaling.turn(self._keeper, self._spec_store.spec)
+                self._autoscaling.turn(self._lifecycle, self._spec_store.spec)
                 self._gateways.turn(self._autoscaling.usage)
                 self._settings.turn()
                 self._report = self._make_report()
                 self._membership.answer()
-                self._metrics.turn(self._report, self._keeper.watched.values(), self._keeper.clock())
-                self._keeper.wait()
+                self._metrics.turn(self._report, self._lifecycle.records.values(), self._lifecycle.clock())
+                self._lifecycle.wait()
         except BaseException as error:
             # Ray restarts the supervisor, which finds everything as it is. Going on with state
             # that broke an assertion would be worse, and a silent thread death the worst.
@@ -180,7 +180,7 @@ class Supervisor:
     def _make_report(self) -> ClusterStatus:
         membership = self._membership
         doing = "; ".join(filter(None, (membership.described, self._autoscaling.described)))
-        report = make_report(self._keeper, self._spec_store.spec, doing, membership.next_name)
+        report = make_report(self._lifecycle, self._spec_store.spec, doing, membership.next_name)
         report = self._histories.complete(report)
         warning = report.warning or self._machines.warning
         return msgspec.structs.replace(report, quorum_warning=membership.quorum_warning, warning=warning)

@@ -13,11 +13,11 @@ from etcray.runtime import state_file
 
 
 def write_copy(_actor: object, directory: str, encoded: bytes) -> None:
-    """Runs inside a member's actor."""
+    """Store the spec in the member's directory."""
     state_file.save(Path(directory), decode_spec(encoded))
 
 
 def read_copy(_actor: object, directory: str) -> bytes:
-    """Runs inside a member's actor; empty if it has none."""
+    """Return the spec stored in the member's directory; empty if there is none."""
     spec = state_file.read(Path(directory))
     return encode_spec(spec) if spec is not None else b""

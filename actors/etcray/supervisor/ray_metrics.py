@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.status import ActorReport, ClusterStatus, GatewayReport, HistoryReport, MemberReport
-from etcray.supervisor.watched import Watched, WatchedGateway, WatchedMember
+from etcray.supervisor.records import ActorRecord, GatewayRecord, MemberRecord
 
 EXPORT_SECONDS: Final = 5.0
 """Ray reports every 10 s, and drops a gauge that was not set since."""
@@ -62,11 +62,11 @@ class RayMetrics:
         self._exported: dict[Series, int] = {}
         self._exported_at = -inf
 
-    def turn(self, status: ClusterStatus, watched: Iterable[Watched], now: float) -> None:
+    def turn(self, status: ClusterStatus, record: Iterable[ActorRecord], now: float) -> None:
         if now < self._exported_at + EXPORT_SECONDS:
             return
         self._exported_at = now
-        values = samples(status, watched)
+        values = samples(status, record)
         # Older versions of Ray keep the last value of a gauge, which would show a removed actor as serving.
         gone = {series: 0 for series in self._exported.keys() - values.keys() if series.metric in GAUGES}
         for series, value in (gone | values).items():
@@ -79,17 +79,17 @@ class RayMetrics:
         self._exported = values
 
 
-def samples(status: ClusterStatus, watched: Iterable[Watched]) -> dict[Series, int]:
+def samples(status: ClusterStatus, record: Iterable[ActorRecord]) -> dict[Series, int]:
     """The current values; for a counter, its total."""
-    by_name = {one.name: one for one in watched}
+    by_name = {one.name: one for one in record}
     values = {Series("etcray_ready", "supervisor", "supervisor"): int(status.ready)}
     for report in status.actors:
         actor = by_name.get(report.name)
         found = [("etcray_actor_up", int(report.phase == "serving"))]
         found.append(("etcray_actor_restarts_total", report.restarts))
-        if isinstance(actor, WatchedMember) and actor.status is not None:
+        if isinstance(actor, MemberRecord) and actor.status is not None:
             found += _of_member(actor.status, status)
-        elif isinstance(actor, WatchedGateway) and actor.counters is not None:
+        elif isinstance(actor, GatewayRecord) and actor.counters is not None:
             found += _of_gateway(actor.counters)
         elif isinstance(report, HistoryReport):
             found.append(("etcray_history_lag_revisions", report.lag_revisions))

@@ -1,4 +1,4 @@
-"""What the supervisor tells of the cluster, made from what the keeper has heard."""
+"""Builds the `ClusterStatus` from the actors' records."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from etcray.protocol.alarm_reports import report_alarms, warn_of_history, warn_o
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.spec import ClusterSpec
 from etcray.protocol.status import ClusterStatus, GatewayReport, HistoryReport, MemberReport, SupervisorReport
-from etcray.supervisor.keeper import Keeper
-from etcray.supervisor.watched import Watched, WatchedGateway, WatchedHistory, members_of
+from etcray.supervisor.lifecycle import Lifecycle
+from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, members_of
 from etcray.support.release import VERSION
 from etcray_storage import versions
 from etcray_storage.types import NOBODY, MemberId
@@ -21,19 +21,21 @@ CUT_OFF_SECONDS: Final = 5.0
 """A gateway that a leader has not answered for so long is reported. It asks after two seconds of silence."""
 
 
-def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: str) -> ClusterStatus:
-    """As of now; nobody is asked for it."""
-    now = keeper.clock()
-    names = {int(member.spec.id): member.name for member in members_of(keeper.watched)}
-    reports = [watched.report(_common(keeper, watched, now), names) for watched in keeper.watched.values()]
+def make_report(lifecycle: Lifecycle, spec: ClusterSpec, membership: str, next_name: str) -> ClusterStatus:
+    """Uses the latest known state, and calls no actor."""
+    now = lifecycle.clock()
+    names = {int(member.spec.id): member.name for member in members_of(lifecycle.records)}
+    reports = [record.report(_common(lifecycle, record, now), names) for record in lifecycle.records.values()]
     copies = [report for report in reports if isinstance(report, HistoryReport)]
     histories = sorted((one for one in copies if one.role != "lost"), key=lambda one: one.role != "active")
-    leader = find_leader(keeper)
-    gateways = tuple(_with_contact(keeper, one, leader) for one in reports if isinstance(one, GatewayReport))
+    leader = find_leader(lifecycle)
+    gateways = tuple(
+        _with_contact(lifecycle, one, leader) for one in reports if isinstance(one, GatewayReport)
+    )
     cut_off = [gateway.is_cut_off for gateway in gateways if gateway.phase == "serving"]
     is_reachable = not any(cut_off) if spec.gateway_plan is None else not all(cut_off)
-    serving = leader != NOBODY and _are_there_for_clients(keeper, spec)
-    statuses = [m.status for m in members_of(keeper.watched) if m.status is not None]
+    serving = leader != NOBODY and _are_there_for_clients(lifecycle, spec)
+    statuses = [m.status for m in members_of(lifecycle.records) if m.status is not None]
     alarms = report_alarms(statuses)
     return ClusterStatus(
         name=spec.name,
@@ -41,17 +43,17 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
         serving=serving,
         ready=serving and is_reachable and not any(alarm.refuses for alarm in alarms),
         leader=leader,
-        endpoints=tuple(dict.fromkeys(gateway.endpoint for gateway in keeper.gateways())),
-        members=_listed(keeper, [report for report in reports if isinstance(report, MemberReport)]),
+        endpoints=tuple(dict.fromkeys(gateway.endpoint for gateway in lifecycle.gateways())),
+        members=_listed(lifecycle, [report for report in reports if isinstance(report, MemberReport)]),
         gateways=gateways,
         history=next(iter(histories or copies), None),
         history_standbys=tuple(histories[1:]),
         lost_histories=tuple(one for one in copies if one.role == "lost"),
         supervisor=SupervisorReport(
-            process_id=os.getpid(), ray_node=keeper.node, node=keeper.node_name, version=VERSION
+            process_id=os.getpid(), ray_node=lifecycle.node, node=lifecycle.node_name, version=VERSION
         ),
         alarms=alarms,
-        warning="" if alarms else warn_of_space(statuses) or _warn_of_history(keeper),
+        warning="" if alarms else warn_of_space(statuses) or _warn_of_history(lifecycle),
         membership=membership,
         next_name=next_name,
         transport=spec.transport.value,
@@ -64,13 +66,13 @@ def make_report(keeper: Keeper, spec: ClusterSpec, membership: str, next_name: s
     )
 
 
-def _with_contact(keeper: Keeper, report: GatewayReport, leader: MemberId) -> GatewayReport:
+def _with_contact(lifecycle: Lifecycle, report: GatewayReport, leader: MemberId) -> GatewayReport:
     """The time without a leader does not count against a gateway."""
-    gateway = keeper.watched[report.name]
-    leading = next((member for member in members_of(keeper.watched) if member.spec.id == leader), None)
-    if leading is None or not isinstance(gateway, WatchedGateway):
+    gateway = lifecycle.records[report.name]
+    leading = next((member for member in members_of(lifecycle.records) if member.spec.id == leader), None)
+    if leading is None or not isinstance(gateway, GatewayRecord):
         return report
-    seconds = min(gateway.leader_silence_seconds, keeper.clock() - leading.leadership[1])
+    seconds = min(gateway.leader_silence_seconds, lifecycle.clock() - leading.leadership[1])
     if seconds < CUT_OFF_SECONDS:
         return report
     text = f"has not reached the leader {leading.name} for {seconds:.0f} s"
@@ -78,47 +80,48 @@ def _with_contact(keeper: Keeper, report: GatewayReport, leader: MemberId) -> Ga
     return msgspec.structs.replace(report, is_cut_off=True, unreachable=f"{text}; {advice}")
 
 
-def _warn_of_history(keeper: Keeper) -> str:
+def _warn_of_history(lifecycle: Lifecycle) -> str:
     copies = [
-        one for one in keeper.watched.values() if isinstance(one, WatchedHistory) and one.role != "lost"
+        one for one in lifecycle.records.values() if isinstance(one, HistoryRecord) and one.role != "lost"
     ]
     return next(filter(None, (warn_of_history(c.directory, c.status) for c in copies if c.status)), "")
 
 
 def _authority_of(spec: ClusterSpec) -> str:
-    """Its certificate, if those of the gateways are from it."""
+    """The certificate of the cluster's CA, if that issues the gateways' certificates."""
     tls, authority = spec.client_tls, spec.authority
     return "" if tls is None or not tls.is_made or authority is None else authority.cert
 
 
-def _are_there_for_clients(keeper: Keeper, spec: ClusterSpec) -> bool:
-    """All gateways; or one, where machines come and go, once all that it began with have tried."""
-    gateways = [one for one in keeper.watched.values() if isinstance(one, WatchedGateway)]
+def _are_there_for_clients(lifecycle: Lifecycle, spec: ClusterSpec) -> bool:
+    """With fixed gateways, all must serve. With one on each machine, one must serve, and each initial gateway
+    must have opened or failed."""
+    gateways = [one for one in lifecycle.records.values() if isinstance(one, GatewayRecord)]
     if spec.gateway_plan is None:
-        return all(keeper.is_serving(gateway) for gateway in gateways)
-    charges = keeper.supervision.charges
-    awaited = [one for one in gateways if one.is_first and not (one.has_opened or charges[one.name].problem)]
-    return any(map(keeper.is_serving, gateways)) and not awaited
+        return all(lifecycle.is_serving(gateway) for gateway in gateways)
+    states = lifecycle.supervision.states
+    awaited = [one for one in gateways if one.is_first and not (one.has_opened or states[one.name].problem)]
+    return any(map(lifecycle.is_serving, gateways)) and not awaited
 
 
-def _common(keeper: Keeper, watched: Watched, now: float) -> dict[str, Any]:
-    charge = keeper.supervision.charges[watched.name]
+def _common(lifecycle: Lifecycle, record: ActorRecord, now: float) -> dict[str, Any]:
+    state = lifecycle.supervision.states[record.name]
     return {
-        "name": watched.name,
-        "phase": str(charge.phase),
-        "problem": charge.problem,
-        "restarts": charge.restarts,
-        "silent_seconds": round(keeper.supervision.silent_seconds(watched.name, now), 3),
-        "process_id": watched.process_id,
-        "ray_node": watched.ray_node,
-        "version": watched.version,
-        "node": watched.pin.name if watched.pin is not None else keeper.node_name,
+        "name": record.name,
+        "phase": str(state.phase),
+        "problem": state.problem,
+        "restarts": state.restarts,
+        "silent_seconds": round(lifecycle.supervision.silent_seconds(record.name, now), 3),
+        "process_id": record.process_id,
+        "ray_node": record.ray_node,
+        "version": record.version,
+        "node": record.pin.name if record.pin is not None else lifecycle.node_name,
     }
 
 
-def _listed(keeper: Keeper, reports: list[MemberReport]) -> tuple[MemberReport, ...]:
-    """With what the newest list says of each."""
-    newest = newest_status(keeper)
+def _listed(lifecycle: Lifecycle, reports: list[MemberReport]) -> tuple[MemberReport, ...]:
+    """Add the fields from the newest replicated member list."""
+    newest = newest_status(lifecycle)
     listed = {member.id: member for member in newest.members} if newest is not None else {}
     committed = max((report.commit_index for report in reports), default=0)
     return tuple(
@@ -136,21 +139,22 @@ def _listed(keeper: Keeper, reports: list[MemberReport]) -> tuple[MemberReport, 
     )
 
 
-def newest_status(keeper: Keeper) -> MemberStatus | None:
-    """Of the member that has applied most: its list of members is the newest. None before any member has
-    told one."""
-    statuses = [m.status for m in members_of(keeper.watched) if m.status is not None and m.status.members]
+def newest_status(lifecycle: Lifecycle) -> MemberStatus | None:
+    """The status with the highest applied index, and so the newest member list. None if no member has
+    reported one."""
+    statuses = [m.status for m in members_of(lifecycle.records) if m.status is not None and m.status.members]
     return max(statuses, key=lambda status: status.applied_index, default=None)
 
 
-def find_leader(keeper: Keeper) -> MemberId:
-    """Whom a majority of the voters takes for the leader in the highest term, and who says so itself; or
-    nobody."""
-    newest = newest_status(keeper)
+def find_leader(lifecycle: Lifecycle) -> MemberId:
+    """The leader of the highest term if a majority of the voters follows it, else NOBODY."""
+    newest = newest_status(lifecycle)
     if newest is None:
         return NOBODY
     voters = newest.membership.voters
-    statuses = [m.status for m in members_of(keeper.watched) if m.status is not None and m.spec.id in voters]
+    statuses = [
+        m.status for m in members_of(lifecycle.records) if m.status is not None and m.spec.id in voters
+    ]
     leaders = [status for status in statuses if status.role == "leader"]
     if not leaders:
         return NOBODY

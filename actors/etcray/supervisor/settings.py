@@ -13,9 +13,9 @@ from typing import Final
 
 from etcray.protocol.spec import ClusterSpec, HistorySpec, Upkeep, encode_spec
 from etcray.runtime.ray_runtime import call_if_present
-from etcray.supervisor.keeper import Keeper, News
+from etcray.supervisor.lifecycle import Lifecycle, News
+from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord
 from etcray.supervisor.spec_store import SpecStore
-from etcray.supervisor.watched import Watched, WatchedGateway, WatchedHistory
 from etcray_storage.errors import DataDirectoryError
 
 CALL: Final = "configure"
@@ -42,11 +42,11 @@ class Request:
     done: threading.Event = field(default_factory=threading.Event)
 
 
-class SettingsKeeper:
+class SettingsController:
     """Used by the supervisor's thread alone, except for `submit`."""
 
-    def __init__(self, keeper: Keeper, spec_store: SpecStore) -> None:
-        self._keeper = keeper
+    def __init__(self, lifecycle: Lifecycle, spec_store: SpecStore) -> None:
+        self._lifecycle = lifecycle
         self._spec_store = spec_store
         self._submitted: queue.SimpleQueue[Request] = queue.SimpleQueue()
         """Limited by the supervisor's threads, each of which waits for its request."""
@@ -58,15 +58,15 @@ class SettingsKeeper:
 
     def submit(self, request: Request) -> None:
         self._submitted.put(request)
-        self._keeper.wake()
+        self._lifecycle.wake()
 
     def turn(self) -> None:
         while not self._submitted.empty():
             self._store(self._submitted.get())
-        serving = [one for one in self._keeper.serving() if not isinstance(one, WatchedGateway)]
+        serving = [one for one in self._lifecycle.serving() if not isinstance(one, GatewayRecord)]
         behind = [one for one in serving if self._taken.get(one.name) != self._wanted(one)]
-        for watched in behind if self._keeper.clock() >= self._retry_at else ():
-            self._send(watched)
+        for record in behind if self._lifecycle.clock() >= self._retry_at else ():
+            self._send(record)
         for request in self._stored:
             request.waits_for = [one.name for one in behind]
             if not behind:
@@ -80,7 +80,7 @@ class SettingsKeeper:
             if news.error is None:
                 self._taken[news.name] = sent
             else:
-                self._retry_at = self._keeper.clock() + RETRY_SECONDS
+                self._retry_at = self._lifecycle.clock() + RETRY_SECONDS
 
     def _store(self, request: Request) -> None:
         if settings_in(self._spec_store.spec) not in (request.before, request.after):
@@ -95,17 +95,17 @@ class SettingsKeeper:
             return
         request.is_stored = True
         self._stored.append(request)
-        for watched in self._keeper.watched.values():
-            if isinstance(watched, WatchedHistory) and self._spec_store.spec.history is not None:
-                watched.spec = self._spec_store.spec.history
+        for record in self._lifecycle.records.values():
+            if isinstance(record, HistoryRecord) and self._spec_store.spec.history is not None:
+                record.spec = self._spec_store.spec.history
 
-    def _wanted(self, watched: Watched) -> tuple[int, Settings]:
-        return self._keeper.supervision.charges[watched.name].generation, settings_in(self._spec_store.spec)
+    def _wanted(self, record: ActorRecord) -> tuple[int, Settings]:
+        return self._lifecycle.supervision.states[record.name].generation, settings_in(self._spec_store.spec)
 
-    def _send(self, watched: Watched) -> None:
+    def _send(self, record: ActorRecord) -> None:
         """One call at a time, since Ray keeps no order. An actor of an older version has no such method."""
-        wanted, sent = self._wanted(watched), self._sent.get(watched.name)
+        wanted, sent = self._wanted(record), self._sent.get(record.name)
         if sent is None or sent[0] != wanted[0]:
-            self._sent[watched.name] = wanted
+            self._sent[record.name] = wanted
             spec = encode_spec(self._spec_store.spec)
-            self._keeper.call(watched, CALL, watched.handle.__ray_call__, call_if_present(CALL), spec)
+            self._lifecycle.call(record, CALL, record.handle.__ray_call__, call_if_present(CALL), spec)

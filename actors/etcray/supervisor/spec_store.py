@@ -1,10 +1,8 @@
-"""The cluster's spec as the supervisor keeps it: changed here, and written where it will be looked for.
+"""Owns the cluster's spec: all changes go through `SpecStore`.
 
-`cluster.json` in the cluster's directory, on the node where the launcher put it, is replaced at once and
-atomically. Every member's directory gets a copy, so that a cluster can be started again from the members'
-disks alone; the highest version is the newest. A supervisor that Ray restarts is given the spec of its
-first day, and finds the newest one the same way.
-"""
+Each change atomically replaces `cluster.json` on the launcher's node. Every member's directory gets a copy
+(`push`), so that the cluster can be started from the members' disks alone; the highest version wins. Ray
+restarts a supervisor with its original spec, so it finds the newest one in the same way."""
 
 from __future__ import annotations
 
@@ -33,15 +31,15 @@ from etcray.runtime import ray_runtime, state_file
 from etcray.supervisor.book import read_copy, write_copy
 from etcray.supervisor.gateways.gateway_plan import gateways_on
 from etcray.supervisor.placement.matching import pins_of
-from etcray.supervisor.watched import WatchedMember
+from etcray.supervisor.records import MemberRecord
 from etcray_storage.errors import DataDirectoryError
 
 COPIES_SECONDS: Final = 5.0
-"""How long a restarted supervisor waits for members to show it their copies."""
+"""How long a restarted supervisor waits for the members' copies."""
 
 
 class SpecStore:
-    """Holds the spec. Not thread-safe."""
+    """Not thread-safe."""
 
     def __init__(self, spec: ClusterSpec) -> None:
         self.spec = spec
@@ -49,7 +47,7 @@ class SpecStore:
         """Version of the copy that a member was given."""
 
     def find_newest(self) -> None:
-        """After a restart: what is here on disk, and what living members hold."""
+        """Load the newest spec from the local disk and from the running members."""
         directory = Path(cluster_directory(self.spec))
         with suppress(DataDirectoryError):  # A damaged file is for the next launch to complain of.
             stored = state_file.load(directory, self.spec.name)
@@ -68,15 +66,15 @@ class SpecStore:
                 self._take(decode_spec(copy))
 
     def _take(self, found: ClusterSpec) -> None:
-        """Gateways and what they serve are the launch's; a stored spec has those of the same launch, or
-        of an older one."""
+        """Adopt a newer spec of this cluster, but keep the gateways: a stored spec may have those of an
+        earlier launch."""
         if found.age > self.spec.age and found.cluster_id == self.spec.cluster_id:
             self.spec = msgspec.structs.replace(
                 found, gateways=self.spec.gateways, gateway_plan=self.spec.gateway_plan
             )
 
     def find_gateways(self) -> None:
-        """After a restart, where machines come and go: what there is by now."""
+        """After a restart with one gateway on each machine, list the gateways that run."""
         plan = self.spec.gateway_plan
         prefix = gateway_actor_name(self.spec.name, "")
         living = {name.removeprefix(prefix) for name in ray_runtime.actor_names(prefix)}
@@ -85,21 +83,21 @@ class SpecStore:
             self.serve_by(gateways_on(plan, pins, ()))
 
     def serve_by(self, gateways: tuple[GatewaySpec, ...]) -> None:
-        """They are not written down: the next launch has its own."""
+        """Set the gateways without storing them: each launch chooses its own."""
         self.spec = msgspec.structs.replace(self.spec, gateways=gateways)
 
     def add(self, member: MemberSpec) -> None:
-        """Before its actor is created: a member without an entry here would be lost at a restart."""
+        """Call this before the member's actor is created, or a restart would forget the member."""
         self._change(members=(*self.spec.members, member))
 
     def remove(self, name: str) -> None:
         self._change(members=tuple(member for member in self.spec.members if member.name != name))
         self._copied.pop(name, None)
 
-    def record(self, watched: Iterable[WatchedMember]) -> None:
-        """Store where the members last opened, their minimum state, and drains. One that has opened has a
-        directory, which must never be empty again."""
-        known = {one.name: one for one in watched}
+    def record(self, record: Iterable[MemberRecord]) -> None:
+        """Store where the members last opened, their minimum state, and drains. A member that has opened must
+        never start with an empty directory again."""
+        known = {one.name: one for one in record}
         members = tuple(
             msgspec.structs.replace(
                 member,
@@ -148,7 +146,7 @@ class SpecStore:
         if (directory / state_file.FILE_NAME).exists():
             state_file.save(directory, self.spec)
 
-    def copy_to(self, member: WatchedMember, call: Callable[..., None]) -> None:
+    def copy_to(self, member: MemberRecord, call: Callable[..., None]) -> None:
         """Give a serving member the newest copy, unless it was given that."""
         if self._copied.get(member.name, -1) < self.spec.version:
             self._copied[member.name] = self.spec.version

@@ -1,20 +1,16 @@
 # etcray: pure
-"""What the supervisor decides, without doing any of it: facts and the time in, decisions out.
-
-Each actor that is kept alive goes round in this circle:
+"""The life-cycle state machine of a supervised actor.
 
     waiting --created--> opening --opened--> serving --died--> waiting
                             |                                     ^
                             +--died--------------------------------+
                             +--refused--> refused --(much later)--+
 
-A first death is healed at once. An actor that keeps dying is created again after pauses that double
-up to a bound, until it has served for a while. A refusal (its directory is damaged, its disk is full)
-is not cured by trying: it is shown, and tried again rarely, in case somebody has repaired it.
+An actor is restarted at once after its first death, and with exponential backoff after further ones. A
+refusal (a damaged directory, a full disk) is reported and retried rarely, in case it was repaired.
 
-An actor that merely does not answer is left alone: a paused or starved process still holds its
-directory and may come back, and a second one beside it could only wait for the first one's lock.
-Silence is shown; only an ended process, or Ray's word that the actor is dead, counts as a death.
+An unresponsive actor is reported but not restarted: a paused process still locks its directory, so a second
+one could not open it. Only an ended process, or Ray's report that the actor is dead, counts as a death.
 """
 
 from __future__ import annotations
@@ -26,151 +22,148 @@ from typing import Final
 
 PAUSE_FIRST_SECONDS: Final = 0.1
 PAUSE_MAX_SECONDS: Final = 10.0
-"""Between two attempts to create an actor that keeps dying."""
+"""The longest backoff before an actor that keeps dying is created again."""
 
 REFUSED_PAUSE_SECONDS: Final = 30.0
-"""Between two attempts to open what was refused."""
+"""The pause before an actor that could not open is tried again."""
 
 STEADY_SECONDS: Final = 10.0
-"""Who served so long is taken for healthy: its next death is healed at once again."""
+"""An actor that has served this long counts as healthy, and its backoff is reset."""
 
 
 class Phase(StrEnum):
-    """Where in the circle an actor is."""
+    """The states of an actor's life cycle."""
 
     WAITING = "waiting"
-    """It does not exist; it is created when its time has come."""
+    """The actor does not exist, and is created when it is due."""
     OPENING = "opening"
-    """Created, and told to open."""
+    """The actor exists, and `open` was called."""
     SERVING = "serving"
-    """It has opened."""
     REFUSED = "refused"
-    """It could not be opened, for a reason that a person has to see. It does not exist."""
+    """The actor could not open for a reason that needs an operator, and was killed."""
 
 
 @dataclass(slots=True)
-class Charge:
-    """One actor that is kept alive. Times are seconds of the supervisor's clock."""
+class ActorState:
+    """The life-cycle state of one actor. Times are seconds on the supervisor's clock."""
 
     name: str
     phase: Phase
     since: float
-    """When this phase began; also, while serving, the least time of the last answer."""
+    """When this phase began."""
     due: float
     """When to create it, in the phases waiting and refused."""
     problem: str = ""
     failed_call: str = ""
-    """Whose failure the problem is; empty: it is why the actor ended, or could not be."""
+    """The method whose failure `problem` describes; empty if it describes a death or a refusal."""
     deaths_in_a_row: int = 0
-    """Deaths since it last was steady."""
+    """Deaths since the actor last served for `STEADY_SECONDS`."""
     restarts: int = 0
     generation: int = 0
-    """Counts creations; what is heard of an earlier one is no longer of interest."""
+    """The number of times the actor was created. Results from an earlier generation are dropped."""
     last_answer: float = 0.0
 
 
 class Supervision:
-    """The circle above, for each of several actors, which come and go. Not thread-safe."""
+    """Applies the transitions to the states of a changing set of actors. Not thread-safe."""
 
     def __init__(self, names: Iterable[str], now: float) -> None:
-        self.charges = {name: Charge(name=name, phase=Phase.WAITING, since=now, due=now) for name in names}
+        self.states = {name: ActorState(name=name, phase=Phase.WAITING, since=now, due=now) for name in names}
 
     def adopt(self, name: str, now: float) -> None:
-        """One more to keep alive."""
-        assert name not in self.charges, f"{name} is kept alive already"
-        self.charges[name] = Charge(name=name, phase=Phase.WAITING, since=now, due=now)
+        """Add an actor, which is due at once."""
+        assert name not in self.states, f"{name} is kept alive already"
+        self.states[name] = ActorState(name=name, phase=Phase.WAITING, since=now, due=now)
 
     def dismiss(self, name: str) -> None:
-        """It is not kept alive any more. What is heard of it later is nobody's news."""
-        del self.charges[name]
+        """Forget an actor. Its outstanding results are dropped."""
+        del self.states[name]
 
-    def due(self, now: float) -> list[Charge]:
-        """Which actors to create now. Tell `created` for each that was."""
+    def due(self, now: float) -> list[ActorState]:
+        """The actors to create now."""
         absent = (Phase.WAITING, Phase.REFUSED)
-        return [c for c in self.charges.values() if c.phase in absent and c.due <= now]
+        return [c for c in self.states.values() if c.phase in absent and c.due <= now]
 
     def next_due(self) -> float | None:
-        """When `due` will have something, if nothing else happens."""
+        """When the next actor is due."""
         absent = (Phase.WAITING, Phase.REFUSED)
-        return min((c.due for c in self.charges.values() if c.phase in absent), default=None)
+        return min((c.due for c in self.states.values() if c.phase in absent), default=None)
 
     def created(self, name: str, now: float) -> int:
-        """It exists and was told to open; the generation to quote in what is heard of it."""
-        charge = self.charges[name]
-        assert charge.phase in (Phase.WAITING, Phase.REFUSED), f"{name} created while {charge.phase}"
-        if charge.generation > 0:
-            charge.restarts += 1
-        charge.generation += 1
-        self._enter(charge, Phase.OPENING, now)
-        return charge.generation
+        """Record that the actor exists and is opening. Returns its new generation."""
+        state = self.states[name]
+        assert state.phase in (Phase.WAITING, Phase.REFUSED), f"{name} created while {state.phase}"
+        if state.generation > 0:
+            state.restarts += 1
+        state.generation += 1
+        self._enter(state, Phase.OPENING, now)
+        return state.generation
 
     def postponed(self, name: str, problem: str, due: float) -> None:
-        """It could not be created just now; when to try again."""
-        charge = self.charges[name]
-        assert charge.phase in (Phase.WAITING, Phase.REFUSED), f"{name} postponed while {charge.phase}"
-        charge.problem, charge.failed_call = problem, ""
-        charge.due = due
+        """Record why the actor could not be created, and when to try again."""
+        state = self.states[name]
+        assert state.phase in (Phase.WAITING, Phase.REFUSED), f"{name} postponed while {state.phase}"
+        state.problem, state.failed_call = problem, ""
+        state.due = due
 
     def opened(self, name: str, now: float) -> None:
-        """It serves from now on."""
-        charge = self.charges[name]
-        assert charge.phase is Phase.OPENING, f"{name} opened while {charge.phase}"
-        charge.last_answer = now
-        self._enter(charge, Phase.SERVING, now)
+        state = self.states[name]
+        assert state.phase is Phase.OPENING, f"{name} opened while {state.phase}"
+        state.last_answer = now
+        self._enter(state, Phase.SERVING, now)
 
     def failed(self, name: str, call: str, problem: str) -> None:
-        """A call to it failed, and will be made again."""
-        charge = self.charges[name]
-        charge.problem, charge.failed_call = problem, call
+        """Record that a call failed and will be retried."""
+        state = self.states[name]
+        state.problem, state.failed_call = problem, call
 
     def succeeded(self, name: str, call: str) -> None:
-        """A call of this name came through: if it was that which had failed, the problem is over."""
-        charge = self.charges[name]
-        if charge.failed_call == call:
-            charge.problem = charge.failed_call = ""
+        """Clear the problem if an earlier call of this method caused it."""
+        state = self.states[name]
+        if state.failed_call == call:
+            state.problem = state.failed_call = ""
 
     def answered(self, name: str, now: float) -> None:
-        """It was heard of."""
-        charge = self.charges[name]
-        charge.last_answer = now
-        if charge.phase is Phase.SERVING and now - charge.since >= STEADY_SECONDS:
-            charge.deaths_in_a_row = 0
+        state = self.states[name]
+        state.last_answer = now
+        if state.phase is Phase.SERVING and now - state.since >= STEADY_SECONDS:
+            state.deaths_in_a_row = 0
 
     def died(self, name: str, problem: str, now: float) -> None:
-        """Its process has ended, or will never start. Told twice, the second time changes nothing."""
-        charge = self.charges[name]
-        if charge.phase not in (Phase.OPENING, Phase.SERVING):
+        """Record that the actor's process ended or will never start. Idempotent."""
+        state = self.states[name]
+        if state.phase not in (Phase.OPENING, Phase.SERVING):
             return
-        if charge.phase is Phase.SERVING and now - charge.since >= STEADY_SECONDS:
-            charge.deaths_in_a_row = 0
-        charge.deaths_in_a_row += 1
-        charge.problem, charge.failed_call = problem, ""
-        charge.due = now + pause_after(charge.deaths_in_a_row)
-        self._enter(charge, Phase.WAITING, now)
+        if state.phase is Phase.SERVING and now - state.since >= STEADY_SECONDS:
+            state.deaths_in_a_row = 0
+        state.deaths_in_a_row += 1
+        state.problem, state.failed_call = problem, ""
+        state.due = now + pause_after(state.deaths_in_a_row)
+        self._enter(state, Phase.WAITING, now)
 
     def refused(self, name: str, problem: str, now: float) -> None:
-        """It cannot be created, or it said that it cannot open, and why. The caller ends it."""
-        charge = self.charges[name]
-        assert charge.phase is not Phase.SERVING, f"{name} refused while {charge.phase}"
-        charge.problem, charge.failed_call = problem, ""
-        charge.due = now + REFUSED_PAUSE_SECONDS
-        self._enter(charge, Phase.REFUSED, now)
+        """Record that the actor cannot be created or opened. The caller kills it."""
+        state = self.states[name]
+        assert state.phase is not Phase.SERVING, f"{name} refused while {state.phase}"
+        state.problem, state.failed_call = problem, ""
+        state.due = now + REFUSED_PAUSE_SECONDS
+        self._enter(state, Phase.REFUSED, now)
 
     def silent_seconds(self, name: str, now: float) -> float:
-        """How long it has not been heard of."""
-        charge = self.charges[name]
-        return max(0.0, now - max(charge.last_answer, charge.since))
+        """The time since the actor last answered."""
+        state = self.states[name]
+        return max(0.0, now - max(state.last_answer, state.since))
 
     def is_current(self, name: str, generation: int) -> bool:
-        """Whether news of this generation still mean something."""
-        charge = self.charges.get(name)
-        if charge is None:
+        """Whether this generation of the actor is still alive."""
+        state = self.states.get(name)
+        if state is None:
             return False
-        return charge.generation == generation and charge.phase in (Phase.OPENING, Phase.SERVING)
+        return state.generation == generation and state.phase in (Phase.OPENING, Phase.SERVING)
 
-    def _enter(self, charge: Charge, phase: Phase, now: float) -> None:
-        charge.phase = phase
-        charge.since = now
+    def _enter(self, state: ActorState, phase: Phase, now: float) -> None:
+        state.phase = phase
+        state.since = now
 
 
 def pause_after(deaths_in_a_row: int) -> float:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 MISSING_SECONDS: Final = 5.0
-"""Between two lines that say how far a start is."""
+"""The interval between progress lines during a start."""
 
 
 ENDPOINTS_SHOWN: Final = 3
@@ -47,7 +47,7 @@ class Screen(Protocol):
 
 
 def open_screen(file: TextIO, data_directory: str, *, as_json: bool) -> Screen:
-    """The right one for where the output goes."""
+    """Choose the screen that suits the output."""
     if as_json:
         return JsonScreen(file, data_directory)
     return LiveScreen(file, data_directory) if file.isatty() else LineScreen(file, data_directory)
@@ -101,7 +101,7 @@ class JsonScreen:
         self._was: ClusterStatus | None = None
 
     def step(self, text: str) -> None:
-        """On standard error, so that no warning is lost."""
+        """Steps go to standard error, so that warnings are not lost."""
         print(f"{time.strftime('%H:%M:%S')} {text}", file=sys.stderr, flush=True)
 
     def show(self, status: ClusterStatus) -> None:
@@ -209,7 +209,8 @@ def how_to_connect(status: ClusterStatus) -> list[str]:
 
 
 def files_to_show(tls: ClientTls | None) -> tuple[str, str]:
-    """For command lines, and for Python. A client can trust the gateway's certificate directly."""
+    """The TLS flags for command lines, and the same as Python arguments. A client can trust the gateway's
+    certificate directly."""
     if tls is None:
         return "", ""
     files = {"cacert": tls.cert_file}
@@ -225,7 +226,7 @@ def is_spread(status: ClusterStatus) -> bool:
 
 
 def process_of(status: ClusterStatus, actor: ActorReport | SupervisorReport) -> str:
-    """Where it runs, for a line."""
+    """The actor's node and process ID."""
     return (f"node {actor.node}, " if is_spread(status) else "") + f"pid {actor.process_id or '-'}"
 
 
@@ -242,14 +243,14 @@ def member_cells(member: MemberReport) -> list[str]:
 
 
 def role_of(member: MemberReport) -> str:
-    """For a non-voting member, with its lag."""
+    """The member's role, with the lag of a learner or replica."""
     if not member.learner or member.role != "follower":
         return member.role
     return ("replica" if member.replica else "learner") + (f", {member.lag} behind" if member.lag else "")
 
 
 def history_cells(history: HistoryReport) -> list[str]:
-    """Its name, what it holds, how far behind it is, and the revision."""
+    """The copy's name, size, replication state and revision."""
     behind = "not replicating" if history.note else "starting to replicate"
     if history.is_following:
         behind = "replicating"
@@ -263,7 +264,7 @@ def _with_role(status: ClusterStatus, copy: HistoryReport, text: str) -> str:
 
 
 def history_lines(status: ClusterStatus) -> list[str]:
-    """One for each copy."""
+    """One line for each history copy."""
     lines = []
     for copy in status.histories:
         name, held, behind, revision = history_cells(copy)
@@ -283,7 +284,7 @@ def history_lines(status: ClusterStatus) -> list[str]:
 
 
 def retention_of(history: HistoryReport) -> str:
-    """What is in force; see `--history-retention-...` of `etcray up`."""
+    """Describe the retention limits in force."""
     limits = [
         None if history.retention_seconds is None else show_seconds(history.retention_seconds),
         None if history.retention_revisions is None else f"{history.retention_revisions} revisions",
@@ -294,7 +295,7 @@ def retention_of(history: HistoryReport) -> str:
 
 
 def backups_of(history: HistoryReport) -> str:
-    """See `--backup-dir` of `etcray up`; empty if there is no schedule."""
+    """Describe the newest scheduled backup; empty without a schedule."""
     if not history.backup_directory:
         return ""
     newest = show_time(history.backup_time_ms) if history.backup_time_ms else "none yet"
@@ -304,7 +305,7 @@ def backups_of(history: HistoryReport) -> str:
 
 
 def state_of(actor: ActorReport) -> str:
-    """The phase, with what explains it."""
+    """The actor's phase and its explanation."""
     state = actor.phase
     if actor.phase == "serving":
         if actor.silent_seconds > 3:
@@ -383,7 +384,7 @@ def deviations(tuning: Tuning) -> list[str]:
 
 
 def changes(before: ClusterStatus | None, now: ClusterStatus) -> list[str]:
-    """What is worth a line: phases, processes, and who leads. Numbers that always move are not."""
+    """One line for each change of phase, process, leader, alarm or warning. Counters are ignored."""
     lines: list[str] = []
     known = {actor.name: actor for actor in before.actors} if before else {}
     gone = known.keys() - {actor.name for actor in now.actors}

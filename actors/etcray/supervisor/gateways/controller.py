@@ -9,35 +9,35 @@ from typing import Final
 from etcray.protocol.spec import NodePin
 from etcray.supervisor.gateways.gateway_plan import gateways_on
 from etcray.supervisor.gateways.idle_machines import IdleMachines, Machine
-from etcray.supervisor.keeper import Keeper
+from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.placement.autoscaling import Usage
 from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.placement.matching import pins_of, suited
+from etcray.supervisor.records import GatewayRecord
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
-from etcray.supervisor.watched import WatchedGateway
 from etcray.support.event_log import Note
 
 IDLE_STOP_SECONDS: Final = 3.0
-"""For the gateway of an idle machine to answer a request that has just arrived."""
+"""The time that an idle machine's gateway gets to finish a request that has just arrived."""
 
 
-class GatewayKeeper:
+class GatewayController:
     """Used only by the supervisor's control loop."""
 
-    def __init__(self, keeper: Keeper, spec_store: SpecStore, machines: Machines, note: Note) -> None:
-        self._keeper = keeper
+    def __init__(self, lifecycle: Lifecycle, spec_store: SpecStore, machines: Machines, note: Note) -> None:
+        self._lifecycle = lifecycle
         self._spec_store = spec_store
         self._machines = machines
         self._note = note
         self._served: tuple[NodePin, ...] = ()
         self._policy: IdleMachines | None = None
         self._usage: Usage | None = None
-        """The last one that the policy has seen."""
+        """The last observation that the policy has seen."""
         self._idle: frozenset[str] = frozenset()
         """The addresses of idle machines."""
         self._requests: dict[str, int] = {}
-        """How many each gateway had received by then."""
+        """Each gateway's request count at that observation."""
 
     def turn(self, usage: Usage | None) -> None:
         """Stop the gateways of machines that are gone or idle, and start one on each other machine."""
@@ -63,19 +63,19 @@ class GatewayKeeper:
                 is_idle = gateway.key in self._idle
                 if is_idle:
                     self._note("gateway_idle", who=gateway.name)
-                self._keeper.dismiss(gateway.name, seconds=IDLE_STOP_SECONDS if is_idle else 0.0)
+                self._lifecycle.dismiss(gateway.name, seconds=IDLE_STOP_SECONDS if is_idle else 0.0)
         for gateway in now:
             if gateway not in before:
-                watched = WatchedGateway(spec.name, gateway, has_history=spec.history is not None)
-                watched.is_first = False
-                self._keeper.adopt(watched)
+                record = GatewayRecord(spec.name, gateway, has_history=spec.history is not None)
+                record.is_first = False
+                self._lifecycle.adopt(record)
         if now != before:
-            self._keeper.introduce_soon()
+            self._lifecycle.introduce_soon()
 
     def _find_idle(self, ids: dict[str, list[str]], usage: Usage) -> frozenset[str]:
-        """`ids`: those of the Ray nodes at each address."""
+        """`ids` maps each address to its Ray nodes."""
         gateways = {
-            one.spec.key: one for one in self._keeper.watched.values() if isinstance(one, WatchedGateway)
+            one.spec.key: one for one in self._lifecycle.records.values() if isinstance(one, GatewayRecord)
         }
         requests = {key: one.counters.requests for key, one in gateways.items() if one.counters is not None}
         machines = {}
@@ -88,7 +88,7 @@ class GatewayKeeper:
             machines[address] = Machine(
                 is_in_use=has_clients
                 or not usage.in_use.isdisjoint(live if gateway is None else ids[address]),
-                is_serving=gateway is not None and self._keeper.is_serving(gateway),
+                is_serving=gateway is not None and self._lifecycle.is_serving(gateway),
                 idle_seconds=min((usage.nodes[node].idle_seconds for node in live), default=inf),
                 is_shared=not usage.shared.isdisjoint(live),
             )
@@ -96,9 +96,9 @@ class GatewayKeeper:
         self._policy = self._policy or IdleMachines(usage.timeout)
         return self._policy.update(machines, usage.time)
 
-    def _has_clients(self, gateway: WatchedGateway) -> bool:
-        """One that is starting may be about to have some."""
-        charge = self._keeper.supervision.charges[gateway.name]
-        if charge.phase is not Phase.SERVING:
-            return not charge.problem
+    def _has_clients(self, gateway: GatewayRecord) -> bool:
+        """A starting gateway counts as having clients."""
+        state = self._lifecycle.supervision.states[gateway.name]
+        if state.phase is not Phase.SERVING:
+            return not state.problem
         return gateway.counters is None or gateway.counters.has_clients

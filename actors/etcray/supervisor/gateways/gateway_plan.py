@@ -36,7 +36,8 @@ def is_every_address(host: str) -> bool:
 def gateways_on(
     plan: GatewayPlan, nodes: Iterable[NodePin], present: Sequence[GatewaySpec]
 ) -> tuple[GatewaySpec, ...]:
-    """One for each machine, up to the limit. Present gateways stay while their machine is among `nodes`."""
+    """One gateway for each machine, up to the limit. Existing gateways stay while their machine is in
+    `nodes`."""
     machines = {
         node.address: NodePin(hostname=node.hostname, address=node.address, is_exact=True) for node in nodes
     }
@@ -72,8 +73,8 @@ def compose_gateway(
 def urls_in_member_order(
     gateways: Sequence[GatewaySpec], homes: Mapping[str, NodePin | None]
 ) -> tuple[str, ...]:
-    """The gateways' URLs. Gateways deal the members out to these in the order of their names, so each
-    member's place has the URL of a gateway on its own machine, if one is left. `homes`: by member name."""
+    """Order the gateways' URLs so that each member gets one on its own machine, where possible. Gateways
+    assign these URLs to the members sorted by name. `homes` maps member names to machines."""
     left = list(client_urls(gateways))
     places: list[str | None] = [None] * len(left)
     for place, (_, home) in zip(range(len(left)), sorted(homes.items()), strict=False):

@@ -28,7 +28,7 @@ class Machine:
     is_serving: bool = False
     """Its gateway serves."""
     idle_seconds: float = 0.0
-    """As Ray counts them."""
+    """The idle time that Ray reports."""
     is_shared: bool = False
     """A gateway of another cluster runs there. That makes it busy for Ray, but is no work."""
 
@@ -36,7 +36,7 @@ class Machine:
 @dataclass(slots=True)
 class _State:
     since: float
-    """With a gateway: when it was last in use. Without: from when on Ray should find it idle."""
+    """With a gateway, when the machine was last in use. Without one, from when Ray should report it idle."""
     is_idle: bool = False
     backoff: int = 1
 
@@ -49,8 +49,8 @@ class IdleMachines:
         self._states: dict[str, _State] = {}
 
     def update(self, machines: Mapping[str, Machine], now: float) -> frozenset[str]:
-        """The idle ones of all machines that may have a gateway. One serving gateway always remains; of
-        several unused ones, that of the first machine."""
+        """Return the idle machines. One serving gateway always remains: if all are unused, that of the first
+        machine."""
         states = self._states = {name: self._states.get(name) or _State(now) for name in machines}
         for name, machine in machines.items():
             self._observe(states[name], machine, now)

@@ -14,20 +14,20 @@ from etcray_storage.extents import Extent, has_all_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SeenCopy:
+class ObservedCopy:
     """One copy, as the supervisor sees it. Lists of them are oldest first."""
 
     name: str
     place: NodePin | None
     extent: Extent
     has_process: bool = True
-    """It has opened, and is not known to have ended."""
+    """The copy has opened, and its process is not known to have ended."""
     is_running: bool = True
-    """And it answers."""
+    """The copy's process answers."""
     is_usable: bool = True
-    """And it can answer queries: it is built, and not far behind."""
+    """The copy runs, is built, and is not far behind, so it can answer queries."""
     is_steady: bool = True
-    """It has been running for a moment."""
+    """The copy has been running for a few seconds."""
     is_current: bool = True
     """It is usable and steady, and has caught up."""
     is_draining: bool = False
@@ -37,18 +37,18 @@ class SeenCopy:
     """Its directory has been away, or refused to open, for longer than `--replace-after`."""
 
 
-def ranked(copies: Sequence[SeenCopy]) -> list[SeenCopy]:
-    """Those with a process, the best first."""
+def ranked(copies: Sequence[ObservedCopy]) -> list[ObservedCopy]:
+    """The copies that have a process, best first."""
     usable = [copy for copy in copies if copy.is_usable]
 
-    def rank(copy: SeenCopy) -> tuple[bool, bool, int, bool]:
+    def rank(copy: ObservedCopy) -> tuple[bool, bool, int, bool]:
         lacks = sum(not has_all_of(copy.extent, other.extent) for other in usable)
         return not copy.is_running, not copy.is_usable, lacks, copy.is_draining or copy.is_alone
 
     return sorted((copy for copy in copies if copy.has_process), key=rank)
 
 
-def choose_active(copies: Sequence[SeenCopy], active: str) -> str:
+def choose_active(copies: Sequence[ObservedCopy], active: str) -> str:
     """The oldest of the best copies, so that backups return to their first machine. A usable copy hands over
     only to one that has caught up. Empty if none has a process."""
     is_usable = any(copy.name == active and copy.is_usable for copy in copies)
@@ -56,8 +56,8 @@ def choose_active(copies: Sequence[SeenCopy], active: str) -> str:
     return able[0].name if able else ""
 
 
-def place_to_add(copies: Sequence[SeenCopy], homes: Sequence[NodePin], wanted: int) -> NodePin | None:
-    """One of the `homes`, if another copy is needed. A drained node may return, so its copy is replaced at
+def place_to_add(copies: Sequence[ObservedCopy], homes: Sequence[NodePin], wanted: int) -> NodePin | None:
+    """The machine for another copy, if one is needed. A drained node may return, so its copy is replaced at
     once only if it is the last."""
     if not any(copy.is_usable for copy in copies) and not all(copy.is_lost for copy in copies):
         return None
@@ -71,9 +71,9 @@ def place_to_add(copies: Sequence[SeenCopy], homes: Sequence[NodePin], wanted: i
     return next((home for home in homes if home not in taken), None) if len(staying) < wanted else None
 
 
-def surplus(copies: Sequence[SeenCopy], active: str, wanted: int) -> str:
+def surplus(copies: Sequence[ObservedCopy], active: str, wanted: int) -> str:
     """A running copy that can be removed, because enough others on separate nodes have all that it has."""
-    kept: dict[NodePin | None, SeenCopy] = {}
+    kept: dict[NodePin | None, ObservedCopy] = {}
     for copy in ranked(copies):
         if copy.is_current and not copy.is_draining and not copy.is_alone and len(kept) < wanted:
             kept.setdefault(copy.place, copy)

@@ -1,9 +1,7 @@
-"""Builds the facts for the reconciler, and carries out its steps.
+"""Gathers the facts for the reconciler, and executes its steps.
 
-Facts come from the members' last answers; the list is believed as the member tells it that has applied
-most. One change of the membership is under way at a time, and its effect has to be seen in the list before
-the next is decided.
-"""
+The member list is taken from the member with the highest applied index. One membership change is in flight at
+a time, and the next is decided only after the list shows its effect."""
 
 from __future__ import annotations
 
@@ -28,17 +26,17 @@ from etcray.protocol.member import (
 )
 from etcray.protocol.spec import MemberSpec, client_urls, cluster_directory
 from etcray.runtime import ray_runtime, state_file
-from etcray.supervisor.keeper import Keeper, News
-from etcray.supervisor.membership.facts import Facts, Node, Seen
+from etcray.supervisor.lifecycle import Lifecycle, News
+from etcray.supervisor.membership.facts import Facts, Node, ObservedMember
 from etcray.supervisor.membership.minimum_state import STORE_SECONDS
 from etcray.supervisor.membership.reconciler import Plan, next_name, plan
 from etcray.supervisor.placement import spread
 from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.placement.matching import pin_of, suited
+from etcray.supervisor.records import MemberRecord, members_of
 from etcray.supervisor.report import find_leader, newest_status
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
-from etcray.supervisor.watched import WatchedMember, members_of
 from etcray_storage import errors
 from etcray_storage.commands import INTERNAL_SESSION, Batch, encode_batch, encode_member_command
 from etcray_storage.errors import error_by_number
@@ -48,10 +46,10 @@ CHANGE_SECONDS: Final = 15.0
 """After this long without an answer a change is decided anew, from what the list says by then."""
 
 SILENT_SECONDS: Final = 10.0
-"""Who has not answered for so long is not counted on for a majority."""
+"""A member that has not answered for this long does not count towards a quorum."""
 
 RETRY_SECONDS: Final = 0.5
-"""Before the next attempt, when the leader refused a change for a reason that passes."""
+"""The pause after a transient refusal by the leader."""
 
 FOUNDERS_SECONDS: Final = 10.0
 """A new cluster that has had a leader for so long is formed without the founders that have not opened."""
@@ -60,7 +58,7 @@ UNFIT_DEATHS: Final = 3
 UNFIT_SECONDS: Final = 600.0
 """A node on which a new member was refused, or died so often before it opened, is avoided for this long."""
 
-_PASSING: Final = frozenset(
+_TRANSIENT: Final = frozenset(
     {
         errors.LEARNER_NOT_READY.number,
         errors.UNHEALTHY.number,
@@ -73,13 +71,13 @@ _PASSING: Final = frozenset(
         errors.PEER_URL_EXIST.number,
     }
 )
-"""The cluster is not ready for the change yet, or it was made already and the list does not show it yet.
-All others refuse it for good."""
+"""Errors that mean that the cluster is not ready for the change, or that the change was already made. All
+others are final."""
 
 
 @dataclass(slots=True, eq=False)
-class Wish:
-    """A goal that somebody waits for."""
+class PendingGoal:
+    """A goal that a caller waits for."""
 
     goal: Goal
     ended: threading.Event = field(default_factory=threading.Event)
@@ -87,21 +85,21 @@ class Wish:
 
 
 @dataclass(slots=True)
-class _UnderWay:
-    """A change that the leader was asked for."""
+class _ChangeInFlight:
+    """A change that was sent to the leader."""
 
     change: Change
     leader: MemberId
-    """Who was asked. When another one leads, there may never be an answer."""
+    """The member that was asked. It may never answer once another member leads."""
     until: float
-    """Nothing else is decided before, unless its effect is seen earlier."""
+    """No other change is decided before this time, unless the result arrives."""
 
 
-class MembershipKeeper:
-    """Used by the supervisor's thread alone, but for `add_wish`, `give_up` and the `facts`."""
+class MembershipController:
+    """Only `submit`, `withdraw` and `facts` may be used outside the control loop."""
 
-    def __init__(self, keeper: Keeper, spec_store: SpecStore, machines: Machines) -> None:
-        self._keeper = keeper
+    def __init__(self, lifecycle: Lifecycle, spec_store: SpecStore, machines: Machines) -> None:
+        self._lifecycle = lifecycle
         self._spec_store = spec_store
         self._machines = machines
         self._zones: dict[str, str] = {}
@@ -115,25 +113,25 @@ class MembershipKeeper:
         self._missing: frozenset[str] = frozenset()
         self._store_at = 0.0
         self._random = random.Random()
-        self._under_way: _UnderWay | None = None
+        self._in_flight: _ChangeInFlight | None = None
         self._refused: Change | None = None
-        """The change that the leader refused last, for a reason that does not pass."""
-        self._wishes: list[Wish] = []
-        self._wishes_lock = threading.Lock()
-        self._ended: list[Wish] = []
-        """In this turn."""
+        """The last change that the leader refused with a final error."""
+        self._pending: list[PendingGoal] = []
+        self._pending_lock = threading.Lock()
+        self._ended: list[PendingGoal] = []
+        """Goals that ended in this turn."""
         self.doing = ""
-        """For people; see `Plan.doing`."""
+        """See `Plan.doing`."""
         self.problem = ""
         """Why the last change was refused, while it is tried again."""
         self.next_name = ""
-        """Free for a member that is to be added."""
+        """An unused name for a new member."""
         self.facts: Facts | None = None
-        """Of the last turn; None before the members are known."""
+        """The facts of the last turn; None until the member list is known."""
 
     @property
     def described(self) -> str:
-        """What is being done, and what is in the way."""
+        """The current step, and what blocks it."""
         return "; ".join(text for text in (self.doing, self.problem) if text)
 
     @property
@@ -142,66 +140,65 @@ class MembershipKeeper:
 
     # --- wishes -------------------------------------------------------------------------------
 
-    def add_wish(self, wish: Wish) -> None:
-        """From any thread. Wishes come true one after the other."""
-        with self._wishes_lock:
-            self._wishes.append(wish)
-        self._keeper.wake()
+    def submit(self, pending: PendingGoal) -> None:
+        """Queue a goal. Goals are pursued in order."""
+        with self._pending_lock:
+            self._pending.append(pending)
+        self._lifecycle.wake()
 
-    def give_up(self, wish: Wish) -> None:
-        """From any thread. What was begun stays as it is: a member that is on its way goes on."""
-        with self._wishes_lock:
-            if wish in self._wishes:
-                self._wishes.remove(wish)
+    def withdraw(self, pending: PendingGoal) -> None:
+        """Drop a goal. Nothing is undone: a learner that was added is still promoted."""
+        with self._pending_lock:
+            if pending in self._pending:
+                self._pending.remove(pending)
 
-    def _first_wish(self) -> Wish | None:
-        with self._wishes_lock:
-            return self._wishes[0] if self._wishes else None
+    def _first_pending(self) -> PendingGoal | None:
+        with self._pending_lock:
+            return self._pending[0] if self._pending else None
 
-    def _end(self, wish: Wish, refusal: str = "") -> None:
-        self.give_up(wish)
-        wish.refusal = refusal
-        self._ended.append(wish)
+    def _end(self, pending: PendingGoal, refusal: str = "") -> None:
+        self.withdraw(pending)
+        pending.refusal = refusal
+        self._ended.append(pending)
 
     def answer(self) -> None:
-        """Wake whoever waits for a wish that this turn ended. Not before the status shows the turn: he may
-        ask for it at once."""
+        """Wake the callers whose goals ended in this turn. Call it after the status is updated, which they
+        may read at once."""
         while self._ended:
             self._ended.pop().ended.set()
 
     # --- a turn -------------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Look, decide, act."""
         self._form_without_late_founders()
         self._note_nodes()
         self._store_minimums()
         self.facts = facts = self._facts()
         if facts is None:
             return
-        now = self._keeper.clock()
+        now = self._lifecycle.clock()
         self.next_name = next_name(facts)
-        wish = self._first_wish()
-        decided = plan(facts, wish.goal if wish is not None else None)
+        pending = self._first_pending()
+        decided = plan(facts, pending.goal if pending is not None else None)
         for step in decided.actors:
             self._act(step)
         self._copy_book()
-        under_way = self._under_way
-        if under_way is not None:
-            if facts.leader not in (NOBODY, under_way.leader):
-                under_way.until = min(under_way.until, now + RETRY_SECONDS)
-            if now < under_way.until:
+        in_flight = self._in_flight
+        if in_flight is not None:
+            if facts.leader not in (NOBODY, in_flight.leader):
+                in_flight.until = min(in_flight.until, now + RETRY_SECONDS)
+            if now < in_flight.until:
                 return
-        self._under_way = None
-        self._follow(decided, wish, now, facts)
+        self._in_flight = None
+        self._follow(decided, pending, now, facts)
 
-    def _follow(self, decided: Plan, wish: Wish | None, now: float, facts: Facts) -> None:
+    def _follow(self, decided: Plan, pending: PendingGoal | None, now: float, facts: Facts) -> None:
         self.doing = decided.doing
-        if wish is not None and decided.refusal:
-            self._end(wish, decided.refusal)
-        elif wish is not None and decided.is_done:
+        if pending is not None and decided.refusal:
+            self._end(pending, decided.refusal)
+        elif pending is not None and decided.is_done:
             self.problem = ""
-            self._end(wish)
+            self._end(pending)
         elif decided.change is not None:
             self._begin(decided.change, now, facts)
 
@@ -211,20 +208,20 @@ class MembershipKeeper:
         """Nothing is healed or changed before the cluster is formed."""
         if self._spec_store.spec.formed:
             return
-        members, leader = members_of(self._keeper.watched), find_leader(self._keeper)
+        members, leader = members_of(self._lifecycle.records), find_leader(self._lifecycle)
         since = next((member.leadership[1] for member in members if member.spec.id == leader), inf)
-        if self._keeper.clock() - since >= FOUNDERS_SECONDS:
+        if self._lifecycle.clock() - since >= FOUNDERS_SECONDS:
             late = [member for member in members if not member.has_opened and not member.minimum.incarnation]
             self._spec_store.formed({member.name for member in late})
             for member in late:
                 member.spec = msgspec.structs.replace(member.spec, joining=True)
 
     def _note_nodes(self) -> None:
-        """What has to be remembered of a node after it is gone, or after a member has failed on it."""
-        now, label = self._keeper.clock(), self._spec_store.spec.placement.zone_label
+        """Remember each member's zone, and the nodes on which a new member failed to start."""
+        now, label = self._lifecycle.clock(), self._spec_store.spec.placement.zone_label
         ending = self._machines.ending  # before `living`, which drops a node first
         zones = {node["NodeID"]: str(node.get("Labels", {}).get(label, "")) for node in self._machines.living}
-        members = members_of(self._keeper.watched)
+        members = members_of(self._lifecycle.records)
         self._zones = {one.name: zones.get(one.placed_on, self._zones.get(one.name, "")) for one in members}
         self._joined_at = {node: self._joined_at.get(node, now) for node in zones}
         self._unfit_until = {node: until for node, until in self._unfit_until.items() if until > now}
@@ -233,15 +230,15 @@ class MembershipKeeper:
         for member in members:
             if member.placed_on in zones:
                 member.is_drained = member.placed_on in ending
-            charge = self._keeper.supervision.charges[member.name]
-            has_failed = charge.phase is Phase.REFUSED or charge.deaths_in_a_row >= UNFIT_DEATHS
+            state = self._lifecycle.supervision.states[member.name]
+            has_failed = state.phase is Phase.REFUSED or state.deaths_in_a_row >= UNFIT_DEATHS
             if member.spec.joining and not member.has_opened and has_failed:
                 self._failing_since.setdefault(member.name, now)
                 if member.ray_node:
                     self._unfit_until[member.ray_node] = now + UNFIT_SECONDS
 
     def _store_minimums(self) -> None:
-        members, now = members_of(self._keeper.watched), self._keeper.clock()
+        members, now = members_of(self._lifecycle.records), self._lifecycle.clock()
         missing = frozenset(
             member.name for member in members if member.gone_since is not None or member.is_drained
         )
@@ -251,7 +248,7 @@ class MembershipKeeper:
         self._missing = missing
 
     def _nodes(self) -> tuple[Node, ...] | None:
-        spec, members = self._spec_store.spec, members_of(self._keeper.watched)
+        spec, members = self._spec_store.spec, members_of(self._lifecycle.records)
         if any(member.pin is None for member in spec.members):
             return None
         label = spec.placement.zone_label
@@ -262,75 +259,75 @@ class MembershipKeeper:
             if not any(self._may_bring_back(node_id, member) for member in members)
         )
 
-    def _may_bring_back(self, node: str, member: WatchedMember) -> bool:
+    def _may_bring_back(self, node: str, member: MemberRecord) -> bool:
         """Whether a node may have the disk of a member that is missing, or that has not answered since its
         drain: a restarted pod often joins before Ray has noticed that the old one is dead."""
         if member.gone_since is not None and member.search is not None:
-            return not member.search.has_covered(node, self._keeper.clock())
-        last_answer = self._keeper.supervision.charges[member.name].last_answer
+            return not member.search.has_covered(node, self._lifecycle.clock())
+        last_answer = self._lifecycle.supervision.states[member.name].last_answer
         return member.is_drained and last_answer < self._joined_at[node]
 
     def _facts(self) -> Facts | None:
-        """None as long as no member has told the list."""
-        newest = newest_status(self._keeper)
+        """None until the cluster is formed and a member has reported the list."""
+        newest = newest_status(self._lifecycle)
         if newest is None or not self._spec_store.spec.formed:
             return None
         spec = self._spec_store.spec
-        watched = {member.spec.id: member for member in members_of(self._keeper.watched)}
-        leader = find_leader(self._keeper)
-        led_by = watched[leader].status if leader in watched else None
+        record = {member.spec.id: member for member in members_of(self._lifecycle.records)}
+        leader = find_leader(self._lifecycle)
+        led_by = record[leader].status if leader in record else None
         return Facts(
             cluster=spec.name,
             token=spec.token,
-            members=tuple(self._seen(member, watched.get(member.id)) for member in newest.members),
+            members=tuple(self._seen(member, record.get(member.id)) for member in newest.members),
             removed=frozenset(newest.removed_ids),
-            actors=tuple((member.name, member_id) for member_id, member in watched.items()),
+            actors=tuple((member.name, member_id) for member_id, member in record.items()),
             leader=leader,
             commit=led_by.commit_index if led_by is not None else newest.commit_index,
-            client_urls=client_urls(self._keeper.gateways()),
-            now=self._keeper.clock(),
+            client_urls=client_urls(self._lifecycle.gateways()),
+            now=self._lifecycle.clock(),
             replace_after=spec.replace_after_seconds,
             replicas_wanted=spec.replicas,
             nodes=self._nodes(),
             node_count=len(self._machines.living),
         )
 
-    def _seen(self, member: Any, watched: WatchedMember | None) -> Seen:
-        status = watched.status if watched is not None else None
-        return Seen(
+    def _seen(self, member: Any, record: MemberRecord | None) -> ObservedMember:
+        status = record.status if record is not None else None
+        return ObservedMember(
             id=member.id,
             name=member.name,
             is_learner=member.is_learner,
             peer_urls=member.peer_urls,
             client_urls=member.client_urls,
             is_replica=member.is_replica,
-            actor=watched.name if watched is not None else "",
-            serves=watched is not None and status is not None and self._answers(watched),
+            actor=record.name if record is not None else "",
+            serves=record is not None and status is not None and self._answers(record),
             applied=status.applied_index if status is not None else 0,
-            place=(watched.placed_on or watched.ray_node) if watched is not None else "",
-            place_name=watched.pin.name if watched is not None and watched.pin else self._keeper.node_name,
-            zone=self._zones.get(watched.name, "") if watched is not None else "",
-            is_quarantined=watched is not None and watched.is_quarantined,
-            gone_since=self._gone_since(watched, member.is_learner) if watched is not None else None,
-            is_leaving=watched is not None and watched.is_drained,
-            may_lead=watched is None or self._may_lead(watched),
+            place=(record.placed_on or record.ray_node) if record is not None else "",
+            place_name=record.pin.name if record is not None and record.pin else self._lifecycle.node_name,
+            zone=self._zones.get(record.name, "") if record is not None else "",
+            is_quarantined=record is not None and record.is_quarantined,
+            gone_since=self._gone_since(record, member.is_learner) if record is not None else None,
+            is_leaving=record is not None and record.is_drained,
+            may_lead=record is None or self._may_lead(record),
         )
 
-    def _gone_since(self, watched: WatchedMember, is_learner: bool) -> float | None:
+    def _gone_since(self, record: MemberRecord, is_learner: bool) -> float | None:
         """A voter that cannot create its directory is as absent as one whose directory is missing."""
-        times = (watched.gone_since, None if is_learner else self._failing_since.get(watched.name))
+        times = (record.gone_since, None if is_learner else self._failing_since.get(record.name))
         return min((time for time in times if time is not None), default=None)
 
-    def _may_lead(self, watched: WatchedMember) -> bool:
+    def _may_lead(self, record: MemberRecord) -> bool:
         words = self._spec_store.spec.placement.leader_on
-        here = [node for node in self._machines.living if node["NodeID"] == watched.ray_node]
+        here = [node for node in self._machines.living if node["NodeID"] == record.ray_node]
         return not words or bool(suited(here, words))
 
-    def _answers(self, watched: WatchedMember) -> bool:
-        """A paused process serves nobody, though nobody takes its actor for dead."""
-        supervision = self._keeper.supervision
-        silent = supervision.silent_seconds(watched.name, self._keeper.clock())
-        return self._keeper.is_serving(watched) and silent < SILENT_SECONDS
+    def _answers(self, record: MemberRecord) -> bool:
+        """False for a paused process, although its actor is alive."""
+        supervision = self._lifecycle.supervision
+        silent = supervision.silent_seconds(record.name, self._lifecycle.clock())
+        return self._lifecycle.is_serving(record) and silent < SILENT_SECONDS
 
     # --- actors -------------------------------------------------------------------------------
 
@@ -356,10 +353,10 @@ class MembershipKeeper:
         )
         self._spec_store.add(spec)
         place = len(self._spec_store.spec.members) - 1
-        watched = WatchedMember(self._spec_store.spec.name, spec, place)
+        record = MemberRecord(self._spec_store.spec.name, spec, place)
         if node is not None:
-            watched.move_to(node["NodeID"], pin_of(node), (one["NodeID"] for one in self._machines.living))
-        self._keeper.adopt(watched)
+            record.move_to(node["NodeID"], pin_of(node), (one["NodeID"] for one in self._machines.living))
+        self._lifecycle.adopt(record)
         self._note_nodes()
 
     def _new_node(self, member_id: MemberId) -> dict[str, Any] | None:
@@ -375,82 +372,82 @@ class MembershipKeeper:
         raise LookupError(f"no live Ray node matches {words}" if words else "no Ray node is available")
 
     def _stop(self, name: str) -> None:
-        watched = self._keeper.watched[name]
-        assert isinstance(watched, WatchedMember), f"{name} is not a member"
-        self._keeper.dismiss(name)
+        record = self._lifecycle.records[name]
+        assert isinstance(record, MemberRecord), f"{name} is not a member"
+        self._lifecycle.dismiss(name)
         self._spec_store.remove(name)
-        self._keeper.introduce_soon()
-        directory = Path(watched.spec.data_directory)
-        node = self._keeper.node if watched.pin is None else watched.placed_on or watched.ray_node
-        if node == self._keeper.node:
+        self._lifecycle.introduce_soon()
+        directory = Path(record.spec.data_directory)
+        node = self._lifecycle.node if record.pin is None else record.placed_on or record.ray_node
+        if node == self._lifecycle.node:
             state_file.set_aside(directory)
         elif any(one["NodeID"] == node for one in self._machines.living):
             ray_runtime.run_on(node, state_file.set_aside, directory)
 
     def _copy_book(self) -> None:
-        for member in members_of(self._keeper.watched):
-            if self._keeper.is_serving(member):
-                self._spec_store.copy_to(member, self._keeper.call)
+        for member in members_of(self._lifecycle.records):
+            if self._lifecycle.is_serving(member):
+                self._spec_store.copy_to(member, self._lifecycle.call)
 
     # --- changes ------------------------------------------------------------------------------
 
     def _begin(self, change: Change, now: float, facts: Facts) -> None:
-        leader = next(m for m in members_of(self._keeper.watched) if m.spec.id == facts.leader)
-        self._under_way = _UnderWay(change, facts.leader, now + CHANGE_SECONDS)
+        leader = next(m for m in members_of(self._lifecycle.records) if m.spec.id == facts.leader)
+        self._in_flight = _ChangeInFlight(change, facts.leader, now + CHANGE_SECONDS)
         if isinstance(change, HandOver):
             request = encode(TransferRequest(change.to))
-            self._keeper.call(leader, "hand over", leader.handle.transfer_leadership, request)
+            self._lifecycle.call(leader, "hand over", leader.handle.transfer_leadership, request)
             return
         request = encode_member_command(change.content)
         sequence = self._random.getrandbits(62)
         batch = Batch(INTERNAL_SESSION, sequence, 0, bytes([change.kind]), [request])
-        self._keeper.call(leader, "propose", leader.handle.propose, encode_batch(batch))
+        self._lifecycle.call(leader, "propose", leader.handle.propose, encode_batch(batch))
 
     def hear(self, news: News) -> None:
-        """What the keeper heard of calls that were made here, and of members that opened."""
-        now = self._keeper.clock()
-        under_way = self._under_way
+        """What the lifecycle heard of calls that were made here, and of members that opened."""
+        now = self._lifecycle.clock()
+        in_flight = self._in_flight
         if news.call == "open" and news.error is None:
             self._opened(news.name)
         elif news.call == "copy" and news.error is not None:
             self._spec_store.copy_failed(news.name)
         elif news.call == "look":
             if news.error is None:
-                self._keeper.watched[news.name].answered(news.answer)
-            if under_way is not None:
-                under_way.until = now + (RETRY_SECONDS if self.problem else 0.0)
-        elif news.call in ("propose", "hand over") and under_way is not None:
+                self._lifecycle.records[news.name].answered(news.answer)
+            if in_flight is not None:
+                in_flight.until = now + (RETRY_SECONDS if self.problem else 0.0)
+        elif news.call in ("propose", "hand over") and in_flight is not None:
             if news.error is not None:
-                under_way.until = now + RETRY_SECONDS
+                in_flight.until = now + RETRY_SECONDS
             elif news.call == "propose":
-                self._proposed(news, decode_propose_reply(news.answer), under_way, now)
+                self._proposed(news, decode_propose_reply(news.answer), in_flight, now)
             else:
-                self._handed_over(news, decode_transfer_reply(news.answer), under_way, now)
+                self._handed_over(news, decode_transfer_reply(news.answer), in_flight, now)
 
     def _opened(self, name: str) -> None:
         self._spec_store.copy_failed(name)
-        members = members_of(self._keeper.watched)
+        members = members_of(self._lifecycle.records)
         self._spec_store.record(members)
         if all(member.has_opened for member in members):
             self._spec_store.formed()
 
-    def _proposed(self, news: News, reply: ProposeReply, under_way: _UnderWay, now: float) -> None:
+    def _proposed(self, news: News, reply: ProposeReply, in_flight: _ChangeInFlight, now: float) -> None:
         if reply.outcome != Outcome.ANSWERED or reply.answer is None:
-            under_way.until = now + RETRY_SECONDS
+            in_flight.until = now + RETRY_SECONDS
             return
         number = reply.answer.errors[0] if reply.answer.errors else errors.MALFORMED_REQUEST.number
-        self._settle(number, under_way)
-        self._look(news, under_way, now)
+        self._settle(number, in_flight)
+        self._look(news, in_flight, now)
 
-    def _handed_over(self, news: News, reply: TransferReply, under_way: _UnderWay, now: float) -> None:
+    def _handed_over(self, news: News, reply: TransferReply, in_flight: _ChangeInFlight, now: float) -> None:
         if reply.outcome != Outcome.ANSWERED:
-            under_way.until = now + RETRY_SECONDS
+            in_flight.until = now + RETRY_SECONDS
             return
-        self._settle(reply.error, under_way)
-        self._look(news, under_way, now)
+        self._settle(reply.error, in_flight)
+        self._look(news, in_flight, now)
 
-    def _settle(self, number: int, under_way: _UnderWay) -> None:
-        """The leader's answer. A refusal for good ends the wish only when it comes twice:
+    def _settle(self, number: int, in_flight: _ChangeInFlight) -> None:
+        """The leader's answer. A refusal for good ends the pending only when it comes twice:
         1. A leader commits a removal, and dies before it answers. 2. The next one has not applied it when
         the list is looked at, and is asked for the removal again. 3. It says that there is no such
         member. By then the list shows that all is well."""
@@ -458,17 +455,17 @@ class MembershipKeeper:
             self.problem, self._refused = "", None
             return
         self.problem = error_by_number(number).message
-        wish = self._first_wish()
-        if number in _PASSING or wish is None:
+        pending = self._first_pending()
+        if number in _TRANSIENT or pending is None:
             return
-        if self._refused == under_way.change:
+        if self._refused == in_flight.change:
             self._refused = None
-            self._end(wish, self.problem)
+            self._end(pending, self.problem)
         else:
-            self._refused = under_way.change
+            self._refused = in_flight.change
 
-    def _look(self, news: News, under_way: _UnderWay, now: float) -> None:
+    def _look(self, news: News, in_flight: _ChangeInFlight, now: float) -> None:
         """What the leader says of itself after its answer shows what the answer did."""
-        under_way.until = now + CHANGE_SECONDS
-        leader = self._keeper.watched[news.name]
-        self._keeper.call(leader, "look", leader.handle.status)
+        in_flight.until = now + CHANGE_SECONDS
+        leader = self._lifecycle.records[news.name]
+        self._lifecycle.call(leader, "look", leader.handle.status)

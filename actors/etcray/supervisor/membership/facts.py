@@ -10,8 +10,7 @@ from typing import Final
 from etcray_storage.types import NOBODY, MemberId
 
 CAUGHT_UP_ENTRIES: Final = 1_000
-"""A learner that has all but so many of the committed entries has caught up. The leader has the last
-word when it is promoted."""
+"""A learner that lags by at most this many entries has caught up. The leader checks again at promotion."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,21 +24,21 @@ class Node:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Seen:
+class ObservedMember:
     """One member of the replicated list, with what is known of its actor."""
 
     id: MemberId
     name: str
-    """As replicated: empty until it was published, if it was added by its URL only."""
+    """The replicated name. A member that was added by URL has none until it is published."""
     is_learner: bool
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
     is_replica: bool = False
     """A learner for reads, which never votes."""
     actor: str = ""
-    """The name of its actor; empty: it has none yet."""
+    """The name of the member's actor; empty if it has none yet."""
     serves: bool = False
-    """It has opened, and answered a moment ago."""
+    """The member is open, and has answered recently."""
     applied: int = 0
     place: str = ""
     """The Ray node where it runs, or last ran. Empty: it has none yet."""
@@ -47,9 +46,9 @@ class Seen:
     """That node's name or address."""
     zone: str = ""
     is_quarantined: bool = False
-    """Its disk is damaged or was lost: it will not open again."""
+    """The member's disk is damaged or lost, so it will not open again."""
     gone_since: float | None = None
-    """No live Ray node has its directory."""
+    """Since when no live Ray node has the member's directory."""
     is_leaving: bool = False
     """Its Ray node is being drained, or ended after a drain and has not returned."""
     may_lead: bool = True
@@ -57,32 +56,32 @@ class Seen:
 
     @property
     def intent(self) -> str:
-        """For what a learner was added: empty for one that stays a learner. Of a voter, see `vacancy`."""
+        """The query part of the peer URL, which records why a learner was added. Empty for a permanent
+        learner. For a voter, see `vacancy`."""
         return self.peer_urls[0].partition("?")[1:][1] if self.peer_urls else ""
 
     @property
     def is_coming(self) -> bool:
-        """It is a learner on its way to become a voter."""
+        """Whether this is a learner that is to be promoted."""
         return self.is_learner and bool(self.intent)
 
     @property
     def replaces(self) -> MemberId:
-        """The lost or drained voter for which it was added, or nobody."""
+        """The lost or drained voter that this member replaces, or NOBODY."""
         return self._named("replaces")
 
     @property
     def moves(self) -> MemberId:
-        """The healthy voter from which it takes over, or nobody."""
+        """The healthy voter that this member takes over from, or NOBODY."""
         return self._named("moves")
 
     @property
     def predecessor(self) -> MemberId:
-        """Either of the two."""
         return self.replaces or self.moves
 
     @property
     def vacancy(self) -> MemberId:
-        """A removed voter that has no successor at the moment, or nobody. Any voter may record one."""
+        """A removed voter that has no successor yet, or NOBODY. Any voter's peer URL may record it."""
         return self._named("vacancy")
 
     def _named(self, intent: str) -> MemberId:
@@ -97,16 +96,16 @@ class Facts:
 
     cluster: str
     token: str
-    members: tuple[Seen, ...]
-    """The replicated list, as the member knows it that has applied most."""
+    members: tuple[ObservedMember, ...]
+    """The replicated list, from the member with the highest applied index."""
     removed: frozenset[MemberId]
     """Ids that will never be members again."""
     actors: tuple[tuple[str, MemberId], ...]
-    """Name and id of every member actor that is kept alive."""
+    """The name and ID of every supervised member actor."""
     leader: MemberId
     commit: int
     client_urls: tuple[str, ...]
-    """Where clients reach the cluster: what every member publishes."""
+    """The gateways' URLs, which every member publishes."""
     now: float
     replace_after: float
     """Seconds; 0: no member is ever replaced."""
@@ -117,37 +116,37 @@ class Facts:
     """All live Ray nodes."""
 
     @property
-    def voters(self) -> list[Seen]:
+    def voters(self) -> list[ObservedMember]:
         return [member for member in self.members if not member.is_learner]
 
     @property
-    def learners(self) -> list[Seen]:
-        """Those that may come to vote."""
+    def learners(self) -> list[ObservedMember]:
+        """Learners other than read replicas."""
         return [member for member in self.members if member.is_learner and not member.is_replica]
 
     @property
-    def replicas(self) -> list[Seen]:
+    def replicas(self) -> list[ObservedMember]:
         return [member for member in self.members if member.is_replica]
 
-    def member(self, member_id: MemberId) -> Seen | None:
+    def member(self, member_id: MemberId) -> ObservedMember | None:
         return next((member for member in self.members if member.id == member_id), None)
 
-    def is_lost(self, member: Seen) -> bool:
-        """It will not come back by itself, as far as anybody can tell."""
+    def is_lost(self, member: ObservedMember) -> bool:
+        """Whether the member is quarantined, or has been missing for `replace_after`."""
         if self.replace_after <= 0:
             return False
         if member.is_quarantined:
             return True
         return member.gone_since is not None and self.now - member.gone_since >= self.replace_after
 
-    def has_to_go(self, member: Seen) -> bool:
-        """It is lost, or will be."""
+    def has_to_go(self, member: ObservedMember) -> bool:
+        """Whether the member is lost, or its node is being drained."""
         return self.is_lost(member) or (member.is_leaving and self.replace_after > 0)
 
-    def is_caught_up(self, member: Seen) -> bool:
+    def is_caught_up(self, member: ObservedMember) -> bool:
         return member.serves and member.applied + CAUGHT_UP_ENTRIES >= self.commit
 
-    def leaves_majority(self, without: Seen) -> bool:
-        """Whether the voters that are left without that one would have a majority at work."""
+    def leaves_majority(self, without: ObservedMember) -> bool:
+        """Whether a majority of the remaining voters serves."""
         rest = [voter for voter in self.voters if voter.id != without.id]
         return len([voter for voter in rest if voter.serves]) * 2 > len(rest)

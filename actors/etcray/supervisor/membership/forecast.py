@@ -1,8 +1,7 @@
 # etcray: pure
-"""What a goal will lead to, said before anything is done: the reconciler's own plans, carried out on paper.
+"""Predicts the steps to a goal for a dry run, by applying the reconciler's plans to a copy of the facts.
 
-Members that start are taken to start well; all else is as it is now.
-"""
+New members are assumed to start successfully, and nothing else to change."""
 
 from __future__ import annotations
 
@@ -11,7 +10,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from etcray.protocol.goals import Change, Forecast, Goal, HandOver, StartActor
-from etcray.supervisor.membership.facts import Facts, Seen
+from etcray.supervisor.membership.facts import Facts, ObservedMember
 from etcray.supervisor.membership.reconciler import plan
 from etcray.supervisor.placement.spread import node_for
 from etcray_storage.commands import MemberAdd, MemberPromote, MemberPublish, MemberRemove, MemberUpdate
@@ -21,7 +20,7 @@ PLANS_MAX: Final = 100
 
 
 def foresee(facts: Facts, goal: Goal) -> Forecast:
-    """All steps up to the goal; or up to where it would be refused, or have to wait."""
+    """The steps until the goal is reached, is refused, or has to wait."""
     steps: list[str] = []
     for _ in range(PLANS_MAX):
         decided = plan(facts, goal)
@@ -41,7 +40,7 @@ def foresee(facts: Facts, goal: Goal) -> Forecast:
 
 
 def _described(before: Facts, after: Facts, change: Change) -> Iterator[str]:
-    """Nothing for what nobody has to know of."""
+    """Describe a change, unless it is internal bookkeeping."""
     if isinstance(change, HandOver):
         yield f"{_name(before, change.to)} takes over from {_name(before, before.leader)} as the leader."
         return
@@ -95,7 +94,9 @@ def _changed(facts: Facts, change: Change) -> Facts:
         return replace(facts, leader=change.to)
     match change.content:
         case MemberAdd(id=member, name=name, peer_urls=urls, is_learner=is_learner):
-            added = Seen(id=member, name=name, is_learner=is_learner, peer_urls=urls, client_urls=())
+            added = ObservedMember(
+                id=member, name=name, is_learner=is_learner, peer_urls=urls, client_urls=()
+            )
             return replace(facts, members=(*facts.members, added))
         case MemberRemove(id=member):
             left = tuple(one for one in facts.members if one.id != member)

@@ -31,8 +31,8 @@ HEARD_SECONDS: Final = 2.0
 
 
 def raised(known: MinimumState, member: MemberId, status: MemberStatus, *, is_synced: bool) -> MinimumState:
-    """With what the status of any member adds. Only committed entries count, as others may be overwritten;
-    and none unless logs are synced, as a power loss may take them."""
+    """Raise a member's minimum state by any member's status. Only committed entries count, since others may
+    be overwritten. Without synced logs none count, since a power loss may drop them."""
     incarnation, index = known.incarnation, known.index
     if status.member == member:
         incarnation, index = max(incarnation, status.incarnation), max(index, status.applied_index)
@@ -45,7 +45,7 @@ def raised(known: MinimumState, member: MemberId, status: MemberStatus, *, is_sy
 
 
 def is_heard(member: MemberId, statuses: Iterable[MemberStatus]) -> bool:
-    """Whether a leader still gets messages from it, as across a partition that only cuts off Ray's head."""
+    """Whether a leader still gets messages from the member, as when a partition only cuts off Ray's head."""
     return any(
         peer.member == member and peer.heard_seconds_ago < HEARD_SECONDS
         for status in statuses

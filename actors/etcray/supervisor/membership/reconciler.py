@@ -1,8 +1,8 @@
 # etcray: pure
 """Decides the next step that makes the actors, the replicated member list and the user's goal agree.
 
-Facts in, the next steps out. Nothing is remembered between two calls: the replicated list says how far a
-change has come, so a new supervisor goes on where the last one ended.
+The reconciler keeps no state between calls. The replicated list records the progress of a change, so a new
+supervisor continues where the last one stopped.
 
 Replacing a lost member:
 1. A voter is lost: its disk is damaged, or no Ray node has had its directory for longer than the deadline.
@@ -43,7 +43,7 @@ from etcray.protocol.goals import (
     Update,
 )
 from etcray.protocol.spec import derive_member_id, peer_url
-from etcray.supervisor.membership.facts import Facts, Seen
+from etcray.supervisor.membership.facts import Facts, ObservedMember
 from etcray.supervisor.placement import spread
 from etcray_storage.commands import (
     CommandKind,
@@ -59,29 +59,29 @@ from etcray_storage.types import NOBODY, MemberId
 _VOTER: Final = "?voter"
 _REPLACES: Final = "?replaces="
 _MOVES: Final = "?moves="
-"""Endings of the peer URL of a learner that is to become a voter; see `Seen.intent`."""
+"""Endings of the peer URL of a learner that is to become a voter; see `ObservedMember.intent`."""
 _VACANCY: Final = "?vacancy="
-"""Ending of the peer URL of a voter, while another voter is missing; see `Seen.vacancy`."""
+"""Ending of the peer URL of a voter, while another voter is missing; see `ObservedMember.vacancy`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What to do now. The caller does all of it, and asks again when it has heard how it went."""
+    """The actions to take now. The caller executes all of them, and plans again after the results."""
 
     actors: tuple[StartActor | StopActor, ...] = ()
     change: Change | None = None
     """At most one at a time: no second one is decided before the first is seen in the list."""
     doing: str = ""
-    """In words, for people; empty when everything is as it should be."""
+    """The current step, for `etcray status`; empty if there is nothing to do."""
     is_done: bool = False
     """The goal is reached."""
     refusal: str = ""
-    """Why the goal cannot be reached; it is given up then."""
+    """Why the goal cannot be reached. The goal is then dropped."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Step:
-    """Toward a goal or a replacement: a change, or waiting, or that it cannot be."""
+    """One step towards a goal or a replacement: a change, a wait, or a refusal."""
 
     change: Change | None = None
     doing: str = ""
@@ -111,7 +111,7 @@ def plan(facts: Facts, goal: Goal | None) -> Plan:
 
 
 def _next(facts: Facts, goal: Goal | None) -> _Step | None:
-    """None: the goal is reached and nobody has to be replaced, as far as the list goes."""
+    """None if the member list satisfies the goal and no member needs replacing."""
     match goal:
         case Remove() | Promote() | Update() | Lead():
             return _toward(facts, goal)
@@ -121,7 +121,9 @@ def _next(facts: Facts, goal: Goal | None) -> _Step | None:
             )
         case Replace():
             return _exchange(facts, goal)
-    return _heal(facts) or _replicate(facts) or _seat(facts) or _respread(facts) or _await_drained(facts)
+    return (
+        _heal(facts) or _replicate(facts) or _place_leader(facts) or _respread(facts) or _await_drained(facts)
+    )
 
 
 # --- actors -----------------------------------------------------------------------------------
@@ -147,8 +149,7 @@ def _actors_due(facts: Facts) -> tuple[StartActor | StopActor, ...]:
 
 
 def next_name(facts: Facts, taken: set[str] | None = None) -> str:
-    """The first `memberN` that nobody has or had: an id is derived from a name, and a removed id never
-    comes back."""
+    """The first `memberN` that was never used. IDs are derived from names, and a removed ID cannot return."""
     names = taken or {name for name, _ in facts.actors} | {member.name for member in facts.members}
     ids = facts.removed | {member.id for member in facts.members}
     number = 1
@@ -162,8 +163,7 @@ def _id_of(facts: Facts, name: str) -> MemberId:
 
 
 def _publication(facts: Facts) -> Propose | None:
-    """A member that serves tells its name and where clients find it; a voter's URL says no more that it is
-    on its way."""
+    """Publish a serving member's name and client URLs, and clear the intent from a new voter's peer URL."""
     for member in facts.members:
         if not member.serves:
             continue
@@ -223,7 +223,7 @@ def _heal(facts: Facts) -> _Step | None:
     return _replace(facts, lost[0]) if lost else None
 
 
-def _fill_vacancy(facts: Facts, recording: Seen) -> _Step:
+def _fill_vacancy(facts: Facts, recording: ObservedMember) -> _Step:
     if not facts.learners:
         name = next_name(facts)
         reason = f"adding {name} in place of the missing voter"
@@ -238,7 +238,7 @@ def _fill_vacancy(facts: Facts, recording: Seen) -> _Step:
     )
 
 
-def _give_up(facts: Facts, coming: Seen) -> _Step | None:
+def _give_up(facts: Facts, coming: ObservedMember) -> _Step | None:
     """Remove a learner that the supervisor added, if it is no longer of use where it is."""
     old = facts.member(coming.predecessor)
     if old is None:
@@ -275,7 +275,7 @@ def _await_drained(facts: Facts) -> _Step | None:
     )
 
 
-def _replace(facts: Facts, lost: Seen) -> _Step:
+def _replace(facts: Facts, lost: ObservedMember) -> _Step:
     if lost.serves and len(facts.voters) % 2 == 0:
         # One less can lose as many.
         return _Step(_removal(lost, f"removing {lost.name}, whose node is being drained"))
@@ -290,8 +290,8 @@ def _replace(facts: Facts, lost: Seen) -> _Step:
     return _Step(_addition(facts, name, f"{_REPLACES}{lost.id:x}", f"adding {name} to replace {lost.name}"))
 
 
-def _bring_in(facts: Facts, coming: Seen) -> _Step:
-    """A learner that is to vote: let it catch up, make room for it, promote it."""
+def _bring_in(facts: Facts, coming: ObservedMember) -> _Step:
+    """Let a learner catch up, remove the voter that it replaces, and promote it."""
     name = coming.name or coming.actor or f"{coming.id:x}"
     old = facts.member(coming.replaces)
     if old is not None and not facts.has_to_go(old) and old.serves:
@@ -306,7 +306,7 @@ def _bring_in(facts: Facts, coming: Seen) -> _Step:
 
 
 def _replicate(facts: Facts) -> _Step | None:
-    """As many replicas as are wanted, where they can be of use."""
+    """Keep the requested number of read replicas, and remove lost ones."""
     surplus = len(facts.replicas) - facts.replicas_wanted
     gone = [replica for replica in facts.replicas if facts.is_lost(replica)]
     if gone:
@@ -320,8 +320,8 @@ def _replicate(facts: Facts) -> _Step | None:
     return None
 
 
-def _seat(facts: Facts) -> _Step | None:
-    """The leader where it is wanted, if a voter there has all but the newest entries."""
+def _place_leader(facts: Facts) -> _Step | None:
+    """Transfer leadership to a voter that matches `--leader-on` and has caught up."""
     leader = facts.member(facts.leader)
     able = [
         voter
@@ -342,12 +342,12 @@ def _addition(facts: Facts, name: str, intent: str, reason: str, *, is_replica: 
     return Propose(CommandKind.MEMBER_ADD, content, reason)
 
 
-def _url_update(facts: Facts, member: Seen, intent: str, reason: str) -> Propose:
+def _url_update(facts: Facts, member: ObservedMember, intent: str, reason: str) -> Propose:
     url = peer_url(facts.cluster, member.actor or member.name) + intent
     return Propose(CommandKind.MEMBER_UPDATE, MemberUpdate(member.id, (url,)), reason)
 
 
-def _removal(member: Seen, reason: str) -> Propose:
+def _removal(member: ObservedMember, reason: str) -> Propose:
     return Propose(CommandKind.MEMBER_REMOVE, MemberRemove(member.id), reason)
 
 
@@ -396,7 +396,7 @@ def _bad_transferee(why: str) -> _Step:
     return _Step(refusal=f"{BAD_LEADER_TRANSFEREE.message}: {why}")
 
 
-def _remove(facts: Facts, member: Seen) -> _Step:
+def _remove(facts: Facts, member: ObservedMember) -> _Step:
     name = member.name or f"{member.id:x}"
     if member.is_learner:
         return _Step(_removal(member, f"removing {name}"))
@@ -412,8 +412,8 @@ def _remove(facts: Facts, member: Seen) -> _Step:
     return _Step(_removal(member, f"removing {name}"))
 
 
-def _successor(facts: Facts, leaving: Seen) -> Seen:
-    """Who is furthest. There is somebody: a majority is at work without the one that leaves."""
+def _successor(facts: Facts, leaving: ObservedMember) -> ObservedMember:
+    """The most advanced other voter. One exists, because a majority serves without `leaving`."""
     others = [voter for voter in facts.voters if voter.id != leaving.id and voter.serves]
     return max(others, key=lambda voter: (not voter.is_leaving, voter.applied, voter.id))
 
@@ -429,8 +429,8 @@ def _add(facts: Facts, goal: Add) -> _Step | None:
 
 
 def _exchange(facts: Facts, goal: Replace) -> _Step | None:
-    """The old one goes last, as it may be well: until then there is a voter more, never one less. If it was
-    lost meanwhile, or is already, healing brings another one in its place."""
+    """Add the new voter before removing the old one, which may be healthy. If the old one is lost, healing
+    replaces it instead."""
     old = facts.member(goal.member)
     if old is None:
         return _heal(facts) if goal.member in facts.removed else _Step(refusal=_absent(goal.member))
@@ -454,11 +454,11 @@ def _resize(facts: Facts, wanted: int) -> _Step | None:
     return None
 
 
-def _least_needed(facts: Facts, voters: Sequence[Seen]) -> Seen:
-    """Lost ones first, then those that do not serve, then one of those that share a node; then the
-    youngest. The leader only if everything else is equal."""
+def _least_needed(facts: Facts, voters: Sequence[ObservedMember]) -> ObservedMember:
+    """The voter to remove. In order of preference: lost, not serving, sharing a node, not the leader, last in
+    the list."""
 
-    def need(voter: Seen) -> tuple[bool, bool, int, bool, int]:
+    def need(voter: ObservedMember) -> tuple[bool, bool, int, bool, int]:
         sharing = len([other for other in voters if other.place == voter.place])
         place_in_list = facts.members.index(voter)
         return (not facts.is_lost(voter), voter.serves, -sharing, voter.id == facts.leader, -place_in_list)

@@ -1,1 +1,5 @@
-"""Decides on which Ray node an actor runs, and finds the node that has a data directory."""
+"""Decides on which Ray node each actor runs.
+
+`machines` lists the nodes, `matching` compares them with pins and options, and `spread` balances members over
+nodes and zones. `locating` follows a data directory, which `disks` searches for. `autoscaling` requests
+nodes."""

@@ -16,10 +16,10 @@ from typing import Final
 from etcray.protocol.spec import ClusterSpec, gateway_actor_name
 from etcray.runtime import autoscaler
 from etcray.runtime.autoscaler import NodeUsage
-from etcray.supervisor.keeper import Keeper
+from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.placement.matching import suited
-from etcray.supervisor.watched import WatchedGateway, members_of
+from etcray.supervisor.records import GatewayRecord, members_of
 from etcray.support.event_log import Note
 
 POLL_SECONDS: Final = 1.0
@@ -35,12 +35,12 @@ class Needs:
     """What the cluster needs of Ray's nodes, which are given by id."""
 
     nodes: int = 0
-    """One for each member."""
+    """The number of nodes: one for each member."""
     own: str = ""
-    """That of the supervisor."""
+    """The supervisor's node."""
     with_members: frozenset[str] = frozenset()
     kept: frozenset[str] = frozenset()
-    """Those with a member, the history or the supervisor, even while that actor is down."""
+    """Nodes with a member, the history or the supervisor, even while that actor is down."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,21 +48,21 @@ class Usage:
     """One observation of Ray's nodes, which are given by id."""
 
     time: float
-    """Of `time.monotonic`."""
+    """A reading of `time.monotonic`."""
     timeout: float
-    """After which an unused gateway is stopped."""
+    """Seconds after which an unused gateway is stopped."""
     nodes: Mapping[str, NodeUsage]
     in_use: frozenset[str]
-    """By anything but gateways."""
+    """Nodes that run anything other than gateways."""
     shared: frozenset[str]
-    """With the gateway of another cluster."""
+    """Nodes that run a gateway of another cluster."""
 
 
 class Autoscaling:
     """`turn` is for the control loop; `usage` and `described` may be read from any thread."""
 
     def __init__(self, spec: ClusterSpec, machines: Machines, note: Note) -> None:
-        """Of `spec`, only what a launch sets is used."""
+        """Only settings that are fixed at launch are read from `spec`."""
         self.usage: Usage | None = None
         """None as long as no gateway is to be stopped for idleness."""
         self.described = ""
@@ -72,7 +72,7 @@ class Autoscaling:
         self._note = note
         self._needs = Needs()
         self._head = ""
-        """The head node of which `_has_autoscaler` is known."""
+        """The head node for which `_has_autoscaler` was determined."""
         self._has_autoscaler = False
         self._request: autoscaler.NodeRequest | None = None
         self._requested: tuple[int, str, frozenset[str]] | None = None
@@ -83,16 +83,16 @@ class Autoscaling:
         """Poll for as long as this process lives."""
         threading.Thread(target=self._run, name="autoscaling", daemon=True).start()
 
-    def turn(self, keeper: Keeper, spec: ClusterSpec) -> None:
-        stateful = [one for one in keeper.watched.values() if not isinstance(one, WatchedGateway)]
+    def turn(self, lifecycle: Lifecycle, spec: ClusterSpec) -> None:
+        stateful = [one for one in lifecycle.records.values() if not isinstance(one, GatewayRecord)]
         voters = spec.nodes - (spec.nodes + 1) % 2  # a replacement makes their number even for a while
         self._needs = Needs(
             nodes=voters + spec.replicas,
-            own=keeper.node,
+            own=lifecycle.node,
             with_members=frozenset(
-                member.placed_on or member.ray_node for member in members_of(keeper.watched)
+                member.placed_on or member.ray_node for member in members_of(lifecycle.records)
             ),
-            kept=frozenset([keeper.node, *(one.placed_on or one.ray_node for one in stateful)]),
+            kept=frozenset([lifecycle.node, *(one.placed_on or one.ray_node for one in stateful)]),
         )
 
     def _run(self) -> None:
@@ -107,7 +107,6 @@ class Autoscaling:
             time.sleep(RETRY_SECONDS if problem else POLL_SECONDS)
 
     def poll(self) -> None:
-        """One step of the thread."""
         needs, head = self._needs, autoscaler.head_of(self._machines.living)
         if not head or not needs.nodes:
             return

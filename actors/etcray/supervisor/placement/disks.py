@@ -21,8 +21,8 @@ ANSWER_SECONDS: Final = 45.0
 
 REPEAT_SECONDS_MIN: Final = 5.0
 REPEAT_SECONDS_MAX: Final = 300.0
-"""A node is asked again, in case a disk was attached, after as long as the search had lasted before.
-The machine that had the directory is asked at the shortest interval."""
+"""Nodes are asked again with exponential backoff, in case a disk was attached. The machine that had the
+directory is always asked at the shortest interval."""
 
 TASKS_MAX: Final = 64
 """Tasks of one search that are waited for at once."""
@@ -40,7 +40,7 @@ class Copy(NamedTuple):
 
 
 class Search(NamedTuple):
-    """What is known so far."""
+    """The results of a search so far."""
 
     copies: dict[str, Copy]
     """By Ray node ID."""
@@ -94,16 +94,16 @@ class DiskSearch:
     def __init__(self, directory: str, own_node: str, now: float) -> None:
         self.since: Final = now
         self.repeats = True
-        """False: each node is asked only once."""
+        """Whether nodes are asked again after their first answer."""
         self._directory = directory
         self._own_node = own_node
         self._probes: dict[str, _Probe] = {}
         self._refused: dict[str, tuple[float, str]] = {}
-        """By node: until when its copy is passed over, and why."""
+        """By node: until when its copy is skipped, and why."""
 
-    def look(self, nodes: Collection[str], now: float, home: Collection[str] = ()) -> Search:
-        """Ask those of these live nodes that are due, and collect the answers. `home`: the nodes of the
-        machine that had the directory."""
+    def poll(self, nodes: Collection[str], now: float, home: Collection[str] = ()) -> Search:
+        """Ask the live nodes that are due, and collect their answers. `home` lists the nodes of the machine
+        that had the directory."""
         probes = self._probes = {node: probe for node, probe in self._probes.items() if node in nodes}
         awaited = sum(self._is_awaited(probe, now) for probe in probes.values())
         for node in nodes:
@@ -123,11 +123,11 @@ class DiskSearch:
         return probe is not None and (probe.has_answered or now - probe.first_asked_at >= ANSWER_SECONDS)
 
     def refuse(self, node: str, problem: str, until: float) -> None:
-        """The copy on that node did not open."""
+        """Skip the copy on this node, which failed to open."""
         self._refused[node] = until, problem
 
     def refusals(self, now: float) -> dict[str, str]:
-        """Why copies are passed over, by node."""
+        """Why copies are skipped, by node."""
         self._refused = {node: refusal for node, refusal in self._refused.items() if refusal[0] > now}
         return {node: problem for node, (_, problem) in self._refused.items()}
 

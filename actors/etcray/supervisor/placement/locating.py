@@ -10,7 +10,7 @@ from etcray.protocol.spec import ClusterSpec
 from etcray.supervisor.membership.minimum_state import is_heard
 from etcray.supervisor.placement.disks import DiskSearch, choose_copy
 from etcray.supervisor.placement.matching import choose_node, nodes_at, pin_of, suited
-from etcray.supervisor.watched import Watched, WatchedMember
+from etcray.supervisor.records import ActorRecord, MemberRecord
 
 
 class SearchingError(LookupError):
@@ -18,68 +18,68 @@ class SearchingError(LookupError):
 
 
 def locate(
-    watched: Watched,
-    others: Collection[Watched],
+    record: ActorRecord,
+    others: Collection[ActorRecord],
     cluster: ClusterSpec,
     nodes: Sequence[dict[str, Any]],
     own_node: str,
     now: float,
 ) -> str:
-    """The ID of one of these live nodes, for an actor with a pin. `others`: all actors. Raises
-    LookupError if it has to wait."""
-    assert watched.home is not None, f"{watched.name} runs with the supervisor"
-    if not watched.directory:
-        return choose_node(watched.home, nodes, watched.place)
+    """Choose the live node for an actor that has a pin. `others` are all actors. Raises LookupError if the
+    actor has to wait."""
+    assert record.home is not None, f"{record.name} runs with the supervisor"
+    if not record.directory:
+        return choose_node(record.home, nodes, record.place)
     living = {str(node["NodeID"]): node for node in nodes}
-    if watched.placed_on not in living:
-        watched.placed_on = ""
-        if not cluster.formed and not watched.has_opened and nodes_at(watched.home, nodes):
-            found = choose_node(watched.home, nodes, watched.place)
+    if record.placed_on not in living:
+        record.placed_on = ""
+        if not cluster.formed and not record.has_opened and nodes_at(record.home, nodes):
+            found = choose_node(record.home, nodes, record.place)
         else:
-            if isinstance(watched, WatchedMember) and watched.is_drained and nodes_at(watched.home, nodes):
+            if isinstance(record, MemberRecord) and record.is_drained and nodes_at(record.home, nodes):
                 # Its machine is back, which ends the drain. The disk has the usual time to follow.
-                watched.is_drained, watched.search = False, None
-            watched.search = watched.search or DiskSearch(watched.directory, own_node, now)
+                record.is_drained, record.search = False, None
+            record.search = record.search or DiskSearch(record.directory, own_node, now)
             try:
-                found = _find(watched, watched.search, others, cluster, nodes, now)
+                found = _find(record, record.search, others, cluster, nodes, now)
             except LookupError:
-                watched.gone_since = watched.search.since
+                record.gone_since = record.search.since
                 raise
-        watched.move_to(found, pin_of(living[found]), living)
-        watched.is_at_home = found in nodes_at(watched.home, nodes)
-    watched.pin = pin_of(living[watched.placed_on])  # an actor that was taken over may have an older one
-    return watched.placed_on
+        record.move_to(found, pin_of(living[found]), living)
+        record.is_at_home = found in nodes_at(record.home, nodes)
+    record.pin = pin_of(living[record.placed_on])  # an actor that was taken over may have an older one
+    return record.placed_on
 
 
 def _find(
-    watched: Watched,
+    record: ActorRecord,
     search: DiskSearch,
-    others: Collection[Watched],
+    others: Collection[ActorRecord],
     cluster: ClusterSpec,
     nodes: Sequence[dict[str, Any]],
     now: float,
 ) -> str:
-    assert watched.home is not None
-    home = nodes_at(watched.home, nodes)
-    found = search.look([str(node["NodeID"]) for node in nodes], now, home)
-    copies = {node: copy for node, copy in found.copies.items() if watched.accepts(copy, cluster)}
+    assert record.home is not None
+    home = nodes_at(record.home, nodes)
+    found = search.poll([str(node["NodeID"]) for node in nodes], now, home)
+    copies = {node: copy for node, copy in found.copies.items() if record.accepts(copy, cluster)}
     refused = search.refusals(now)
-    members = [one for one in others if isinstance(one, WatchedMember) and one is not watched]
+    members = [one for one in others if isinstance(one, MemberRecord) and one is not record]
     preferred = _by_preference(nodes, members, cluster)
     chosen = choose_copy(
-        copies, home=home, neighbours=watched.neighbours, refused=refused, preferred=preferred
+        copies, home=home, neighbours=record.neighbours, refused=refused, preferred=preferred
     )
     # The copy at home needs no comparison if the spec says which incarnation was the last.
-    is_certain = isinstance(watched, WatchedMember) and watched.minimum.incarnation > 0 and home == [chosen]
+    is_certain = isinstance(record, MemberRecord) and record.minimum.incarnation > 0 and home == [chosen]
     if not found.is_complete and not is_certain:
         raise SearchingError
     if chosen is None and home:
-        if found.copies.keys().isdisjoint(home) and _awaits_volume(watched, members):
+        if found.copies.keys().isdisjoint(home) and _awaits_volume(record, members):
             raise LookupError(
-                f"{watched.home.hostname} ({watched.home.name}) is up, but lacks {watched.directory}. "
+                f"{record.home.hostname} ({record.home.name}) is up, but lacks {record.directory}. "
                 "Mount its volume; if that is lost, wait for --replace-after or use `etcray member replace`"
             )
-        return choose_node(watched.home, nodes, watched.place)  # it says what is wrong with its directory
+        return choose_node(record.home, nodes, record.place)  # it says what is wrong with its directory
     if chosen is None:
         names = {str(node["NodeID"]): pin_of(node).name for node in nodes}
         unusable = {
@@ -91,28 +91,28 @@ def _find(
             if n in names
         ]
         raise LookupError(
-            f"no live Ray node has its data, {watched.directory}, which was on {watched.home.hostname} "
-            f"({watched.home.name}){''.join(why[:1])}"
+            f"no live Ray node has its data, {record.directory}, which was on {record.home.hostname} "
+            f"({record.home.name}){''.join(why[:1])}"
         )
     statuses = [one.status for one in members if one.status is not None]
-    has_moved = all(pin_of(node) != watched.home for node in nodes if node["NodeID"] == chosen)
-    if isinstance(watched, WatchedMember) and has_moved and is_heard(watched.spec.id, statuses):
+    has_moved = all(pin_of(node) != record.home for node in nodes if node["NodeID"] == chosen)
+    if isinstance(record, MemberRecord) and has_moved and is_heard(record.spec.id, statuses):
         raise LookupError("Ray has lost its node, but the leader still hears from it: its copy is not used")
     return chosen
 
 
-def _awaits_volume(watched: Watched, members: Collection[WatchedMember]) -> bool:
+def _awaits_volume(record: ActorRecord, members: Collection[MemberRecord]) -> bool:
     """Whether a directory that its machine lacks may yet be mounted there. A copy of the history may be new,
     so it goes by the members of that machine."""
-    if isinstance(watched, WatchedMember):
-        return watched.has_opened or not watched.spec.joining
+    if isinstance(record, MemberRecord):
+        return record.has_opened or not record.spec.joining
     return any(
-        one.home == watched.home and one.gone_since is not None and _awaits_volume(one, ()) for one in members
+        one.home == record.home and one.gone_since is not None and _awaits_volume(one, ()) for one in members
     )
 
 
 def _by_preference(
-    nodes: Sequence[dict[str, Any]], members: Collection[WatchedMember], cluster: ClusterSpec
+    nodes: Sequence[dict[str, Any]], members: Collection[MemberRecord], cluster: ClusterSpec
 ) -> list[str]:
     """Nodes that match `--members-on` first, and then those with the fewest members."""
     load = Counter(member.placed_on for member in members)

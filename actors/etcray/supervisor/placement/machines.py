@@ -1,4 +1,4 @@
-"""Ray's nodes, as the last look found them."""
+"""A cached list of Ray's live and draining nodes."""
 
 from __future__ import annotations
 
@@ -9,33 +9,31 @@ from typing import Any, Final
 
 from etcray.runtime import ray_private, ray_runtime
 
-LOOK_SECONDS: Final = 1.0
-"""Between two looks at Ray's nodes."""
+POLL_SECONDS: Final = 1.0
 
 
 class Machines:
-    """Ray's control service may be away, and whoever asks it then waits: looks have a thread of their own."""
+    """Calls to the GCS block while it is unreachable, so the polling has a thread of its own."""
 
     def __init__(self) -> None:
         self.living: tuple[dict[str, Any], ...] = ()
-        """As Ray describes them; replaced as a whole. Empty before the first look."""
+        """Ray's descriptions of the live nodes, replaced as a whole. Empty before the first poll."""
         self.ending: frozenset[str] = frozenset()
-        """The ids of those that end soon."""
+        """The IDs of draining nodes."""
         self.warning = ""
-        """Why drains are not seen; empty if they are."""
+        """Why drains cannot be detected; empty if they can."""
         self._drain_problem = ""
 
     def start(self) -> None:
-        """Look again and again, for as long as this process lives."""
-        threading.Thread(target=self._look, name="machines", daemon=True).start()
+        """Poll for as long as this process lives."""
+        threading.Thread(target=self._run, name="machines", daemon=True).start()
 
     @property
     def staying(self) -> tuple[dict[str, Any], ...]:
-        """Where something new can live."""
+        """The live nodes that are not draining."""
         return tuple(node for node in self.living if node["NodeID"] not in self.ending)
 
     def poll(self) -> None:
-        """One step of the thread."""
         try:
             ending, self.warning = ray_private.draining_nodes(), ""
         except ray_private.MissingNameError as error:
@@ -50,7 +48,7 @@ class Machines:
         self.ending = ending | (self.ending & {node["NodeID"] for node in self.living})
         self.living = living or self.living
 
-    def _look(self) -> None:
+    def _run(self) -> None:
         told = ""
         while True:
             try:
@@ -58,4 +56,4 @@ class Machines:
             except Exception as error:
                 if told != (told := str(error)):
                     sys.stderr.write(f"cannot list Ray's nodes: {told}\n")
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)

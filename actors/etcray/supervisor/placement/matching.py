@@ -19,7 +19,7 @@ from etcray_storage.errors import QuarantinedError
 from etcray_storage.files.file_errors import refusal
 
 ANY: Final = "any"
-"""The word for all Ray nodes."""
+"""The selector that matches all Ray nodes."""
 NO_ZONES: Final[Mapping[NodePin, str]] = MappingProxyType({})
 
 
@@ -43,19 +43,19 @@ def choose_node(pin: NodePin, nodes: Sequence[dict[str, Any]], place: int) -> st
 
 
 def pin_of(node: dict[str, Any]) -> NodePin:
-    """What is lasting about a Ray node."""
+    """The attributes of a Ray node that survive a restart of Ray."""
     return NodePin(
         hostname=node["NodeManagerHostname"], address=node["NodeManagerAddress"], node_name=_own_name(node)
     )
 
 
 def pins_of(nodes: Iterable[dict[str, Any]]) -> tuple[NodePin, ...]:
-    """In a fixed order."""
+    """The nodes' pins, sorted."""
     return tuple(sorted(map(pin_of, nodes), key=lambda pin: (pin.address, pin.node_name)))
 
 
 def _own_name(node: dict[str, Any]) -> str:
-    """The name that a person gave the node; Ray calls it by its address otherwise."""
+    """The node's `--node-name`; empty if Ray names it by its address."""
     name = str(node.get("NodeName", ""))
     return "" if name == node["NodeManagerAddress"] else name
 
@@ -71,14 +71,14 @@ def answers_to(node: dict[str, Any], word: str) -> bool:
 
 
 def suited(nodes: Iterable[dict[str, Any]], words: Collection[str]) -> list[dict[str, Any]]:
-    """Those that answer to one of the words; all if there are none."""
+    """The nodes that match one of the selectors; all nodes if there are no selectors."""
     return [node for node in nodes if not words or any(answers_to(node, word) for word in words)]
 
 
 def choose_homes(
     nodes: Sequence[dict[str, Any]], taken: Sequence[NodePin | None], count: int, placement: Placement
 ) -> list[NodePin]:
-    """Where so many more members live. Raises LookupError if no node may have any."""
+    """Choose machines for `count` more members. Raises LookupError if no node matches."""
     able = suited(nodes, placement.members_on)
     if not able:
         raise LookupError(f"no live Ray node matches {' or '.join(placement.members_on)}")
@@ -92,8 +92,8 @@ def spread(
     count: int,
     zones: Mapping[NodePin, str] = NO_ZONES,
 ) -> list[NodePin]:
-    """Where so many more members live: each in the zone, and there on the node, that has the fewest by then,
-    in the given order. Several Ray nodes with one pin (on one machine) count as so many."""
+    """Place `count` more members, each in the zone and then on the node with the fewest members. Ties go to
+    the earlier node. A machine with several Ray nodes counts once for each."""
     assert nodes, "no Ray node is available"
     load = Counter(pin for pin in taken if pin is not None)
     in_zone = Counter(zones[pin] for pin in taken if pin is not None and pin in zones)
@@ -112,7 +112,8 @@ def spread(
 def place_members(
     new: ClusterSpec, nodes: Sequence[dict[str, Any]], placement: Placement, *, first_is_here: bool
 ) -> ClusterSpec:
-    """With homes for its members. `nodes` are those of a joined Ray, this one first. Raises OptionsError."""
+    """Give each member of a new cluster a pin. `nodes` are those of a joined Ray, this one first. Raises
+    OptionsError."""
     if not nodes:
         return new
     try:
@@ -128,9 +129,8 @@ def place_members(
 
 
 def check_directory(member: MemberSpec) -> None:
-    """For a member that has had a directory: raises QuarantinedError if that is gone or empty. The
-    member would forget for whom it voted, and what it promised to keep. Another OperatingError says that it
-    cannot be looked into."""
+    """Raise QuarantinedError if the directory of a member that had one is missing or empty: the member would
+    forget its votes and acknowledgements. Raises another OperatingError if the directory is unreadable."""
     path = Path(member.data_directory)
     try:
         is_there = path.is_dir() and any(path.iterdir())

@@ -11,25 +11,27 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
-from etcray.supervisor.membership.facts import Facts, Node, Seen
+from etcray.supervisor.membership.facts import Facts, Node, ObservedMember
 
 Crowding = tuple[list[int], list[int]]
 """Voters per zone and per node, largest first. Less is better."""
 
 
-def _crowding(voters: Iterable[Seen], without: Seen | None = None, added: Node | None = None) -> Crowding:
+def _crowding(
+    voters: Iterable[ObservedMember], without: ObservedMember | None = None, added: Node | None = None
+) -> Crowding:
     nodes = [_node_of(voter) for voter in voters if without is None or voter.id != without.id]
     nodes += [added] if added is not None else []
     zones, places = Counter(node.zone for node in nodes), Counter(node.id for node in nodes)
     return sorted(zones.values(), reverse=True), sorted(places.values(), reverse=True)
 
 
-def _node_of(member: Seen) -> Node:
+def _node_of(member: ObservedMember) -> Node:
     return Node(member.place or member.name, member.zone)
 
 
-def _best_node(facts: Facts, beside: Sequence[Seen], *, is_replica: bool = False) -> Node | None:
-    """The least crowded for one more member `beside` these."""
+def _best_node(facts: Facts, beside: Sequence[ObservedMember], *, is_replica: bool = False) -> Node | None:
+    """The least crowded node for one more member, given the members in `beside`."""
 
     def load(node: Node) -> tuple[bool, int, int, int, str]:
         in_zone = sum(one.zone == node.zone for one in beside if one.place)
@@ -40,21 +42,21 @@ def _best_node(facts: Facts, beside: Sequence[Seen], *, is_replica: bool = False
     return min(facts.nodes or (), key=load, default=None)
 
 
-def _successor_node(facts: Facts, old: Seen) -> Node | None:
+def _successor_node(facts: Facts, old: ObservedMember) -> Node | None:
     return _best_node(facts, [voter for voter in facts.voters if voter.id != old.id])
 
 
-def node_for(facts: Facts, new: Seen) -> Node | None:
-    """Where a member goes that has no actor yet; None if no node may take it."""
+def node_for(facts: Facts, new: ObservedMember) -> Node | None:
+    """The node for a member that has no actor yet; None if no node may take it."""
     if new.is_replica:
         return _best_node(facts, facts.members, is_replica=True)
     gone = (new.id, new.predecessor)
     return _best_node(facts, [one for one in facts.members if not one.is_replica and one.id not in gone])
 
 
-def can_replace(facts: Facts, old: Seen, new: Seen | None = None) -> bool:
-    """Whether a lost or drained voter may be replaced, by `new` or on the best node. A drained one only
-    without more crowding, unless the drains would take the quorum with them."""
+def can_replace(facts: Facts, old: ObservedMember, new: ObservedMember | None = None) -> bool:
+    """Whether a lost or drained voter may be replaced, by `new` or on the best node. Replacing a drained
+    voter must not worsen the spread, unless the drains would cost the quorum."""
     node = _node_of(new) if new is not None and new.place else _successor_node(facts, old)
     if not old.is_leaving:
         return node is not None or facts.nodes is None
@@ -72,7 +74,7 @@ def _is_steady(facts: Facts) -> bool:
     )
 
 
-def is_worth_moving(facts: Facts, old: Seen, new: Seen | None = None) -> bool:
+def is_worth_moving(facts: Facts, old: ObservedMember, new: ObservedMember | None = None) -> bool:
     """Whether the spread improves if `new`, or a member on the best node, takes the place of `old`."""
     node = _successor_node(facts, old)
     if new is not None and new.place:
@@ -82,20 +84,20 @@ def is_worth_moving(facts: Facts, old: Seen, new: Seen | None = None) -> bool:
     return _crowding(facts.voters, old, node) < _crowding(facts.voters)
 
 
-def voter_to_move(facts: Facts) -> Seen | None:
-    """The one whose move improves the spread most; if possible not the leader, and the youngest."""
+def voter_to_move(facts: Facts) -> ObservedMember | None:
+    """The voter whose move improves the spread most, preferring followers and later members."""
     if facts.learners:
         return None
 
-    def cost(voter: Seen) -> tuple[Crowding, bool, bool, int]:
+    def cost(voter: ObservedMember) -> tuple[Crowding, bool, bool, int]:
         after = _crowding(facts.voters, voter, _successor_node(facts, voter))
         return after, voter.may_lead, voter.id == facts.leader, -facts.members.index(voter)
 
     return min((voter for voter in facts.voters if is_worth_moving(facts, voter)), key=cost, default=None)
 
 
-def replica_to_move(facts: Facts) -> Seen | None:
-    """One that shares its node while another node has fewer members, or as few if its own is drained."""
+def replica_to_move(facts: Facts) -> ObservedMember | None:
+    """A replica for which another node has fewer members, or equally few if its own node is draining."""
     for replica in facts.replicas if facts.replace_after > 0 else ():
         others = [one for one in facts.members if one.id != replica.id]
         node = _best_node(facts, others, is_replica=True)
@@ -116,7 +118,7 @@ def quorum_warning(facts: Facts) -> str:
         return f"there is no quorum: {count}"
     if len(serving) == needed > 1:
         return f"one more failure would cost the quorum: {count}"
-    domains: dict[str, list[Seen]] = {}
+    domains: dict[str, list[ObservedMember]] = {}
     for voter in serving if facts.node_count > 1 else ():
         domains.setdefault(voter.place, []).append(voter)
     groups = [(f"node {voters[0].place_name}", voters) for voters in domains.values()]

@@ -19,22 +19,22 @@ from etcray.supervisor.supervision import (
 
 def serving(*names: str) -> Supervision:
     supervision = Supervision(names, 0.0)
-    for charge in supervision.due(0.0):
-        supervision.created(charge.name, 0.0)
-        supervision.opened(charge.name, 0.0)
+    for state in supervision.due(0.0):
+        supervision.created(state.name, 0.0)
+        supervision.opened(state.name, 0.0)
     return supervision
 
 
 def test_all_actors_are_created_at_once() -> None:
     supervision = Supervision(["a", "b", "c"], 5.0)
-    assert [charge.name for charge in supervision.due(5.0)] == ["a", "b", "c"]
+    assert [state.name for state in supervision.due(5.0)] == ["a", "b", "c"]
 
 
 def test_a_first_death_is_healed_at_once() -> None:
     supervision = serving("a", "b")
     supervision.died("a", "killed", 100.0)
-    assert [charge.name for charge in supervision.due(100.0)] == ["a"]
-    assert supervision.charges["b"].phase is Phase.SERVING
+    assert [state.name for state in supervision.due(100.0)] == ["a"]
+    assert supervision.states["b"].phase is Phase.SERVING
 
 
 def test_an_actor_that_keeps_dying_is_created_after_growing_pauses() -> None:
@@ -65,7 +65,7 @@ def test_a_refusal_is_shown_and_tried_again_rarely() -> None:
     supervision = Supervision(["a"], 0.0)
     supervision.created("a", 0.0)
     supervision.refused("a", "the log is damaged", 1.0)
-    assert supervision.charges["a"].problem == "the log is damaged"
+    assert supervision.states["a"].problem == "the log is damaged"
     assert supervision.due(REFUSED_PAUSE_SECONDS) == []
     assert [c.name for c in supervision.due(1.0 + REFUSED_PAUSE_SECONDS)] == ["a"]
 
@@ -78,15 +78,15 @@ def test_news_of_a_replaced_actor_mean_nothing() -> None:
     second = supervision.created("a", 1.0)
     assert not supervision.is_current("a", first)
     assert supervision.is_current("a", second)
-    assert supervision.charges["a"].restarts == 1
+    assert supervision.states["a"].restarts == 1
 
 
 def test_a_death_that_is_told_twice_counts_once() -> None:
     supervision = serving("a")
     supervision.died("a", "its process ended", 50.0)
     supervision.died("a", "Ray says so too", 51.0)
-    assert supervision.charges["a"].deaths_in_a_row == 1
-    assert supervision.charges["a"].problem == "its process ended"
+    assert supervision.states["a"].deaths_in_a_row == 1
+    assert supervision.states["a"].problem == "its process ended"
 
 
 def test_silence_is_measured_and_is_not_a_death() -> None:

@@ -1,8 +1,6 @@
-"""The kinds of actors that the supervisor keeps alive, and what is particular about each.
+"""The supervisor's record of each actor, with a subclass for each kind: member, gateway and history copy.
 
-What they have in common (create, introduce, ask, bury) is the `keeper`'s. A new kind is a new subclass of
-`Watched` here, and its place in the report.
-"""
+Only `lifecycle` writes to a record, itself or through `placement.locating`. The controllers read them."""
 
 from __future__ import annotations
 
@@ -47,16 +45,14 @@ MEMBER_CONCURRENCY: Final = 16
 """Threads for the supervisor's calls, some of which wait, and for gateways that ask for the status."""
 
 MEMBER_THREADS: Final = {"peers": 8, "requests": 64 + WATCH_POLLS_MAX}
-"""Of the transport `ray`: for Raft messages, and for calls of gateways and the history. A call holds its
-thread until it is answered; further calls wait in Ray.
-"""
+"""Concurrency groups of the transport `ray`, for Raft messages and for calls from gateways and the history. A
+call holds its thread until it is answered; further calls queue in Ray."""
 
 HISTORY_CONCURRENCY: Final = 48
-"""Every query holds a thread of the actor, until its pool refuses more; the rest is for everybody else."""
+"""Each query holds a thread, up to the limit of the query pool; the other threads serve all other calls."""
 
 ActorFactory = Callable[[], type[Any]]
-"""Gives the class of an actor. A function, because importing the class is slow and is for the
-supervisor's process to do."""
+"""Returns an actor's class. The import is slow, so it is left to the supervisor's process."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,14 +69,14 @@ class Known:
     """By member id; earlier ones are to be ignored."""
 
 
-class Watched(ABC):
-    """What the supervisor holds of one actor, beside its `Charge`."""
+class ActorRecord(ABC):
+    """Everything that the supervisor knows about one actor."""
 
     options: ClassVar[dict[str, Any]] = {}
-    """What Ray is told about actors of this kind, beyond what it is told about all."""
+    """Ray's actor options for this kind."""
 
-    tells_progress: ClassVar[bool] = False
-    """It is asked how it is while it opens, too."""
+    reports_progress: ClassVar[bool] = False
+    """Whether the actor's status is also polled while it opens."""
 
     is_let_go: ClassVar[bool] = False
     """Others are told at once when it has ended, by another introduction without it."""
@@ -95,28 +91,29 @@ class Watched(ABC):
         self.is_at_home = True
         """False while it tries to open a directory that was found on another machine."""
         self.directory = ""
-        """If it has one, it runs on whichever node has that."""
+        """The actor's data directory, if any. The actor runs on the node that has it."""
         self.placed_on = ""
-        """The Ray node where it is created while that node lives. Empty: one has to be found."""
+        """The Ray node chosen for the actor, valid while that node lives. Empty: none is chosen yet."""
         self.neighbours: frozenset[str] = frozenset()
         """The nodes that were alive when it was placed."""
         self.search: DiskSearch | None = None
-        """From the loss of its node or directory until it has opened again."""
+        """The search for a missing directory, until the actor has opened again."""
         self.gone_since: float | None = None
         """Since when no live Ray node has its directory, by the supervisor's clock."""
         self.is_drained = False
         """The node where it runs, or last ran, was told to end."""
         self.place: Final = place
-        """Its number among its kind: several actors with one pin take turns over the nodes that match it."""
+        """The actor's index among its kind. Actors with the same pin are dealt round-robin to the nodes that
+        match it."""
         self.handle: Any = None
         self.process_id = 0
         self.ray_node = ""
         self.asked_at = 0.0
         self.status_calls = 0
-        """Those that are under way."""
+        """Status calls in flight."""
         self.version = ""
         self.has_opened = False
-        """Since this supervisor started."""
+        """Whether the actor has opened since this supervisor started."""
         self.introduced = 0
         """The number of the last introduction that it was given."""
         self.introductions_awaited = 0
@@ -124,23 +121,22 @@ class Watched(ABC):
         that was stopped would take both in any order when it goes on, and could end with the older one."""
         self.introduce_after = 0.0
         self.open_again_at = inf
-        """Its `open` was lost on the way there, or back."""
+        """When to repeat an `open` call whose request or reply was lost."""
 
     def is_placed_on(self, node: str) -> bool:
-        """Whether it runs on that Ray node."""
         return self.ray_node == node
 
     def move_to(self, node: str, pin: NodePin, living: Iterable[str]) -> None:
-        """It is to be created on that Ray node."""
+        """Choose the Ray node on which the actor is created."""
         self.placed_on, self.pin, self.neighbours = node, pin, frozenset(living)
         self.gone_since, self.is_drained = None, False
 
     def accepts(self, copy: Copy, cluster: ClusterSpec) -> bool:
-        """Whether a directory that was found may be its own."""
+        """Whether a directory that a search found can belong to this actor."""
         return True
 
     def forget_process(self) -> None:
-        """It has ended."""
+        """Clear what was known about a process that has ended."""
         self.process_id, self.status_calls, self.version = 0, 0, ""
         self.introduced, self.introductions_awaited, self.introduce_after = 0, 0, 0.0
         self.open_again_at = inf
@@ -150,7 +146,7 @@ class Watched(ABC):
 
     @abstractmethod
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
-        """Of its constructor."""
+        """The arguments of the actor's constructor."""
 
     def introductions(self, known: Known) -> list[tuple[Any, Any]]:
         """The methods that tell it of others, each with what it is told."""
@@ -158,41 +154,41 @@ class Watched(ABC):
 
     @abstractmethod
     def opened(self, answer: Any) -> None:
-        """What its `open` returned."""
+        """Store the result of `open`."""
 
     def answered(self, status: bytes) -> None:  # noqa: B027
-        """What its `status` returned."""
+        """Store the result of `status`."""
 
     @abstractmethod
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> ActorReport:
-        """For people and programs. `common` has the fields of every `ActorReport`; `names` are those of the
-        members, by id."""
+        """The actor's part of the status. `common` has the fields of `ActorReport`; `names` maps member IDs
+        to names."""
 
 
-class WatchedMember(Watched):
+class MemberRecord(ActorRecord):
     """A member: its directory decides where it lives."""
 
     options: ClassVar[dict[str, Any]] = {
         "max_concurrency": MEMBER_CONCURRENCY,
         "concurrency_groups": MEMBER_THREADS,
     }
-    tells_progress: ClassVar[bool] = True
+    reports_progress: ClassVar[bool] = True
 
     def __init__(self, cluster: str, spec: MemberSpec, place: int) -> None:
         super().__init__(spec.name, member_actor_name(cluster, spec.name), spec.pin, place)
         self.spec = spec
         self.status: MemberStatus | None = None
-        """Its last answer since it has opened; None while it has not."""
+        """The member's latest status; None until it has opened."""
         self.opening: Progress | None = None
-        """How far it is until then."""
+        """The progress of its start."""
         self.is_quarantined = False
-        """It refused to open because its disk is damaged, or lost what it had promised."""
+        """The member refused to open because its disk is damaged or lacks acknowledged data."""
         self.directory = spec.data_directory
         self.is_drained = spec.is_drained
         self.minimum = spec.minimum
         """See `minimum_state`."""
         self.leadership = (Term(0), inf)
-        """The last term in which it said that it leads, and when it first did, by the supervisor's clock."""
+        """The last term in which the member reported that it leads, and when it first did."""
 
     def accepts(self, copy: Copy, cluster: ClusterSpec) -> bool:
         is_own = copy.owner == (f"{cluster.cluster_id:x}", f"{self.spec.id:x}")
@@ -239,8 +235,7 @@ class WatchedMember(Watched):
         self.is_quarantined = False
 
     def answered(self, status: bytes) -> None:
-        """Answers may overtake each other: an older one does not replace a newer one, and one from before
-        it had opened none at all."""
+        """Replies can arrive out of order, so an older status never replaces a newer one."""
         heard = decode_status(status)
         if self.status is None:
             self.opening = heard.opening
@@ -256,21 +251,21 @@ class WatchedMember(Watched):
             self.leadership = self.status.term, now
 
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> MemberReport:
-        """What the replicated list says is for whoever has seen the newest one to fill in."""
-        told = {"opening": self.opening} | _told(MemberReport, self.spec, self.status) | common
+        """The caller adds the fields that come from the replicated member list."""
+        told = {"opening": self.opening} | _matching_fields(MemberReport, self.spec, self.status) | common
         peers = self.status.counts.peers if self.status and self.status.counts else []
         unreachable = _describe_unreachable({peer.member: peer.problem for peer in peers}, names)
         return MemberReport(**told, quarantined=self.is_quarantined, unreachable=unreachable)
 
 
-class WatchedGateway(Watched):
+class GatewayRecord(ActorRecord):
     """A gateway: its port decides where it lives."""
 
     def __init__(self, cluster: str, spec: GatewaySpec, *, has_history: bool) -> None:
         super().__init__(spec.name, gateway_actor_name(cluster, spec.key), spec.pin, spec.index)
         self.spec = spec
         self.is_first = True
-        """It was there when the supervisor began, and the cluster is not ready before it has opened."""
+        """The gateway was in the spec when the supervisor started, so readiness waits for it."""
         self._has_history = has_history
         self._unreachable: dict[int, str] = {}
         self.counters: GatewayCounters | None = None
@@ -288,7 +283,7 @@ class WatchedGateway(Watched):
         return [*told, (self.handle.set_history, known.history)] if self._has_history else told
 
     def opened(self, answer: Any) -> None:
-        """Where it serves was known before."""
+        """The endpoint that `open` returns is already in the spec."""
 
     def answered(self, status: bytes) -> None:
         heard = msgspec.msgpack.decode(status, type=GatewayStatus)
@@ -297,10 +292,10 @@ class WatchedGateway(Watched):
 
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> GatewayReport:
         unreachable = _describe_unreachable(self._unreachable, names)
-        return GatewayReport(**_told(GatewayReport, self.spec) | common, unreachable=unreachable)
+        return GatewayReport(**_matching_fields(GatewayReport, self.spec) | common, unreachable=unreachable)
 
 
-class WatchedHistory(Watched):
+class HistoryRecord(ActorRecord):
     """One copy of the history: its directory decides where it lives."""
 
     options: ClassVar[dict[str, Any]] = {"max_concurrency": HISTORY_CONCURRENCY}
@@ -318,7 +313,7 @@ class WatchedHistory(Watched):
 
     @property
     def knows_copies(self) -> bool:
-        """False for the process of an older version."""
+        """False for a process of a release without history replication."""
         return self.status is not None and self.status.copy is not None
 
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
@@ -332,7 +327,7 @@ class WatchedHistory(Watched):
         self.status = decode_history_status(status)
 
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> HistoryReport:
-        told = _told(HistoryReport, self.spec, self.status)
+        told = _matching_fields(HistoryReport, self.spec, self.status)
         told |= {"directory": self.directory, "role": self.role, "is_usable": self.is_usable}
         if self.spec.backups is not None:
             told["backup_directory"] = self.spec.backups.directory
@@ -355,8 +350,8 @@ def _describe_unreachable(problems: Mapping[int, str], names: Mapping[int, str])
     )
 
 
-def _told(kind: type[ActorReport], *sources: object) -> dict[str, Any]:
-    """What they have under the names of that report's fields."""
+def _matching_fields(kind: type[ActorReport], *sources: object) -> dict[str, Any]:
+    """The attributes of `sources` that have the name of a field of the report."""
     return {
         name: getattr(source, name)
         for source in sources
@@ -365,25 +360,22 @@ def _told(kind: type[ActorReport], *sources: object) -> dict[str, Any]:
     }
 
 
-def watched_of(cluster: ClusterSpec) -> list[Watched]:
-    """Everything that the spec names."""
+def records_of(cluster: ClusterSpec) -> list[ActorRecord]:
+    """A record for each actor in the spec."""
     has_history = cluster.history is not None
-    watched: list[Watched] = [
-        WatchedMember(cluster.name, member, place) for place, member in enumerate(cluster.members)
+    record: list[ActorRecord] = [
+        MemberRecord(cluster.name, member, place) for place, member in enumerate(cluster.members)
     ]
-    watched += [
-        WatchedGateway(cluster.name, gateway, has_history=has_history) for gateway in cluster.gateways
-    ]
+    record += [GatewayRecord(cluster.name, gateway, has_history=has_history) for gateway in cluster.gateways]
     if cluster.history is not None:
-        watched += [WatchedHistory(cluster.name, cluster.history, copy) for copy in copies_of(cluster)]
-    return watched
+        record += [HistoryRecord(cluster.name, cluster.history, copy) for copy in copies_of(cluster)]
+    return record
 
 
-def members_of(watched: dict[str, Watched]) -> list[WatchedMember]:
-    """The members among them."""
-    return [one for one in watched.values() if isinstance(one, WatchedMember)]
+def members_of(record: dict[str, ActorRecord]) -> list[MemberRecord]:
+    return [one for one in record.values() if isinstance(one, MemberRecord)]
 
 
-def member_id_of(watched: Watched) -> MemberId:
-    """Of a member; nobody for all others."""
-    return watched.spec.id if isinstance(watched, WatchedMember) else NOBODY
+def member_id_of(record: ActorRecord) -> MemberId:
+    """NOBODY unless the actor is a member."""
+    return record.spec.id if isinstance(record, MemberRecord) else NOBODY

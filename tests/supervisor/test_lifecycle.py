@@ -1,4 +1,4 @@
-"""What the keeper makes of a member that opens slowly. Ray and the member are played by this test."""
+"""What the lifecycle makes of a member that opens slowly. Ray and the member are played by this test."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from ray.exceptions import ActorDiedError, ActorUnavailableError
 from etcray.member.member import Member
 from etcray.protocol.member import encode
 from etcray.protocol.spec import GatewaySpec, HistorySpec, Timing
-from etcray.supervisor import keeper as keeping
-from etcray.supervisor.keeper import Keeper
+from etcray.supervisor import lifecycle as lifecycle_module
+from etcray.supervisor.lifecycle import Lifecycle
+from etcray.supervisor.records import GatewayRecord, HistoryRecord, MemberRecord
 from etcray.supervisor.report import make_report
 from etcray.supervisor.supervision import Phase
-from etcray.supervisor.watched import WatchedGateway, WatchedHistory, WatchedMember
 from etcray_storage.errors import (
     DataDirectoryError,
     OperatingError,
@@ -69,21 +69,21 @@ def done(answer: Any) -> Future[Any]:
 
 
 class Played:
-    """One member in a keeper's care."""
+    """One member in a lifecycle's care."""
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.spec = make_spec(directory, 1, Timing())
         self.closed = Member(self.spec, "m1").status()
         self.created: list[SlowActor] = []
         self.ended: list[Any] = []
-        monkeypatch.setattr(keeping.ray_runtime, "own_node", lambda: "here")
-        monkeypatch.setattr(keeping.ray_runtime, "create_actor", self._create)
-        monkeypatch.setattr(keeping.ray_runtime, "end_actor", self.ended.append)
-        monkeypatch.setattr(keeping, "STATUS_INTERVAL_SECONDS", 0.0)
-        monkeypatch.setattr(keeping, "LOOP_INTERVAL_SECONDS", 0.01)
-        self.watched = WatchedMember("c", self.spec.members[0], 0)
-        classes = {WatchedMember: lambda: SlowActor}
-        self.keeper = Keeper([self.watched], classes, lambda: self.spec, lambda news: None)
+        monkeypatch.setattr(lifecycle_module.ray_runtime, "own_node", lambda: "here")
+        monkeypatch.setattr(lifecycle_module.ray_runtime, "create_actor", self._create)
+        monkeypatch.setattr(lifecycle_module.ray_runtime, "end_actor", self.ended.append)
+        monkeypatch.setattr(lifecycle_module, "STATUS_INTERVAL_SECONDS", 0.0)
+        monkeypatch.setattr(lifecycle_module, "LOOP_INTERVAL_SECONDS", 0.01)
+        self.records = MemberRecord("c", self.spec.members[0], 0)
+        classes = {MemberRecord: lambda: SlowActor}
+        self.lifecycle = Lifecycle([self.records], classes, lambda: self.spec, lambda news: None)
 
     def _create(self, *_: Any, **__: Any) -> SlowActor:
         self.created.append(SlowActor(encode(self.closed)))
@@ -91,18 +91,18 @@ class Played:
 
     def until(self, is_true: Callable[[], object], what: str) -> None:
         def turn() -> bool | None:
-            self.keeper.turn()
-            self.keeper.wait()
+            self.lifecycle.turn()
+            self.lifecycle.wait()
             return bool(is_true()) or None
 
         wait_for(turn, what)
 
     @property
     def phase(self) -> Phase:
-        return self.keeper.supervision.charges["m1"].phase
+        return self.lifecycle.supervision.states["m1"].phase
 
     def told(self) -> str:
-        (member,) = make_report(self.keeper, self.spec, "", "").members
+        (member,) = make_report(self.lifecycle, self.spec, "", "").members
         return f"{member.phase}: {member.explanation}"
 
 
@@ -156,11 +156,11 @@ def test_a_call_that_failed_is_no_problem_any_more_once_it_came_through(played: 
     """What ended its process stays known."""
 
     def problem() -> str:
-        (member,) = make_report(played.keeper, played.spec, "", "").members
+        (member,) = make_report(played.lifecycle, played.spec, "", "").members
         return member.problem
 
     def call(answer: Future[Any], is_told: Callable[[], bool]) -> None:
-        played.keeper.call(played.watched, "copy", Method(lambda: answer))
+        played.lifecycle.call(played.records, "copy", Method(lambda: answer))
         played.until(is_told, "its end")
 
     played.until(lambda: played.created, "an actor")
@@ -187,41 +187,41 @@ def test_only_damage_makes_a_member_one_to_be_replaced(
     played.until(lambda: played.created, "an actor")
     played.created[0].opens[0].set_exception(error)
     played.until(lambda: played.phase is Phase.REFUSED, "a refusal")
-    assert played.watched.is_quarantined is is_lost
+    assert played.records.is_quarantined is is_lost
 
 
 @pytest.mark.parametrize("ending", ["opens", "cannot", "takes long"])
 def test_the_history_comes_up_behind_the_members_but_does_not_need_them(
     played: Played, monkeypatch: pytest.MonkeyPatch, ending: str
 ) -> None:
-    monkeypatch.setattr(keeping.ray_runtime, "find_actor", lambda name: None)
-    played.keeper._classes[WatchedHistory] = lambda: SlowActor
-    played.keeper.adopt(WatchedHistory("c", HistorySpec(directory="/nowhere")))
+    monkeypatch.setattr(lifecycle_module.ray_runtime, "find_actor", lambda name: None)
+    played.lifecycle._classes[HistoryRecord] = lambda: SlowActor
+    played.lifecycle.adopt(HistoryRecord("c", HistorySpec(directory="/nowhere")))
     played.until(lambda: played.created, "a member")
     for _ in range(5):
-        played.keeper.turn()
-        played.keeper.wait()
+        played.lifecycle.turn()
+        played.lifecycle.wait()
     (member,) = played.created
     if ending == "opens":
         member.opens[0].set_result(encode(msgspec.structs.replace(played.closed, role="follower")))
     elif ending == "cannot":
         member.opens[0].set_exception(DataDirectoryError("written by a newer DuckDB"))
     else:
-        played.keeper._history_at = 0.0
+        played.lifecycle._history_at = 0.0
     played.until(lambda: len(played.created) == 2, "the history")
 
 
 def test_an_unanswered_status_call_is_repeated_a_few_times(played: Played, monkeypatch) -> None:
     """Only sending reveals a dropped connection."""
-    monkeypatch.setattr(keeping, "STATUS_REPEAT_SECONDS", 0.0)
+    monkeypatch.setattr(lifecycle_module, "STATUS_REPEAT_SECONDS", 0.0)
     played.until(lambda: played.created, "an actor")
     calls: list[Future[bytes]] = []
     played.created[0].status = Method(lambda: calls.append(Future()) or calls[-1])
-    played.until(lambda: len(calls) == keeping.STATUS_CALLS_MAX, "further calls")
-    played.keeper.turn()
-    assert len(calls) == keeping.STATUS_CALLS_MAX
+    played.until(lambda: len(calls) == lifecycle_module.STATUS_CALLS_MAX, "further calls")
+    played.lifecycle.turn()
+    assert len(calls) == lifecycle_module.STATUS_CALLS_MAX
     calls[0].set_exception(ActorUnavailableError("the connection is lost", None))
-    played.until(lambda: len(calls) > keeping.STATUS_CALLS_MAX, "a call on a new connection")
+    played.until(lambda: len(calls) > lifecycle_module.STATUS_CALLS_MAX, "a call on a new connection")
 
 
 @pytest.mark.parametrize(
@@ -230,20 +230,20 @@ def test_an_unanswered_status_call_is_repeated_a_few_times(played: Played, monke
 def test_a_gateway_is_cut_off_when_a_leader_that_exists_does_not_answer_it(
     played: Played, leads_for: float, silence: float, is_cut_off: bool
 ) -> None:
-    member, keeper = played.watched, played.keeper
+    member, lifecycle = played.records, played.lifecycle
     itself = member.spec.id
     listed = SimpleNamespace(
         id=itself, name="m1", is_learner=False, is_replica=False, peer_urls=(), client_urls=()
     )
     leading = {"role": "leader", "leader": itself, "term": 2, "membership": Membership(frozenset([itself]))}
     member.status = msgspec.structs.replace(played.closed, members=(listed,), **leading)
-    member.note_leadership(keeper.clock() - leads_for)
-    member.note_leadership(keeper.clock())
-    gateway = WatchedGateway("c", GatewaySpec(index=1, host="127.0.0.1", port=1), has_history=False)
+    member.note_leadership(lifecycle.clock() - leads_for)
+    member.note_leadership(lifecycle.clock())
+    gateway = GatewayRecord("c", GatewaySpec(index=1, host="127.0.0.1", port=1), has_history=False)
     gateway.leader_silence_seconds = silence
-    keeper.watched[gateway.name] = gateway
-    keeper.supervision.adopt(gateway.name, 0.0)
-    keeper.supervision.created(gateway.name, 0.0)
-    keeper.supervision.opened(gateway.name, 0.0)
-    report = make_report(keeper, played.spec, "", "")
+    lifecycle.records[gateway.name] = gateway
+    lifecycle.supervision.adopt(gateway.name, 0.0)
+    lifecycle.supervision.created(gateway.name, 0.0)
+    lifecycle.supervision.opened(gateway.name, 0.0)
+    report = make_report(lifecycle, played.spec, "", "")
     assert (report.serving, report.ready, report.gateways[0].is_cut_off) == (True, not is_cut_off, is_cut_off)
