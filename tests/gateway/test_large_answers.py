@@ -286,6 +286,18 @@ def test_concurrent_lists_queue_within_the_budget(cluster, monkeypatch, place):
     assert 0 < max(peaks) <= (budget if place == "member" else 4 * budget)  # a drop reaches the member later
 
 
+def test_a_range_above_the_budget_does_not_wait_for_held_bodies(cluster, monkeypatch):
+    """Bodies are held without waiting, so on a busy member there is always one."""
+    request = rpc.RangeRequest(**ALL)
+    expected = whole(cluster, request)
+    with SlowReader(cluster, rpc.TxnRequest(success=[rpc.RequestOp(request_range=request)]), "Txn") as other:
+        other.begin()
+        monkeypatch.setattr(held_answers, "HELD_BYTES_MAX", 1)
+        assert headless(call(cluster, "Range", request)) == expected
+        assert cluster.held().admitted_bytes > 0
+        assert other.finish()[0] == 0
+
+
 @pytest.mark.parametrize("limit", [(held_answers, "HELD_ANSWERS_MAX"), (large_answers, "LARGE_ANSWERS_MAX")])
 def test_past_the_limit_a_list_is_refused_and_small_reads_pass(cluster, monkeypatch, limit):
     monkeypatch.setattr(*limit, 1)

@@ -32,7 +32,7 @@ from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.listing import Listing
 
 HELD_BYTES_MAX: Final = 128 * MIB
-"""Memory of all answers that one member holds. Further ranges wait, and a larger one is read alone."""
+"""Memory of all answers that one member holds. Further ranges wait, but one range is always admitted."""
 WRITES_HELD_BYTES_MAX: Final = 8 * HELD_BYTES_MAX
 """A write has happened, so its response is held unless all answers take this much."""
 HELD_ANSWERS_MAX: Final = 4_096
@@ -204,7 +204,9 @@ class HeldAnswers:
             is_behind = any(
                 other < number and now - one.refused_at < QUEUED_SECONDS for other, one in self._held.items()
             )
-            if is_behind or (self.admitted_bytes and self.admitted_bytes + wanted > HELD_BYTES_MAX):
+            # Only ranges are waited for: bodies and events are held at once, so there may always be some.
+            has_range = any(one.reader is not None and one.admitted_bytes for one in self._held.values())
+            if is_behind or (has_range and self.admitted_bytes + wanted > HELD_BYTES_MAX):
                 held.refused_at = now
                 return False
             held.admitted_bytes, held.refused_at = wanted, float("-inf")
