@@ -29,9 +29,10 @@ from etcray_storage.commands import (
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.proto.auth_pb2 import Permission
 from tests.history.local_history import serving_history
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import LocalCluster
 from tests.snapshots.states import Stored, state_of
 from tests.snapshots.test_restore import MEMBERS
+from tests.waiting import wait_for
 
 SESSION = 5
 

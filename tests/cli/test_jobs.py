@@ -25,9 +25,9 @@ from etcray.support import release
 from etcray.support.job_paths import lasting, to_read
 from etcray.support.processes import process_started
 from tests.cli.test_configuration import options
-from tests.member.local_cluster import wait_for
 from tests.metrics.served_cluster import ServedCluster
 from tests.transport.conftest import own_run_directory
+from tests.waiting import wait_for
 
 __all__ = ["own_run_directory"]
 

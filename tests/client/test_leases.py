@@ -22,7 +22,7 @@ from etcray.client import (
 )
 from etcray_bench.etcd import EtcdCluster
 from tests.client.conftest import Maker, bare
-from tests.gateway.serving import until
+from tests.waiting import wait_for
 
 
 def until_set(event: threading.Event | asyncio.Event, seconds: float = 15.0) -> None:
@@ -66,7 +66,7 @@ def test_a_lease_stands_for_its_id(store: Client) -> None:
 @pytest.mark.slow
 def test_keep_alive_once_renews(store: Client) -> None:
     lease = store.lease(60)
-    until(lambda: lease.time_to_live().ttl < 59)
+    wait_for(lambda: lease.time_to_live().ttl < 59)
     left = lease.time_to_live().ttl
     assert lease.keep_alive_once() == 60
     while lease.time_to_live().ttl <= left:  # if somebody else's work has come between

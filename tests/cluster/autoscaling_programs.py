@@ -20,6 +20,7 @@ from etcray import Client, Cluster
 from etcray.client.errors import EtcrayError
 from etcray.runtime import ray_runtime
 from etcray_bench import failures
+from tests.waiting import wait_for
 
 IDLE_SECONDS = 2
 WAIT_SECONDS = 120.0
@@ -32,9 +33,7 @@ class Work:
 
 def until(condition: Callable[[], object], what: str, cluster: Cluster) -> None:
     began = time.monotonic()
-    while not condition():
-        assert time.monotonic() < began + WAIT_SECONDS, f"no {what}: {cluster.status()}"
-        time.sleep(0.25)
+    wait_for(condition, lambda: f"no {what}: {cluster.status()}", WAIT_SECONDS)
     print(f"{what} after {time.monotonic() - began:.1f} s", flush=True)
 
 

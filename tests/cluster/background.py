@@ -5,25 +5,15 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from tests.etcd_tools import ETCDCTL_SECONDS_MAX, Etcdctl
+from tests.waiting import wait_for
 
-WAITS_MAX = 2000
 """Looks, 0.02 s apart, before a wait is given up: far more than anything here takes."""
-
-
-def until(condition: Callable[[], bool], told: Callable[[], str]) -> None:
-    """Wait for what other processes do; if it never happens, say what was there instead."""
-    for _ in range(WAITS_MAX):
-        if condition():
-            return
-        time.sleep(0.02)
-    raise AssertionError(f"it never happened; there is only {told()}")
 
 
 @dataclass(frozen=True)
@@ -48,7 +38,7 @@ class Background:
         self.wait_for(lambda output: output == expected)
 
     def wait_for(self, accepts: Callable[[str], bool]) -> None:
-        until(
+        wait_for(
             lambda: accepts(self.output()), lambda: f"{self.output()!r} and on stderr {self.complaints()!r}"
         )
 

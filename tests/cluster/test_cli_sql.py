@@ -19,8 +19,8 @@ from typer.testing import CliRunner
 
 from etcray import Client, Cluster
 from etcray.cli.main import app, exit_code_of
-from tests.cluster.writers import wait_for
 from tests.gateway.json_calls import request
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

@@ -12,7 +12,7 @@ import pytest
 
 from etcray.support.release import VERSION
 from tests.cluster.hosts import Hosts
-from tests.cluster.writers import wait_for
+from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not shutil.which("nft"), reason="nft is not on PATH")]
 

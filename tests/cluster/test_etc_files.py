@@ -12,7 +12,8 @@ from etcray import AsyncClient, Client, Cluster
 from etcray.protocol.status import ClusterStatus
 from etcray.support.processes import wait_until_gone
 from etcray_storage.limits import REQUEST_BYTES_MAX
-from tests.cluster.writers import kill, leader_of, wait_for
+from tests.cluster.writers import kill, leader_of
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.background import running, until
+from tests.cluster.background import running
 from tests.etcd_tools import Etcdctl
+from tests.waiting import wait_for
 
 UNKNOWN = "0000000000000001"
 
@@ -55,7 +56,7 @@ def test_lease_carries_keys_until_it_is_revoked(ctl: Etcdctl) -> None:
 def test_lease_expires_and_takes_its_keys_along(ctl: Etcdctl) -> None:
     lease = grant(ctl, 1, granted=2)  # etcd's shortest at its usual election timeout
     ctl.ok("put", "k", "v", f"--lease={lease}")
-    until(lambda: ctl.ok("get", "k") == "", lambda: ctl.ok("lease", "timetolive", lease))
+    wait_for(lambda: ctl.ok("get", "k") == "", lambda: ctl.ok("lease", "timetolive", lease))
     assert ctl.ok("lease", "timetolive", lease) == f"lease {lease} already expired\n"
 
 
@@ -85,7 +86,7 @@ def test_lock_guards_a_command(ctl: Etcdctl, tmp_path: Path) -> None:
         assert re.fullmatch(r"door/[0-9a-f]+", key)
         assert ctl.ok("get", "door/", "--prefix") == f"{key}\n\n"
         with running(ctl, tmp_path, "lock", "door", "--", "sh", "-c", "echo $ETCD_LOCK_KEY") as waiter:
-            until(lambda: len(ctl.ok("get", "door/", "--prefix").splitlines()) == 4, waiter.complaints)
+            wait_for(lambda: len(ctl.ok("get", "door/", "--prefix").splitlines()) == 4, waiter.complaints)
             assert waiter.output() == ""
             holder.interrupt()
             waiter.wait_for(lambda output: bool(re.fullmatch(r"door/[0-9a-f]+\n", output)))
@@ -103,7 +104,7 @@ def test_election_has_one_leader_that_others_observe(ctl: Etcdctl, tmp_path: Pat
             running(ctl, tmp_path, "elect", "chair", "second") as second,
         ):
             observer.shows(first.output())
-            until(lambda: len(ctl.ok("get", "chair/", "--prefix").splitlines()) == 4, second.complaints)
+            wait_for(lambda: len(ctl.ok("get", "chair/", "--prefix").splitlines()) == 4, second.complaints)
             assert second.output() == ""
             first.interrupt()
             second.wait_for(lambda output: output.endswith("\nsecond\n"))

@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.background import Background, running, until
+from tests.cluster.background import Background, running
 from tests.cluster.conftest import Target
 from tests.etcd_tools import Etcdctl, Facts
+from tests.waiting import wait_for
 
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 
@@ -99,7 +100,7 @@ def test_watch_prints_hex_and_json(ctl: Etcdctl, facts: Facts, tmp_path: Path) -
         ctl.ok("del", "k")
         first, second = "\\x6b\n\\x31\n", "\\x6b\n\\x32\n"
         as_hex.shows(f"PUT\n{first}PUT\n{first}{second}DELETE\n{second}\\x6b\n\n")
-        until(lambda: len(json_events(as_json)) == 3, as_json.output)
+        wait_for(lambda: len(json_events(as_json)) == 3, as_json.output)
     created, changed, deleted = json_events(as_json)
     assert (b64decode(created["kv"]["value"]), created["kv"]["version"]) == (b"1", 1)
     assert "prev_kv" not in created
@@ -124,7 +125,7 @@ def test_watch_delivers_a_transaction_whole(ctl: Etcdctl, facts: Facts, tmp_path
         ctl, tmp_path, "watch", "", "--prefix", "-w", "json", f"--rev={facts.revision() + 1}"
     ) as watch:
         assert ctl.ok("txn", stdin="\nput b 1\nput a 2\ndel nothing\n\n\n").startswith("SUCCESS")
-        until(lambda: len(json_events(watch)) == 2, watch.output)
+        wait_for(lambda: len(json_events(watch)) == 2, watch.output)
     (line,) = [line for line in watch.lines() if json.loads(line)["Events"]]
     events = json.loads(line)["Events"]
     assert [b64decode(event["kv"]["key"]) for event in events] == [b"b", b"a"]
@@ -178,7 +179,7 @@ def test_interactive_watch_takes_several_watches(ctl: Etcdctl, facts: Facts, tmp
 def test_interactive_watch_refuses_what_it_does_not_know(ctl: Etcdctl, tmp_path: Path) -> None:
     with running(ctl, tmp_path, "watch", "-i") as watch:
         watch.say("look k")
-        until(lambda: "Invalid command look k" in watch.complaints(), watch.complaints)
+        wait_for(lambda: "Invalid command look k" in watch.complaints(), watch.complaints)
 
 
 def test_interactive_watch_asks_for_progress(ctl: Etcdctl, facts: Facts, tmp_path: Path) -> None:
@@ -187,7 +188,7 @@ def test_interactive_watch_asks_for_progress(ctl: Etcdctl, facts: Facts, tmp_pat
     with running(ctl, tmp_path, "watch", "-i") as watch:
         watch.say(f"watch k --rev={revision}")
         watch.shows(puts("k=1"))
-        until(lambda: progress(watch) == revision, watch.output)
+        wait_for(lambda: progress(watch) == revision, watch.output)
     assert watch.output().startswith(puts("k=1"))
 
 
@@ -228,7 +229,7 @@ def other(target: Target, request: pytest.FixtureRequest) -> Iterator[Etcdctl]:
 def holds(ctl: Etcdctl, prefix: str, *pairs: str) -> None:
     """Wait until these, sorted, are all that there is."""
     expected = "".join("{}\n{}\n".format(*pair.split("=", 1)) for pair in pairs)
-    until(
+    wait_for(
         lambda: ctl.ok("get", prefix, "--prefix") == expected,
         lambda: repr(ctl.ok("get", prefix, "--prefix")),
     )

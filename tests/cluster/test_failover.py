@@ -13,14 +13,8 @@ import pytest
 from etcray import Client, Cluster
 from etcray.support.processes import descendants
 from etcray_bench import failures
-from tests.cluster.writers import (
-    Writers,
-    is_gone,
-    kill,
-    leader_of,
-    wait_for,
-    wait_until_healed,
-)
+from tests.cluster.writers import Writers, is_gone, kill, leader_of, wait_until_healed
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

@@ -16,8 +16,8 @@ from etcray import Cluster
 from etcray.client import EtcrayError
 from etcray.protocol.status import ClusterStatus
 from etcray_storage.limits import MIB
-from tests.member.local_cluster import wait_for
 from tests.storage.small_disk import fill, small_disk
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

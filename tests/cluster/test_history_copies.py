@@ -8,9 +8,9 @@ import pytest
 from tests.cluster.host_programs import Observer
 from tests.cluster.hosts import PROGRAMS, Hosts
 from tests.cluster.ray_nodes import FAST_HEALTH_CHECKS
-from tests.cluster.writers import wait_for
 from tests.examples.blocks import example
 from tests.history.searching import files_with, secret
+from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long("four hosts, one of which is lost and returns")]
 

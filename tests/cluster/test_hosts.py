@@ -14,7 +14,7 @@ import pytest
 from tests.cluster.churn import PROGRAMS, leader
 from tests.cluster.host_programs import Observer
 from tests.cluster.hosts import Hosts
-from tests.cluster.writers import wait_for
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

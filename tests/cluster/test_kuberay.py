@@ -21,8 +21,8 @@ from typer.testing import CliRunner
 from etcray.cli.main import app
 from tests.cluster.host_programs import Observer
 from tests.cluster.hosts import PROGRAMS, Hosts
-from tests.cluster.writers import wait_for
 from tests.manual.markdown import ROOT
+from tests.waiting import wait_for
 
 MANIFEST = Path(__file__).parents[2] / "actors" / "deploy" / "kuberay.yaml"
 SCHEMA = Path(__file__).with_name("raycluster_v1.json.gz")

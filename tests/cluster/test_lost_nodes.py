@@ -16,8 +16,9 @@ import pytest
 from etcray import Client
 from tests.cluster.host_programs import NAME, Observer
 from tests.cluster.ray_nodes import RayNodes, kill_all
-from tests.cluster.writers import Writers, wait_for
+from tests.cluster.writers import Writers
 from tests.etcd_tools import Facts
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

@@ -15,8 +15,9 @@ from etcray.errors import MembershipError
 from etcray.protocol.status import ClusterStatus, MemberReport
 from etcray_bench import failures
 from tests.cluster.test_cli_sql import run
-from tests.cluster.writers import Writers, kill, leader_of, wait_for
+from tests.cluster.writers import Writers, kill, leader_of
 from tests.etcd_tools import Etcdctl, require_release
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

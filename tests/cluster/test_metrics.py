@@ -8,8 +8,8 @@ import urllib.request
 import pytest
 
 from etcray import Cluster
-from tests.member.local_cluster import wait_for
 from tests.metrics.reading import read_page
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from etcray import Cluster
-from tests.cluster.writers import wait_for
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

@@ -13,8 +13,8 @@ import pytest
 
 from etcray import Cluster
 from etcray.runtime import state_file
-from tests.cluster.writers import wait_for
 from tests.member.local_cluster import LocalCluster
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

@@ -18,7 +18,7 @@ from etcray.client import EtcrayError
 from etcray.config.gateways import free_ports
 from etcray.errors import OptionsError
 from etcray.runtime import state_file
-from tests.history.test_cluster_history import until
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 MIB = 1 << 20
@@ -77,19 +77,19 @@ def check_changes(cluster, client, backups):
     done = CliRunner().invoke(app, ["config", "set", "quota-prefix=/small/=1k", f"--name={cluster.name}"])
     assert done.stdout == "--quota-prefix is now /small/=1K; it was not set\n"
     numbers = itertools.count()  # a quota refuses only growth, and the first put may come before it
-    until(lambda: refuses(client, f"/small/{next(numbers)}"), "the prefix quota")
+    wait_for(lambda: refuses(client, f"/small/{next(numbers)}"), "the prefix quota")
 
     for number in range(10):
         client.put(f"filler{number}", os.urandom(2 * MIB))
     cluster.configure(quota_backend_bytes="16M")
-    until(lambda: refuses(client, "other"), "the alarm")
+    wait_for(lambda: refuses(client, "other"), "the alarm")
     cluster.configure(quota_backend_bytes="1G", auto_compaction_retention="1s")
-    until(lambda: not refuses(client, "other"), "the end of the alarm")
+    wait_for(lambda: not refuses(client, "other"), "the end of the alarm")
     client.put("other", "accepted")
-    until(lambda: is_compacted(client), "a compaction")
+    wait_for(lambda: is_compacted(client), "a compaction")
 
     cluster.configure(backup_dir=backups, history_retention_revisions=1_000)
-    until(lambda: cluster.status().history.backup_revision, "a backup")
+    wait_for(lambda: cluster.status().history.backup_revision, "a backup")
     assert cluster.status().history.retention_revisions == 1_000
     assert cluster.configure(history_retention_revisions=1_000) == []
     with pytest.raises(OptionsError, match="max_txn_ops cannot be changed at run time"):

@@ -31,6 +31,7 @@ from tests.cluster.workload import (
     check_truth,
 )
 from tests.cluster.writers import is_gone, kill, leader_of, wait_until_healed
+from tests.waiting import wait_for_async
 from tests.watch.validators import Recording, is_wanted, validate, validate_prev_kv_complete
 
 pytestmark = pytest.mark.cluster
@@ -72,13 +73,6 @@ def narrow(
     return Watcher(
         WatchCreateRequest(key=key, range_end=end, start_revision=start, fragment=fragment, prev_kv=prev_kv)
     )
-
-
-async def wait_for(condition: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"waited {WAIT_SECONDS} s for {what}"
-        await asyncio.sleep(0.1)
 
 
 @dataclass(frozen=True)
@@ -186,7 +180,7 @@ class Audience:
                 stream.request_progress()
             return condition()
 
-        await wait_for(come_true, what)
+        await wait_for_async(come_true, what)
 
 
 async def follow(client: AsyncClient) -> list[ClientWatcher]:
@@ -385,13 +379,17 @@ async def write_alone(cluster: Cluster) -> None:
     stream = RecordedStream(endpoint, watcher, everything)
     async with AsyncClient(endpoint, timeout=30.0) as client:
         revision = (await client.put("alone/0", "all")).revision
-        await wait_for(lambda: everything.position == revision + 1 and watcher.delivered <= 1, "the start")
+        await wait_for_async(
+            lambda: everything.position == revision + 1 and watcher.delivered <= 1, "the start"
+        )
         leader = await asyncio.to_thread(leader_of, cluster)
         followers = [m for m in (await asyncio.to_thread(cluster.status)).members if m.id != leader.id]
         for follower in followers:
             kill(follower, signal.SIGSTOP)
         try:
-            await wait_for(lambda: all(stands_still(f.process_id) for f in followers), "followers to stop")
+            await wait_for_async(
+                lambda: all(stands_still(f.process_id) for f in followers), "followers to stop"
+            )
             puts = [asyncio.create_task(client.put(f"alone/{i}", "leader")) for i in range(1, 20)]
             for _ in range(30):
                 stream.request_progress()
@@ -407,9 +405,9 @@ async def write_alone(cluster: Cluster) -> None:
         errors = [result for result in results if isinstance(result, BaseException)]
         assert all(isinstance(error, UnavailableError | NotAnsweredError) for error in errors), errors
         final = (await client.put("alone/20", "all")).revision
-        await wait_for(lambda: everything.position == final + 1, "the end")
+        await wait_for_async(lambda: everything.position == final + 1, "the end")
         again = RecordedStream(endpoint, narrow(b"\0", b"\0", revision + 1))
-        await wait_for(lambda: again.watchers[0].position == final + 1, "the history")
+        await wait_for_async(lambda: again.watchers[0].position == final + 1, "the history")
     await stream.close()
     await again.close()
     history = list(again.watchers[0].recording.events())

@@ -11,7 +11,8 @@ import pytest
 from etcray import Cluster
 from etcray.protocol.status import as_json
 from etcray.protocol.tuning import Durability
-from tests.cluster.writers import Writers, kill, kill_all, leader_of, wait_for
+from tests.cluster.writers import Writers, kill, kill_all, leader_of
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

@@ -7,15 +7,14 @@ import signal
 import threading
 import time
 import uuid
-from collections.abc import Callable
 from pathlib import Path
 
 from etcray import Client, Cluster
 from etcray.client import NotAnsweredError, UnavailableError
 from etcray.protocol.status import ActorReport, ClusterStatus, MemberReport
 from etcray_bench import failures
+from tests.waiting import wait_for
 
-WAIT_SECONDS = 60.0
 PAUSE_SECONDS = 0.01
 """Of a writer after each put: whoever has to be started again meanwhile needs a processor, too."""
 
@@ -91,13 +90,6 @@ class Writers:
         assert len(set(self.revisions)) == len(self.revisions)
         if self.resent == 0:
             assert sorted(self.revisions) == list(range(min(self.revisions), max(self.revisions) + 1))
-
-
-def wait_for(condition: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"waited {WAIT_SECONDS} s for {what}"
-        time.sleep(0.02)
 
 
 def leader_of(cluster: Cluster) -> MemberReport:

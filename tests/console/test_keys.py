@@ -9,8 +9,8 @@ import pytest
 from etcray import Client
 from etcray.client import Put
 from tests.console.browser import Page
-from tests.gateway.serving import until
 from tests.metrics.served_cluster import ServedCluster
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -144,11 +144,11 @@ def test_nothing_is_watched_while_nobody_looks(page: Page, client: Client, clust
     client.put("/hidden", "one")
     page.go(f"{page.address}#/keys?key=/hidden")
     page.wait_for_text("one", "pre.value")
-    until(lambda: cluster.server.counters().watchers >= 2)
+    wait_for(lambda: cluster.server.counters().watchers >= 2)
     look = "Object.defineProperty(document, 'hidden', {{ value: {}, configurable: true }});"
     tell = "document.dispatchEvent(new Event('visibilitychange'))"
     page.run(look.format("true") + tell)
-    until(lambda: cluster.server.counters().watchers == 0)
+    wait_for(lambda: cluster.server.counters().watchers == 0)
     client.put("/hidden", "two")
     page.run(look.format("false") + tell)
     page.wait_for_text("two", "pre.value")

@@ -6,8 +6,8 @@ import pytest
 
 from etcray_bench.results.reading import read_runs
 from tests.cluster.hosts import PROGRAMS, Hosts
-from tests.cluster.writers import wait_for
 from tests.examples.blocks import example
+from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long("runs experiments"), pytest.mark.timeout(1800)]
 

@@ -7,7 +7,7 @@ import pytest
 from tests.etcd_tools import require_etcdctl
 from tests.examples.blocks import example
 from tests.history.searching import files_with
-from tests.member.local_cluster import wait_for
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Callable, Coroutine
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -67,12 +66,3 @@ class ServingGateway:
     ) -> None:
         self.run(self.server.stop(1.0))
         self._loop.close()
-
-
-def until(condition: Callable[[], bool]) -> None:
-    """Wait for what happens on the gateway's own thread."""
-    for _ in range(6_000):
-        if condition():
-            return
-        time.sleep(0.01)
-    raise AssertionError("it never happened")

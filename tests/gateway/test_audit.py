@@ -9,7 +9,8 @@ from etcray_storage.errors import Code
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.gateway.grpc_calls import KV, call, put, refusal, server_stream
 from tests.gateway.json_calls import b64, post, request
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 
 def test_each_request_is_told_with_its_range_and_its_end() -> None:
@@ -21,7 +22,7 @@ def test_each_request_is_told_with_its_range_and_its_end() -> None:
         everything = rpc.RangeRequest(key=b"\0", range_end=b"\0").SerializeToString()
         with grpc.insecure_channel(gateway.address) as channel:
             pages = list(server_stream(channel, KV + "RangeStream")(everything, timeout=10))
-        until(lambda: len(told) == 5)
+        wait_for(lambda: len(told) == 5)
     assert [(one.method, one.key, one.range_end, one.code) for one in told] == [
         (KV + "Put", b"a", b"", Code.OK),
         (KV + "Range", b"", b"", Code.INVALID_ARGUMENT),

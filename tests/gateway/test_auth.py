@@ -20,7 +20,8 @@ from etcray_storage.proto import auth_pb2
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.gateway.grpc_calls import KV, call, refusal
 from tests.gateway.json_calls import b64, post, request
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 AUTH = "/etcdserverpb.Auth/"
 CROWDED = "too many unauthenticated connections"
@@ -229,7 +230,7 @@ def test_strangers_shut_nobody_out_but_each_other(
         idle = [
             crowd.enter_context(socket.create_connection((gateway.host, gateway.port))) for _ in range(12)
         ]
-        until(lambda: gateway.server._traffic.refused[CROWDED] >= 6)
+        wait_for(lambda: gateway.server._traffic.refused[CROWDED] >= 6)
         read(GET_A, timeout=10, **as_user(root))
         idle[0].settimeout(10)
         with suppress(ConnectionResetError):
@@ -240,11 +241,11 @@ def test_strangers_shut_nobody_out_but_each_other(
         change(gateway, "AuthDisable", rpc.AuthDisableRequest(), root)
         before = gateway.server._traffic.refused[CROWDED]
         more = [crowd.enter_context(socket.create_connection((gateway.host, gateway.port))) for _ in range(3)]
-        until(lambda: not gateway.server.context.callers._is_enabled)
+        wait_for(lambda: not gateway.server.context.callers._is_enabled)
         more += [
             crowd.enter_context(socket.create_connection((gateway.host, gateway.port))) for _ in range(9)
         ]
-        until(lambda: len(gateway.server._http.connections) >= 13)
+        wait_for(lambda: len(gateway.server._http.connections) >= 13)
         assert gateway.server._traffic.refused[CROWDED] <= before + 3
 
 

@@ -7,7 +7,8 @@ from contextlib import closing
 from http.client import HTTPConnection
 
 from etcray import Client
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 
 def test_only_clients_count():
@@ -25,11 +26,11 @@ def test_only_clients_count():
         with closing(HTTPConnection(*address, timeout=60)) as web, socket.create_connection(address):
             for path in ("/metrics/gateway", "/health", "/readyz?verbose"):
                 get(path)
-            until(lambda: activity() == (2, False, 0))
+            wait_for(lambda: activity() == (2, False, 0))
             get("/version")
             assert activity() == (2, True, 1)
-        until(lambda: activity() == (0, False, 1))
+        wait_for(lambda: activity() == (0, False, 1))
         with Client(gateway.address, timeout=60) as client:
             client.put("key", "value")
             assert activity() == (1, True, 2)
-        until(lambda: activity() == (0, False, 2))
+        wait_for(lambda: activity() == (0, False, 2))

@@ -10,9 +10,10 @@ import pytest
 from etcray_storage.proto import election_pb2 as election
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.gateway.grpc_calls import KV, call, refusal, server_stream, unary
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
 from tests.gateway.test_lease import grant
 from tests.gateway.test_lock import line
+from tests.waiting import wait_for
 
 ELECTION = "/v3electionpb.Election/"
 NAME = b"chair"
@@ -85,7 +86,7 @@ def test_candidates_lead_one_after_the_other(gateway: ServingGateway) -> None:
     assert (first.name, first.key, first.lease) == (NAME, b"chair/1", 1)
     assert first.rev == line(gateway, NAME)[0].create_revision
     with Candidate(gateway, 2, b"two") as second, Candidate(gateway, 3, b"three") as third:
-        until(lambda: len(line(gateway, NAME)) == 3)
+        wait_for(lambda: len(line(gateway, NAME)) == 3)
         assert leader(gateway) == b"one"
         order = [second, third] if line(gateway, NAME)[1].lease == 2 else [third, second]
         resign(gateway, first)
@@ -123,7 +124,7 @@ def test_proclaim_needs_the_lead(gateway: ServingGateway) -> None:
 def test_candidate_whose_lease_ended_did_not_win(gateway: ServingGateway) -> None:
     first = campaign(gateway, 1, b"one")
     with Candidate(gateway, 2, b"two") as second:
-        until(lambda: len(line(gateway, NAME)) == 2)
+        wait_for(lambda: len(line(gateway, NAME)) == 2)
         gateway.call(lambda: gateway.member.expire(2))
         resign(gateway, first)
         with pytest.raises(grpc.RpcError) as caught:
@@ -134,8 +135,8 @@ def test_candidate_whose_lease_ended_did_not_win(gateway: ServingGateway) -> Non
 def test_candidate_that_leaves_gives_up_its_place(gateway: ServingGateway) -> None:
     campaign(gateway, 1, b"one")
     with Candidate(gateway, 2, b"two"):
-        until(lambda: len(line(gateway, NAME)) == 2)
-    until(lambda: len(line(gateway, NAME)) == 1)
+        wait_for(lambda: len(line(gateway, NAME)) == 2)
+    wait_for(lambda: len(line(gateway, NAME)) == 1)
 
 
 def test_observer_sees_every_proclamation_and_every_successor(gateway: ServingGateway) -> None:
@@ -146,7 +147,7 @@ def test_observer_sees_every_proclamation_and_every_successor(gateway: ServingGa
             call(gateway, ELECTION + "Proclaim", proclaim_request(key, value))
         assert [observer.next(), observer.next()] == [b"two", b"three"]
         with Candidate(gateway, 2, b"four") as second:
-            until(lambda: len(line(gateway, NAME)) == 2)
+            wait_for(lambda: len(line(gateway, NAME)) == 2)
             resign(gateway, key)
             second.wait()
             assert observer.next() == b"four"

@@ -16,7 +16,8 @@ import etcd3gw
 import pytest
 from etcd3gw.exceptions import ConnectionFailedError, Etcd3Exception
 
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 PARTS = 4
 PART_OF_ITS_TESTS = f"""
@@ -108,7 +109,7 @@ def test_watch_brings_events(client: Any, key: str) -> None:
 def test_watch_once_waits_for_one_event(shared_gateway: ServingGateway, client: Any, key: str) -> None:
     def write() -> None:
         index = shared_gateway.server.watches.hub.index
-        until(lambda: any(one.key == key.encode() for one in shared_gateway.call(index.buckets)))
+        wait_for(lambda: any(one.key == key.encode() for one in shared_gateway.call(index.buckets)))
         client.put(key, "now")
 
     writer = threading.Thread(target=write)

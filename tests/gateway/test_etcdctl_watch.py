@@ -11,7 +11,8 @@ import pytest
 
 from tests.etcd_tools import distributions, run_etcdctl
 from tests.gateway.grpc_calls import put
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 PROGRAMS = [found.etcdctl for found in distributions() if found.etcdctl is not None]
 pytestmark = pytest.mark.skipif(not PROGRAMS, reason="no etcdctl on PATH")
@@ -39,7 +40,7 @@ def watching(
         )
         try:
             if "-i" not in arguments:
-                until(lambda: gateway.call(lambda: hub.watcher_count) > before)
+                wait_for(lambda: gateway.call(lambda: hub.watcher_count) > before)
             yield process
         finally:
             process.kill()
@@ -47,7 +48,7 @@ def watching(
 
 
 def shows(output: Path, text: str) -> None:
-    until(lambda: output.read_text() == text)
+    wait_for(lambda: output.read_text() == text)
 
 
 def delete(program: Path, gateway: ServingGateway, *arguments: str) -> None:
@@ -90,7 +91,7 @@ def test_command_runs_for_every_event(program: Path, gateway: ServingGateway, tm
     output = tmp_path / "output"
     with watching(program, gateway, output, "k", "--", "sh", "-c", 'echo "$ETCD_WATCH_EVENT_TYPE"'):
         put(gateway, "k", b"v")
-        until(lambda: output.read_text().endswith('"PUT"\n'))
+        wait_for(lambda: output.read_text().endswith('"PUT"\n'))
 
 
 @pytest.mark.slow
@@ -102,10 +103,10 @@ def test_interactive_watch_takes_several_keys(program: Path, gateway: ServingGat
         for number, line in enumerate((b"watch a\n", b"watch --prefix b\n"), 1):
             process.stdin.write(line)
             process.stdin.flush()
-            until(lambda number=number: gateway.call(lambda: hub.watcher_count) == number)  # type: ignore[misc]
+            wait_for(lambda number=number: gateway.call(lambda: hub.watcher_count) == number)  # type: ignore[misc]
         put(gateway, "b1", b"1")
         put(gateway, "a", b"2")
-        until(lambda: sorted(output.read_text().split()) == sorted(["PUT", "b1", "1", "PUT", "a", "2"]))
+        wait_for(lambda: sorted(output.read_text().split()) == sorted(["PUT", "b1", "1", "PUT", "a", "2"]))
 
 
 def test_mirror_follows_its_source(program: Path, gateway: ServingGateway) -> None:
@@ -122,9 +123,9 @@ def test_mirror_follows_its_source(program: Path, gateway: ServingGateway) -> No
                 done = run_etcdctl(program, destination.address, "get", "--prefix", "k")
                 return done.stdout.decode()
 
-            until(lambda: mirrored() == "k1\nold\n")
+            wait_for(lambda: mirrored() == "k1\nold\n")
             put(gateway, "k2", b"new")
-            until(lambda: mirrored() == "k1\nold\nk2\nnew\n")
+            wait_for(lambda: mirrored() == "k1\nold\nk2\nnew\n")
         finally:
             process.kill()
             process.wait()

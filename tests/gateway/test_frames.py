@@ -12,7 +12,8 @@ from httpunk._httpunk import H2FrameData, H2FrameGoAway, H2FramePing
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.gateway.grpc_calls import KV, put
 from tests.gateway.raw_http2 import ACK, END_HEADERS, HEADERS, PING, RST_STREAM, WINDOW_UPDATE, RawHttp2
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 
 def framed(message: bytes, flag: int = 0) -> bytes:
@@ -78,7 +79,7 @@ def test_reset_streams_and_connections_are_forgotten(gateway: ServingGateway) ->
     while not isinstance(client.receive(), H2FramePing):
         pass
     client.reset_connection()
-    until(lambda: gateway.call(gateway.server.counters).connections == 0)
+    wait_for(lambda: gateway.call(gateway.server.counters).connections == 0)
     gateway.member.busy = False
     put(gateway, "after")
 
@@ -88,8 +89,8 @@ def test_half_sent_messages_are_counted_and_given_back(gateway: ServingGateway) 
         for _ in range(3):
             stream = client.open(KV + "Put")
             client.send_data(stream, framed(b"x" * 100_000)[:50_000], end=False)
-        until(lambda: gateway.call(lambda: gateway.server._router.incomplete_bytes) == 150_000)
-    until(lambda: gateway.call(lambda: gateway.server._router.incomplete_bytes) == 0)
+        wait_for(lambda: gateway.call(lambda: gateway.server._router.incomplete_bytes) == 150_000)
+    wait_for(lambda: gateway.call(lambda: gateway.server._router.incomplete_bytes) == 0)
 
 
 def test_garbage_after_the_preface_is_answered_with_goaway(shared_gateway: ServingGateway) -> None:
@@ -121,7 +122,7 @@ def test_stop_says_goaway_and_lets_the_running_call_finish(gateway: ServingGatew
     with RawHttp2(gateway.port) as client:
         stream = client.open(KV + "Put")
         client.send_data(stream, framed(PUT))
-        until(lambda: gateway.call(lambda: gateway.server.dispatcher.proposals.pending_count) == 1)
+        wait_for(lambda: gateway.call(lambda: gateway.server.dispatcher.proposals.pending_count) == 1)
         stopping = threading.Thread(target=lambda: gateway.run(gateway.server.stop(5.0)))
         stopping.start()
         while not isinstance(client.receive(), H2FrameGoAway):

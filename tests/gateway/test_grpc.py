@@ -15,7 +15,8 @@ from etcray_storage.errors import EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.gateway.grpc_calls import KV, call, put, refusal, server_stream, unary
 from tests.gateway.local_member import CLUSTER_ID, MEMBER_ID
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 
 def test_put_and_range_answer_with_a_full_header(shared_gateway: ServingGateway) -> None:
@@ -135,10 +136,10 @@ def test_cancelled_write_leaves_nothing_behind(gateway: ServingGateway) -> None:
     gateway.member.busy = True
     with grpc.insecure_channel(gateway.address) as channel:
         future = unary(channel, KV + "Put").future(rpc.PutRequest(key=b"gone").SerializeToString())
-        until(lambda: gateway.call(lambda: gateway.server.dispatcher.proposals.pending_count) == 1)
+        wait_for(lambda: gateway.call(lambda: gateway.server.dispatcher.proposals.pending_count) == 1)
         future.cancel()
         gateway.member.busy = False
-        until(lambda: gateway.call(lambda: gateway.server.dispatcher.proposals.pending_count) == 0)
+        wait_for(lambda: gateway.call(lambda: gateway.server.dispatcher.proposals.pending_count) == 0)
     assert gateway.member.machine.revision == 2, "what was submitted may be applied; its answer is dropped"
 
 

@@ -13,7 +13,8 @@ from etcray.gateway.json.routes import ROUTES
 from etcray_storage import limits
 from tests.gateway.json_calls import JsonStream, b64, ok, post, request
 from tests.gateway.raw_http2 import RawHttp2
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 
 def test_every_rpc_has_its_routes() -> None:
@@ -205,7 +206,7 @@ def test_client_that_hangs_up_ends_its_stream(gateway: ServingGateway) -> None:
     with JsonStream(gateway.address, "watch", body) as stream:
         assert stream.next()["result"]["created"] is True
         assert gateway.call(lambda: gateway.server.counters().connections) == 1
-    until(lambda: gateway.call(lambda: gateway.server.counters().connections) == 0)
+    wait_for(lambda: gateway.call(lambda: gateway.server.counters().connections) == 0)
 
 
 def test_large_bodies_of_many_clients_are_bounded(gateway: ServingGateway) -> None:
@@ -213,8 +214,8 @@ def test_large_bodies_of_many_clients_are_bounded(gateway: ServingGateway) -> No
     head = b"POST /v3/kv/put HTTP/1.1\r\nhost: a\r\ncontent-length: 200000\r\n\r\n"
     with socket.create_connection(("127.0.0.1", gateway.port), timeout=10) as client:
         client.sendall(head + b"x" * 80_000)
-        until(lambda: gateway.call(lambda: gateway.server._router.incomplete_bytes) == 80_000)
+        wait_for(lambda: gateway.call(lambda: gateway.server._router.incomplete_bytes) == 80_000)
         with socket.create_connection(("127.0.0.1", gateway.port), timeout=10) as second:
             second.sendall(head + b"x" * 80_000)
             assert second.recv(1000).startswith(b"HTTP/1.1 503")
-    until(lambda: gateway.call(lambda: gateway.server._router.incomplete_bytes) == 0)
+    wait_for(lambda: gateway.call(lambda: gateway.server._router.incomplete_bytes) == 0)

@@ -34,7 +34,7 @@ from etcray_storage.proto import rpc_pb2 as rpc
 from tests.gateway import raw_http2
 from tests.gateway.grpc_calls import KV, unary
 from tests.gateway.served_members import ServedByCalls, ServedBySockets
-from tests.gateway.serving import until
+from tests.waiting import wait_for
 
 PIECE_BYTES = 20_000
 KEYS = 300
@@ -73,8 +73,8 @@ def cluster(served):
     yield served
     served.intercept = None
     large = served.server.dispatcher.large_answers
-    until(lambda: large.count == large.streamed.taken == large.whole.taken == 0)
-    until(lambda: served.held().count == served.held().admitted_bytes == 0)
+    wait_for(lambda: large.count == large.streamed.taken == large.whole.taken == 0)
+    wait_for(lambda: served.held().count == served.held().admitted_bytes == 0)
     assert not served.server.dispatcher.failed.done()
 
 
@@ -235,7 +235,7 @@ def test_cancelling_stops_the_work(cluster):
         reader.begin()
         assert cluster.held().count == 1
         reader.http.send(raw_http2.RST_STREAM, 0, reader.stream, (8).to_bytes(4, "big"))
-        until(lambda: cluster.held().count == 0)
+        wait_for(lambda: cluster.held().count == 0)
     assert cluster.calls.count(Kind.PIECE) <= 4
 
 
@@ -267,7 +267,7 @@ def test_a_range_continues_at_another_member_and_a_transaction_fails_clearly(clu
     held = old._require_open().replica.calls.held
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(held_answers, "HELD_SECONDS", 0.0)
-        until(lambda: held.count == 0)
+        wait_for(lambda: held.count == 0)
 
 
 @pytest.mark.parametrize("place", ["member", "gateway"])

@@ -15,7 +15,8 @@ from etcray_storage import limits
 from etcray_storage.machine.leases import LEASE_TTL_SECONDS_MIN
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.gateway.grpc_calls import KV, call, refusal
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 LEASE = "/etcdserverpb.Lease/Lease"
 
@@ -146,7 +147,7 @@ def test_renewals_of_one_stream_travel_together(gateway: ServingGateway, stream:
     count = KEEP_ALIVES_PER_STREAM_MAX
     stream.send(*range(1, count + 1))
     keep_alives = gateway.server.dispatcher.keep_alives
-    until(lambda: gateway.call(lambda: keep_alives.pending_count) == count)
+    wait_for(lambda: gateway.call(lambda: keep_alives.pending_count) == count)
     gateway.call(lambda: setattr(gateway.member, "busy", False))
     assert stream.receive(count) == [(lease, 0) for lease in range(1, count + 1)]
     assert keep_alives.batch_count < count / 10
@@ -175,7 +176,7 @@ def test_stream_outlives_a_leader_change(gateway: ServingGateway, stream: KeepAl
     grant(gateway, 60, 5)
     gateway.call(lambda: setattr(gateway.member, "leaderless", True))
     stream.send(5)
-    until(lambda: len(gateway.member.renewals) >= 1)
+    wait_for(lambda: len(gateway.member.renewals) >= 1)
     gateway.call(lambda: setattr(gateway.member, "leaderless", False))
     assert stream.receive(1) == [(5, 60)]
 
@@ -202,5 +203,5 @@ def test_fast_client_is_not_read_from_without_bound(gateway: ServingGateway, str
     gateway.call(lambda: setattr(gateway.member, "silent", True))
     stream.send(*range(1, 20_000))
     keep_alives = gateway.server.dispatcher.keep_alives
-    until(lambda: gateway.call(lambda: keep_alives.pending_count) >= KEEP_ALIVES_PER_STREAM_MAX)
+    wait_for(lambda: gateway.call(lambda: keep_alives.pending_count) >= KEEP_ALIVES_PER_STREAM_MAX)
     assert gateway.call(lambda: keep_alives.pending_count) <= KEEP_ALIVES_PER_STREAM_MAX + 1

@@ -18,8 +18,9 @@ from etcray_storage.proto import lock_pb2 as lock
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.gateway.grpc_calls import KV, call, refusal, unary
 from tests.gateway.json_calls import b64, post
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
 from tests.gateway.test_lease import grant, time_to_live
+from tests.waiting import wait_for
 
 LOCK = "/v3lockpb.Lock/"
 
@@ -105,7 +106,7 @@ def test_waiters_get_the_lock_in_the_order_of_their_keys(gateway: ServingGateway
     waiters = {}
     for lease in range(2, 6):
         waiters[lease] = Waiter(gateway, b"door", lease)
-        until(lambda: len(line(gateway, b"door")) == len(waiters) + 1)
+        wait_for(lambda: len(line(gateway, b"door")) == len(waiters) + 1)
     for lease, waiter in waiters.items():
         assert not any(
             other.call.done() for other in waiters.values() if other is not waiter and other.call.running()
@@ -156,7 +157,7 @@ def test_holder_s_end_of_lease_is_the_next_one_s_turn(gateway: ServingGateway) -
         grant(gateway, 60, lease)
     acquire(gateway, b"door", 1)
     with Waiter(gateway, b"door", 2) as waiter:
-        until(lambda: len(line(gateway, b"door")) == 2)
+        wait_for(lambda: len(line(gateway, b"door")) == 2)
         gateway.call(lambda: gateway.member.expire(1))
         assert waiter.wait().key == b"door/2"
 
@@ -166,7 +167,7 @@ def test_waiter_whose_lease_ended_is_told_so(gateway: ServingGateway) -> None:
         grant(gateway, 60, lease)
     held = acquire(gateway, b"door", 1)
     with Waiter(gateway, b"door", 2) as waiter:
-        until(lambda: len(line(gateway, b"door")) == 2)
+        wait_for(lambda: len(line(gateway, b"door")) == 2)
         gateway.call(lambda: gateway.member.expire(2))
         release(gateway, held.key)
         assert waiter.failure() == (grpc.StatusCode.UNKNOWN, "mutex: session is expired")
@@ -177,7 +178,7 @@ def test_waiter_wakes_though_history_was_compacted(gateway: ServingGateway) -> N
         grant(gateway, 60, lease)
     held = acquire(gateway, b"door", 1)
     with Waiter(gateway, b"door", 2) as waiter:
-        until(lambda: len(line(gateway, b"door")) == 2)
+        wait_for(lambda: len(line(gateway, b"door")) == 2)
         revision = release(gateway, held.key).header.revision
         call(gateway, KV + "Compact", rpc.CompactionRequest(revision=revision).SerializeToString())
         assert waiter.wait().key == b"door/2"
@@ -190,10 +191,10 @@ def test_waiter_that_leaves_gives_up_its_place(gateway: ServingGateway, way: str
     held = acquire(gateway, b"door", 1)
     seconds = 0.5 if way == "deadline" else 20.0
     with Waiter(gateway, b"door", 2, seconds) as gone, Waiter(gateway, b"door", 3) as next_one:
-        until(lambda: len(line(gateway, b"door")) == 3 or gone.call.done())
+        wait_for(lambda: len(line(gateway, b"door")) == 3 or gone.call.done())
         if way == "cancel":
             gone.call.cancel()
-        until(lambda: [pair.lease for pair in line(gateway, b"door")] == [1, 3])
+        wait_for(lambda: [pair.lease for pair in line(gateway, b"door")] == [1, 3])
         release(gateway, held.key)
         assert next_one.wait().key == b"door/3"
 
@@ -206,8 +207,8 @@ def test_waiter_that_hangs_up_over_http_gives_up_its_place(gateway: ServingGatew
     head = f"POST /v3/lock/lock HTTP/1.1\r\nhost: a\r\ncontent-length: {len(body)}\r\n\r\n"
     with socket.create_connection(("127.0.0.1", gateway.port), timeout=10) as client:
         client.sendall(head.encode() + body)
-        until(lambda: len(line(gateway, b"door")) == 2)
-    until(lambda: [pair.lease for pair in line(gateway, b"door")] == [1])
+        wait_for(lambda: len(line(gateway, b"door")) == 2)
+    wait_for(lambda: [pair.lease for pair in line(gateway, b"door")] == [1])
 
 
 def test_client_that_leaves_before_its_key_is_there_leaves_no_key(gateway: ServingGateway) -> None:
@@ -217,11 +218,11 @@ def test_client_that_leaves_before_its_key_is_there_leaves_no_key(gateway: Servi
     gateway.call(lambda: setattr(gateway.member, "busy", True))
     with Waiter(gateway, b"door", 2) as waiter:
         arrived = len(gateway.member.proposals)
-        until(lambda: len(gateway.member.proposals) > arrived)
+        wait_for(lambda: len(gateway.member.proposals) > arrived)
         waiter.call.cancel()
     before = current_revision(gateway)
     gateway.call(lambda: setattr(gateway.member, "busy", False))
-    until(lambda: current_revision(gateway) == before + 2)  # its key came, and went
+    wait_for(lambda: current_revision(gateway) == before + 2)  # its key came, and went
     assert [pair.lease for pair in line(gateway, b"door")] == [1]
 
 
@@ -235,7 +236,7 @@ def test_holder_that_leaves_a_second_call_keeps_its_lock(gateway: ServingGateway
     gateway.call(lambda: setattr(gateway.member, "busy", True))
     with Waiter(gateway, b"door", 1) as again:
         arrived = len(gateway.member.proposals)
-        until(lambda: len(gateway.member.proposals) > arrived)
+        wait_for(lambda: len(gateway.member.proposals) > arrived)
         again.call.cancel()
     gateway.call(lambda: setattr(gateway.member, "busy", False))
     post(gateway.address, "kv/put", {"key": b64(b"noise")})

@@ -16,7 +16,8 @@ from etcray_storage.types import NOBODY, MemberId
 from tests.gateway import json_calls
 from tests.gateway.grpc_calls import put, unary
 from tests.gateway.local_member import MEMBER_ID, LocalMember
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 A, B, C = (MemberId(number) for number in (3, 2, 1))
 
@@ -172,7 +173,7 @@ def test_port_of_a_removed_member_is_closed(pair: Pair) -> None:
             return False  # it was about to be closed
         return False
 
-    until(is_closed)
+    wait_for(is_closed)
 
 
 def test_gateway_for_each_member_needs_no_further_port(pair: Pair) -> None:

@@ -20,7 +20,8 @@ from etcray_storage import limits
 from etcray_storage.errors import Code, EtcdError
 from tests.gateway.grpc_calls import refusal
 from tests.gateway.raw_http2 import RawHttp2
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 ECHO = "/test.Echo/Echo"
 DIRECT_ECHO = "/test.Echo/DirectEcho"
@@ -97,7 +98,7 @@ def service(gateway: ServingGateway) -> Iterator[EchoService]:
     gateway.server._router.unary(CRASH, service.crash)
     gateway.server._router.direct(CRASH_DIRECTLY, service.crash_directly)
     yield service
-    until(lambda: service.running == 0)
+    wait_for(lambda: service.running == 0)
 
 
 def echo(channel: Any, method: str) -> Any:
@@ -149,7 +150,7 @@ def test_client_that_leaves_ends_the_handler(
             call.cancel()
 
     asyncio.run(run())
-    until(lambda: service.running == 0)
+    wait_for(lambda: service.running == 0)
 
 
 @BOTH
@@ -160,12 +161,12 @@ def test_client_that_is_faster_than_the_handler_is_held_back(
     with RawHttp2(gateway.port) as client:
         stream = client.open(method)
         client.send_data(stream, b"\0\0\0\0\x04hold", end=False)
-        until(lambda: service.taken == 1)
+        wait_for(lambda: service.taken == 1)
         window = 1 << 20
         for _ in range(window // len(message) - 1):
             client.send_data(stream, message, end=False)
         router = gateway.server._router
-        until(lambda: gateway.call(lambda: router.incomplete_bytes) == 0)
+        wait_for(lambda: gateway.call(lambda: router.incomplete_bytes) == 0)
         assert service.taken == 1
 
 
@@ -178,13 +179,13 @@ def test_client_that_ignores_its_window_loses_its_stream_and_no_other(
         for taken in range(1, 12):
             stream = client.open(method)
             client.send_data(stream, b"\0\0\0\0\x04hold", end=False)
-            until(lambda taken=taken: service.taken == taken)  # type: ignore[misc]
+            wait_for(lambda taken=taken: service.taken == taken)  # type: ignore[misc]
             for _ in range(3 * limits.MIB // len(message)):
                 client.send_data(stream, message, end=False)
             while not isinstance(frame := client.receive(), H2FrameRstStream):
                 pass
             assert (frame.stream_id, frame.error_code) == (stream, FLOW_CONTROL_ERROR)
-            until(lambda: service.running == 0)
+            wait_for(lambda: service.running == 0)
 
 
 @pytest.mark.usefixtures("service")
@@ -209,8 +210,8 @@ def test_client_that_does_not_read_is_not_answered_without_bound(
         stream = client.open(DIRECT_ECHO)
         for _ in range(20):
             client.send_data(stream, message, end=False)
-        until(lambda: service.taken == 5)
+        wait_for(lambda: service.taken == 5)
         client.send(WINDOW_UPDATE, 0, stream, (len(message)).to_bytes(4, "big"))
-        until(lambda: service.taken == 6)
+        wait_for(lambda: service.taken == 6)
         client.send(WINDOW_UPDATE, 0, stream, (15 * len(message)).to_bytes(4, "big"))
-        until(lambda: service.taken == 20)
+        wait_for(lambda: service.taken == 20)

@@ -24,9 +24,10 @@ from etcray_storage.types import ClusterId, MemberId
 from tests.gateway import local_member
 from tests.gateway.json_calls import b64, post
 from tests.gateway.local_member import CLUSTER_ID, MEMBER_ID, LocalMember
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
 from tests.gateway.test_auth import CHEAP, as_user, populate
 from tests.member.local_cluster import LocalCluster
+from tests.waiting import wait_for
 
 TTL = CHEAP.token_ttl_seconds
 LATE = TTL + callers.REPORT_SECONDS_MAX + 1
@@ -72,7 +73,7 @@ class Gateways:
         def is_reporting() -> bool:
             return any("TokenUses" in repr(task.get_coro()) for task in asyncio.all_tasks())
 
-        until(lambda: not self.first.call(is_reporting))
+        wait_for(lambda: not self.first.call(is_reporting))
         self.skipped += seconds
 
 

@@ -12,7 +12,8 @@ import pytest
 
 from etcray.gateway.http import vanished
 from tests.gateway.json_calls import b64, ok
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 A_NETWORK = ["unshare", "--map-root-user", "--net"]
 
@@ -35,7 +36,7 @@ def test_connections_and_watches_of_a_vanished_machine_come_back() -> None:
 def test_accepted_connections_are_probed(gateway: ServingGateway) -> None:
     with socket.create_connection(("127.0.0.1", gateway.port)):
         connections = gateway.server._http.connections
-        until(lambda: gateway.call(lambda: bool(connections)))
+        wait_for(lambda: gateway.call(lambda: bool(connections)))
         (connection,) = connections
         assert connection._transport is not None
         accepted = connection._transport.get_extra_info("socket")

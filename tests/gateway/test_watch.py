@@ -19,8 +19,9 @@ from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.proto.kv_pb2 import Event
 from tests.gateway.grpc_calls import KV, call, put
 from tests.gateway.raw_http2 import RawHttp2
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
 from tests.gateway.watch_calls import WATCH, WatchConversation
+from tests.waiting import wait_for
 
 PUT, DELETE = 0, 1
 ALL = (b"\0", b"\0")
@@ -282,13 +283,13 @@ def test_reader_that_stops_gets_everything_when_it_goes_on(gateway: ServingGatew
     with RawHttp2(gateway.port) as client:
         stream = client.open(WATCH)
         client.send_data(stream, b"\0" + len(create).to_bytes(4, "big") + create, end=False)
-        until(lambda: gateway.call(lambda: hub.watcher_count) == 1)
+        wait_for(lambda: gateway.call(lambda: hub.watcher_count) == 1)
         for _ in range(300):
             put(gateway, "k", b"v" * 20_000)
         (parked,) = gateway.call(lambda: list(hub.streams))
         assert gateway.call(lambda: len(parked.parked)) == 1
         assert gateway.call(lambda: hub.buffered_bytes) <= 1 << 20
-    until(lambda: gateway.call(lambda: len(hub.streams)) == 0)
+    wait_for(lambda: gateway.call(lambda: len(hub.streams)) == 0)
     assert gateway.call(lambda: (hub.watcher_count, hub.buffered_bytes, hub.range_bytes)) == (0, 0, 0)
 
 
@@ -305,7 +306,7 @@ def test_flood_of_creations_without_reading_is_held_back(gateway: ServingGateway
             (flooded,) = hub.streams
             return len(flooded.queue) >= limits.WATCH_STREAM_RESPONSES_MAX
 
-        until(lambda: gateway.call(lambda: bool(hub.streams) and is_held_back()))
+        wait_for(lambda: gateway.call(lambda: bool(hub.streams) and is_held_back()))
         assert gateway.call(lambda: hub.watcher_count) < 5_000
 
 
@@ -321,7 +322,7 @@ def test_strangers_who_come_together_share_the_question_whether_they_may(gateway
     server = gateway.server
     with RawHttp2(gateway.port) as client:
         client.send_data(client.open(WATCH), message * 100, end=False)
-        until(lambda: gateway.call(lambda: server.watches.hub.watcher_count) == 100)
+        wait_for(lambda: gateway.call(lambda: server.watches.hub.watcher_count) == 100)
     assert gateway.call(lambda: sum(reads.count for reads in server.dispatcher.reads.values())) < 10
 
 
@@ -352,7 +353,7 @@ def test_nobody_asks_for_events_while_nobody_watches(gateway: ServingGateway) ->
     hub = gateway.server.watches.hub
     with WatchConversation(gateway.address) as watch:
         watch.created(b"k")
-    until(lambda: gateway.call(lambda: hub.position) is None)
+    wait_for(lambda: gateway.call(lambda: hub.position) is None)
     put(gateway, "k")
     with WatchConversation(gateway.address) as watch:
         assert watch.created(b"k").header.revision == 2

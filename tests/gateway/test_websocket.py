@@ -25,7 +25,8 @@ from etcray.gateway.http.request_head import HeaderFields
 from etcray.gateway.http.websocket import read_handshake
 from etcray_storage import limits
 from tests.gateway.json_calls import b64, ok, request
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 KEY = "dGhlIHNhbXBsZSBub25jZQ=="
 """The key of RFC 6455's own example, and what has to be answered to it."""
@@ -156,8 +157,8 @@ def test_a_close_by_the_client_is_answered_and_ends_its_watches(gateway: Serving
         event = client.event()
         assert isinstance(event, CloseConnection)
         assert event.code == 1001
-        until(lambda: gateway.call(gateway.server.counters).watchers == 0)
-        until(lambda: gateway.call(gateway.server.counters).connections == 0)
+        wait_for(lambda: gateway.call(gateway.server.counters).watchers == 0)
+        wait_for(lambda: gateway.call(gateway.server.counters).connections == 0)
 
 
 def test_a_client_that_hangs_up_leaves_nothing_behind(gateway: ServingGateway) -> None:
@@ -167,8 +168,8 @@ def test_a_client_that_hangs_up_leaves_nothing_behind(gateway: ServingGateway) -
         client.send_event(TextMessage(data='{"create_', message_finished=False))
         client.send_event(Ping())
         assert isinstance(client.event(), Pong)
-    until(lambda: gateway.call(gateway.server.counters).watch_streams == 0)
-    until(lambda: gateway.call(gateway.server.counters).connections == 0)
+    wait_for(lambda: gateway.call(gateway.server.counters).watch_streams == 0)
+    wait_for(lambda: gateway.call(gateway.server.counters).connections == 0)
     assert gateway.call(lambda: gateway.server._router.incomplete_bytes) == 0
 
 

@@ -44,8 +44,9 @@ from etcray_storage.proto.rpc_pb2 import (
     TxnRequest,
 )
 from etcray_storage.types import MemberId
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import LocalCluster
 from tests.storage.model import Change, Model
+from tests.waiting import wait_for
 
 SESSION = 7
 Row = tuple[int, bytes, bytes | None, int]

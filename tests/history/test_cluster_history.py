@@ -5,7 +5,6 @@ from __future__ import annotations
 import http.client
 import json
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -18,6 +17,7 @@ from etcray.client.errors import UnavailableError
 from etcray.config.options import LaunchOptions
 from etcray.protocol.status import HistoryReport
 from etcray_bench.failures import kill
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
@@ -35,14 +35,6 @@ def report_of(cluster: Cluster) -> HistoryReport:
     report = cluster.status().history
     assert report is not None
     return report
-
-
-def until(condition: Any, what: str) -> None:
-    for _ in range(1200):
-        if condition():
-            return
-        time.sleep(0.05)
-    raise AssertionError(f"waited a minute for {what}")
 
 
 def answers(client: Client, revision: int) -> list[tuple[Any, ...]]:
@@ -82,7 +74,7 @@ def test_the_same_answers_after_every_kind_of_death(directory: Path) -> None:
         kill(member.process_id)
         assert answers(client, revision) == before
         gone = (0, member.process_id)  # the status may still be the one from before
-        until(
+        wait_for(
             lambda: all(m.phase == "serving" and m.process_id not in gone for m in cluster.status().members),
             "the member",
         )
@@ -92,7 +84,7 @@ def test_the_same_answers_after_every_kind_of_death(directory: Path) -> None:
         status = cluster.status()
         for actor in (*status.members, *status.gateways, report_of(cluster)):
             kill(actor.process_id)
-        until(lambda: cluster.status().ready and report_of(cluster).phase == "serving", "everything")
+        wait_for(lambda: cluster.status().ready and report_of(cluster).phase == "serving", "everything")
         assert answers(client, revision) == before
 
     with launched(directory) as cluster, Client(list(cluster.endpoints), timeout=60.0) as client:
@@ -118,7 +110,7 @@ def a_killed_history_comes_back_and_the_cluster_does_not_notice(cluster: Cluster
     writer = threading.Thread(target=write)
     writer.start()
     kill(report.process_id)
-    until(lambda: report_of(cluster).process_id not in (0, report.process_id), "another process")
+    wait_for(lambda: report_of(cluster).process_id not in (0, report.process_id), "another process")
     stopped.set()
     writer.join()
     assert not problems
@@ -156,7 +148,7 @@ def test_a_cluster_without_history_says_so_and_keeps_what_it_had(directory: Path
         found = cluster.sql("SELECT value_text FROM kv WHERE key_text = '/jobs/1'")
         assert found.fetchall() == [("written without history",)]
         # The supervisor's report is half a second old: it may be of a history that nobody has asked yet.
-        until(lambda: report_of(cluster).revision >= found.revision, "a report of the same")
+        wait_for(lambda: report_of(cluster).revision >= found.revision, "a report of the same")
         assert report_of(cluster).revision == found.revision
 
 
@@ -164,7 +156,7 @@ def test_a_directory_that_cannot_be_used_stops_only_the_history(tmp_path: Path) 
     target = tmp_path / "history" / "history"
     target.parent.mkdir(mode=0o700)
     with launched_with(tmp_path, target) as cluster:
-        until(lambda: report_of(cluster).phase == "refused", "the refusal")
+        wait_for(lambda: report_of(cluster).phase == "refused", "the refusal")
         assert "history" in report_of(cluster).problem
         with cluster.client() as client:
             client.put("a", "b")

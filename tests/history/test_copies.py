@@ -27,7 +27,8 @@ from tests.history.local_history import LocalLink, Workload
 from tests.history.model import all_rows
 from tests.history.searching import files_with, secret
 from tests.history.test_secrets import restored
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import LocalCluster
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 

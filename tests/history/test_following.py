@@ -17,7 +17,8 @@ from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.history.tail import Tail
 from tests.history.local_history import Row, Workload, catch_up, following, model_rows
-from tests.member.local_cluster import LocalCluster, make_spec, wait_for
+from tests.member.local_cluster import LocalCluster, make_spec
+from tests.waiting import wait_for
 
 
 def rows_in(store: HistoryStore) -> list[Row]:

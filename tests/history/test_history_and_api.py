@@ -27,7 +27,8 @@ from etcray_storage.proto.rpc_pb2 import (
     TxnRequest,
 )
 from tests.history.local_history import rows_from, serving_history
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import LocalCluster
+from tests.waiting import wait_for
 
 REVISIONS = 100_000
 REVISIONS_OF_A_SAMPLE = 20_000

@@ -24,10 +24,11 @@ from etcray.history.service import HistoryService
 from etcray.sql.json_answers import plain
 from etcray_storage.commands import CommandKind
 from etcray_storage.proto.rpc_pb2 import PutRequest
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
 from tests.history.endless import ENDLESS
 from tests.history.local_history import ServiceChannel, Workload, serving_history
 from tests.member.local_cluster import LocalCluster
+from tests.waiting import wait_for
 
 
 @pytest.fixture(scope="module")
@@ -180,8 +181,8 @@ def test_a_client_that_goes_away_cancels_its_query(gateway: ServingGateway, hist
     body = json.dumps({"query": ENDLESS}).encode()
     with socket.create_connection(("127.0.0.1", gateway.port)) as client:
         client.sendall(b"POST /sql HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body) + body)
-        until(lambda: history.status().queries == 1)
-    until(lambda: history.status().queries == 0)
+        wait_for(lambda: history.status().queries == 1)
+    wait_for(lambda: history.status().queries == 0)
 
 
 def test_while_history_is_away_the_answer_says_so(gateway: ServingGateway) -> None:
@@ -291,4 +292,4 @@ def test_a_cancelled_task_cancels_the_query(gateway: ServingGateway, history: Hi
                 await task
 
     asyncio.run(run())
-    until(lambda: history.status().queries == 0)
+    wait_for(lambda: history.status().queries == 0)

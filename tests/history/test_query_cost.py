@@ -20,7 +20,8 @@ from etcray_storage.query_limits import QueryLimits
 from tests.history.local_history import ask_sql, serving_history
 from tests.history.model import Model, ask, open_store, rows_of
 from tests.history.test_store import warning_of
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import LocalCluster
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 

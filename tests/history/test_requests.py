@@ -18,9 +18,10 @@ from etcray.protocol.history import RequestsNote
 from etcray_storage.errors import Code
 from etcray_storage.history.requests import REQUESTS, RequestLog
 from etcray_storage.history.rows import REQUESTS_SCHEMA
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
 from tests.history.local_history import ServiceChannel, ask_sql, rows_from, serving_history
 from tests.member.local_cluster import LocalCluster
+from tests.waiting import wait_for
 
 PUT = "/etcdserverpb.KV/Put"
 
@@ -91,7 +92,7 @@ def test_a_gateway_tells_the_history_and_root_asks_in_sql(tmp_path: Path) -> Non
         channel.is_dead = False
         sql = """SELECT gateway, address, method, key_text, range_end, code, is_refused, received_bytes > 50,
             microseconds > 0, now() - answered_at < INTERVAL 1 MINUTE FROM requests ORDER BY answered_at"""
-        until(lambda: len(rows_from(service, sql)) >= 3)
+        wait_for(lambda: len(rows_from(service, sql)) >= 3)
         found = rows_from(service, sql)
         kv = "/etcdserverpb.KV/"
         assert found[0] == ("gateway0", "127.0.0.1", PUT, "/jobs/1", b"", "OK", False, True, True, True)

@@ -33,7 +33,8 @@ from tests.history.local_history import LocalLink, ask_sql, rows_from, serving_h
 from tests.history.searching import files_with, secret
 from tests.history.served import serving
 from tests.history.test_erasing import rotated
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import LocalCluster
+from tests.waiting import wait_for
 
 OLD, NEW = secret("old"), secret("new")
 TABLES = ("history", "history_with_previous", "history_of('/s/a')", "kv", "kv_at(2)", "kv_as_of(now())")

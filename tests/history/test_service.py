@@ -15,7 +15,8 @@ from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.query.pool import QueryPool
 from tests.history.endless import ENDLESS
 from tests.history.local_history import Workload, ask_sql, rows_from, serving_history
-from tests.member.local_cluster import STEADY, LocalCluster, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster
+from tests.waiting import wait_for
 
 
 @pytest.fixture(scope="module")

@@ -24,8 +24,9 @@ from etcray_bench.network import Network, Partition, links, network_of
 from etcray_bench.network.description import PERFECT, Path
 from etcray_bench.network.links import EmulatedCarrier, Emulator, Wiring
 from etcray_bench.network.timing import Direction
-from tests.member.local_cluster import LocalCluster, make_spec, wait_for
+from tests.member.local_cluster import LocalCluster, make_spec
 from tests.transport.stream_cluster import StreamCluster
+from tests.waiting import wait_for
 
 SITES = ("us", "eu", "asia")
 

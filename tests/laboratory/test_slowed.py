@@ -12,17 +12,11 @@ from etcray.config.options import LaunchOptions
 from etcray_bench import failures
 from etcray_bench.network import Network
 from etcray_bench.systems import slowed
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
 SECONDS = 120.0
-
-
-def wait_for(condition, what):
-    deadline = time.monotonic() + SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"waited {SECONDS} s for {what}"
-        time.sleep(0.1)
 
 
 def test_a_network_moves_the_leader_and_outlasts_a_restart(tmp_path):
@@ -39,7 +33,7 @@ def test_a_network_moves_the_leader_and_outlasts_a_restart(tmp_path):
     )
     with Cluster.launch_with(options, factories=slowed.FACTORIES) as cluster:
         cluster.wait_ready(SECONDS)
-        wait_for(lambda: all(one.ready for one in cluster.status().members), "every member")
+        wait_for(lambda: all(one.ready for one in cluster.status().members), "every member", SECONDS)
         control = slowed.Control(cluster)
 
         def has_moved():
@@ -55,7 +49,7 @@ def test_a_network_moves_the_leader_and_outlasts_a_restart(tmp_path):
                     times.append(time.monotonic())
             return min(map(float.__sub__, times[1:], times))
 
-        wait_for(has_moved, "the leader at its site")
+        wait_for(has_moved, "the leader at its site", SECONDS)
         assert quickest_put() > 0.09
         assert control.counts()["gateway_writes"] >= 3
 
@@ -66,7 +60,7 @@ def test_a_network_moves_the_leader_and_outlasts_a_restart(tmp_path):
             (gateway,) = cluster.status().gateways
             return gateway.phase == "serving" and gateway.process_id not in (0, killed)
 
-        wait_for(is_back, "the next gateway")
+        wait_for(is_back, "the next gateway", SECONDS)
         assert quickest_put() > 0.09
         control.close()
         assert not internal_kv._internal_kv_list(b"etcray-network/")

@@ -12,7 +12,7 @@ import pytest
 
 from etcray.support.processes import descendants
 from tests.cluster.hosts import Hosts
-from tests.cluster.writers import wait_for
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

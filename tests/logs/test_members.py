@@ -16,7 +16,8 @@ from etcray.protocol.spec import Timing
 from etcray.support.log_files import Event, EventLogReader, in_order
 from etcray_storage.limits import DISK_FREE_LOW_BYTES
 from etcray_storage.proto.rpc_pb2 import NOSPACE
-from tests.member.local_cluster import STEADY, LocalCluster, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster
+from tests.waiting import wait_for
 
 SLOW_SECONDS = 2 * SLOW_CALL_SECONDS
 PATIENT = Timing(heartbeat_ms=50, election_ms=2_000)

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from etcray import Client, Cluster
-from tests.cluster.writers import kill, leader_of, wait_for, wait_until_healed
+from tests.cluster.writers import kill, leader_of, wait_until_healed
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

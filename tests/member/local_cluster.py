@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -42,10 +39,10 @@ from etcray_storage.limits import CACHE_BYTES
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse
 from etcray_storage.types import MemberId
 from tests.member.called import BlockingMember
+from tests.waiting import wait_for
 
 MemberCommand = MemberAdd | MemberPromote | MemberPublish | MemberRemove
 
-WAIT_SECONDS = 30.0
 STEADY = Timing(heartbeat_ms=30, election_ms=5_000)
 """For tests that need their leader to stay: on a busy machine the default timeout causes elections."""
 CHANGES = 0xC0
@@ -337,16 +334,16 @@ class LocalCluster:
     def wait_until_equal(self) -> dict[bytes, bytes]:
         """Wait until all members have applied the same, and return what it is."""
 
-        def settled() -> dict[bytes, bytes] | None:
+        def settled() -> list[dict[bytes, bytes]] | None:
             statuses = [member.status() for member in self.board.members.values()]
             if len({status.applied_index for status in statuses}) > 1:
                 return None
             if any(status.applied_index < status.commit_index for status in statuses):
                 return None
             dumps = [self.dump(member) for member in self.board.members]
-            return dumps[0] if all(dump == dumps[0] for dump in dumps) else None
+            return dumps if all(dump == dumps[0] for dump in dumps) else None
 
-        return wait_for(settled, "equal members")
+        return wait_for(settled, "equal members")[0]
 
 
 def put_batch(session: int, sequence: int, pairs: dict[bytes, bytes], acknowledged: int = 0) -> Batch:
@@ -368,17 +365,3 @@ def value_of(reply: ReadReply) -> bytes | None:
     assert reply.errors == [0], f"the read failed: {reply.errors}"
     pairs = RangeResponse.FromString(reply.bodies[0]).kvs
     return pairs[0].value if pairs else None
-
-
-T = TypeVar("T")
-
-
-def wait_for(attempt: Callable[[], T | None], what: str) -> T:
-    """Poll until there is a value. A time-out is a failure of the test, with a name."""
-    deadline = time.monotonic() + WAIT_SECONDS
-    while time.monotonic() < deadline:
-        found = attempt()
-        if found is not None:
-            return found
-        time.sleep(0.005)
-    raise AssertionError(f"waited {WAIT_SECONDS} s for {what}")

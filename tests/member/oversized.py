@@ -13,7 +13,8 @@ from pathlib import Path
 from etcray.protocol.spec import Upkeep
 from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
-from tests.member.local_cluster import STEADY, LocalCluster, put_batch, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, put_batch
+from tests.waiting import wait_for
 
 SESSION = 7
 LISTED_KEYS = 5_000

@@ -16,7 +16,8 @@ from etcray_storage.errors import NO_SPACE
 from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest, CompactionRequest, DeleteRangeRequest
 from etcray_storage.types import NOBODY, MemberId
-from tests.member.local_cluster import STEADY, LocalCluster, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster
+from tests.waiting import wait_for
 
 SESSION = 21
 

@@ -13,8 +13,9 @@ from etcray.support.waiters import Waiter
 from etcray_storage.commands import Batch, Payload, encode_batch, encode_payload
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.types import Entry, EntryKind, Index, Term
-from tests.member.local_cluster import put_batch, wait_for
+from tests.member.local_cluster import put_batch
 from tests.storage.machine_driver import MEMBERS, MemoryTables
+from tests.waiting import wait_for
 
 SESSION = 9
 

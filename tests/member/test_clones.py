@@ -14,7 +14,8 @@ from etcray.protocol.spec import ClusterSpec, MinimumState
 from etcray.supervisor.membership.minimum_state import raised
 from etcray_storage.errors import QuarantinedError
 from etcray_storage.files.data_directory import read_identity
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import LocalCluster
+from tests.waiting import wait_for
 
 
 def requiring(spec: ClusterSpec, minimum: MinimumState) -> ClusterSpec:

@@ -6,7 +6,8 @@ from pathlib import Path
 
 from etcray.member.maintenance.compactor import Compactor
 from etcray.protocol.spec import Upkeep
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import LocalCluster
+from tests.waiting import wait_for
 
 HOUR = 3600.0
 

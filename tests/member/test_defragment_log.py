@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.member.local_cluster import STEADY, LocalCluster, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster
+from tests.waiting import wait_for
 
 
 @pytest.mark.slow

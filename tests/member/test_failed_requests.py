@@ -23,8 +23,8 @@ from etcray_storage.machine.handlers import Handlers
 from etcray_storage.mvcc.rows import Point
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse
-from tests.member.local_cluster import wait_for
 from tests.member.test_values import OLD, SESSION, all_opened, command, started
+from tests.waiting import wait_for
 
 
 @pytest.fixture

@@ -18,9 +18,10 @@ from etcray_storage.errors import NO_SPACE
 from etcray_storage.files.disk_space import MAINTENANCE_FREE_BYTES_MIN
 from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.proto.rpc_pb2 import NOSPACE
-from tests.member.local_cluster import make_spec, put_batch, range_request, value_of, wait_for
+from tests.member.local_cluster import make_spec, put_batch, range_request, value_of
 from tests.member.member_process import MemberProcess
 from tests.storage.small_disk import fill, small_disk
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 

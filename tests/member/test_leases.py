@@ -27,7 +27,8 @@ from etcray_storage.proto.rpc_pb2 import (
     PutRequest,
 )
 from etcray_storage.types import Term
-from tests.member.local_cluster import STEADY, LocalCluster, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster
+from tests.waiting import wait_for
 
 SESSION = 77
 

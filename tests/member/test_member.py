@@ -16,7 +16,8 @@ from etcray_storage import limits, versions
 from etcray_storage.commands import ReadKind, encode_batch
 from etcray_storage.proto.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
 from etcray_storage.types import MemberId
-from tests.member.local_cluster import STEADY, WAIT_SECONDS, LocalCluster, put_batch, range_request, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, put_batch, range_request
+from tests.waiting import WAIT_SECONDS, wait_for
 
 SESSION = 77
 

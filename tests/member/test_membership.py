@@ -28,7 +28,8 @@ from etcray_storage.errors import (
     QuarantinedError,
 )
 from etcray_storage.types import MemberId, Membership
-from tests.member.local_cluster import LocalCluster, member_spec, put_batch, wait_for
+from tests.member.local_cluster import LocalCluster, member_spec, put_batch
+from tests.waiting import wait_for
 
 SESSION = 11
 CALM = Timing(heartbeat_ms=50, election_ms=1000)

@@ -13,8 +13,9 @@ from etcray.protocol.spec import Upkeep
 from etcray_storage import versions
 from etcray_storage.commands import CommandKind
 from etcray_storage.proto.rpc_pb2 import CompactionRequest, PutRequest
-from tests.member.local_cluster import STEADY, LocalCluster, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster
 from tests.member.oversized import Writer, large_response, long_keys
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 

@@ -27,7 +27,8 @@ from etcray_storage.commands import Payload, encode_batch, encode_payload
 from etcray_storage.files import disk_space
 from etcray_storage.mvcc.snapshots.snapshot_stream import parts_of
 from etcray_storage.types import MemberId, SnapshotMeta
-from tests.member.local_cluster import STEADY, WAIT_SECONDS, LocalCluster, put_batch, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, put_batch
+from tests.waiting import WAIT_SECONDS, wait_for
 
 SESSION = 77
 

@@ -32,7 +32,8 @@ from etcray_storage.proto.rpc_pb2 import (
     RangeResponse,
 )
 from etcray_storage.types import MemberId
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import LocalCluster
+from tests.waiting import wait_for
 
 SESSION = 11
 

@@ -32,7 +32,8 @@ from etcray_storage.proto.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from tests.member.local_cluster import STEADY, LocalCluster, put_batch, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, put_batch
+from tests.waiting import wait_for
 
 SESSION = 7
 OLD = b"old" * 100

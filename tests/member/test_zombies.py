@@ -31,8 +31,9 @@ from etcray_storage.commands import (
     encode_member_command,
 )
 from etcray_storage.types import ClusterId, Incarnation, Index, MemberId
-from tests.member.local_cluster import make_spec, member_spec, put_batch, wait_for
+from tests.member.local_cluster import make_spec, member_spec, put_batch
 from tests.member.member_process import MemberProcess
+from tests.waiting import wait_for
 
 SESSION = 31
 
@@ -70,14 +71,13 @@ class Processes:
         self._sequence += 1
         batch = encode_batch(Batch(SESSION, self._sequence, 0, kinds, requests))
 
-        def attempt() -> list[int] | None:
+        def attempt():
             try:
-                reply = self.leader().propose(batch)
+                return self.leader().propose(batch).answer
             except MemberUnreachableError:
                 return None
-            return reply.answer.errors if reply.answer is not None else None
 
-        return wait_for(attempt, "an answer")
+        return wait_for(attempt, "an answer").errors
 
     def put(self, key: bytes, value: bytes) -> None:
         batch = put_batch(SESSION, 0, {key: value})

@@ -7,7 +7,8 @@ from pathlib import Path
 from etcray.gateway.grpc.tally import ALL_TIMED, TIMED_EVERY, Tally
 from etcray.member.member import Member
 from etcray.protocol.counts import MemberCounts
-from tests.member.local_cluster import STEADY, LocalCluster, put_batch, wait_for
+from tests.member.local_cluster import STEADY, LocalCluster, put_batch
+from tests.waiting import wait_for
 
 SESSION = 9
 

@@ -15,10 +15,11 @@ from etcray.gateway.metrics.targets import list_targets
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.types import MemberId
 from tests.etcd_tools import require_etcdctl, run_etcdctl
-from tests.member.local_cluster import STEADY, wait_for
+from tests.member.local_cluster import STEADY
 from tests.metrics.reading import Family, read_page
 from tests.metrics.served_cluster import ServedCluster
 from tests.recorded import answers_of_etcd
+from tests.waiting import wait_for
 
 
 @pytest.fixture

@@ -14,10 +14,10 @@ from etcray.client import Client, EtcrayError
 from etcray.protocol.spec import ClientTls
 from etcray_storage.limits import DISK_FREE_LOW_BYTES, KIB
 from tests.examples.blocks import example
-from tests.member.local_cluster import wait_for
 from tests.metrics.monitoring import Prometheus
 from tests.metrics.served_cluster import ServedCluster
 from tests.tls.authority import Authority
+from tests.waiting import wait_for
 
 pytestmark = [
     pytest.mark.skipif(shutil.which("prometheus") is None, reason="no prometheus is installed"),

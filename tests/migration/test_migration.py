@@ -21,7 +21,7 @@ from etcray.operations.migration.migrator import Migration, Status
 from etcray.operations.migration.plan import MARKER
 from etcray_bench.etcd import EtcdCluster
 from etcray_storage.limits import REQUEST_BYTES_MAX
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
 from tests.metrics.served_cluster import ServedCluster
 from tests.migration.support import (
     Proxy,
@@ -34,6 +34,7 @@ from tests.migration.support import (
 )
 from tests.snapshots.etcd_files import Tool, each_tool
 from tests.snapshots.states import Endpoint, live
+from tests.waiting import wait_for
 
 
 @pytest.fixture
@@ -410,7 +411,7 @@ def test_real_members_keep_a_lease_that_they_had_before(source: Client, tmp_path
         with Migration(source, target, told.append) as migration:
             migration.copy(overwrite=False)
             witness = target.lease(5)
-            until(lambda: witness.time_to_live().granted_ttl == 0)
+            wait_for(lambda: witness.time_to_live().granted_ttl == 0)
             until_movable(migration)
             assert "continuing from there" in told[0]
             assert_identical(source, target)

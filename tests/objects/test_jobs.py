@@ -26,8 +26,8 @@ from etcray.client import CodecError, CompactedError
 from etcray.launching.launch import check_run_record
 from etcray.maps import MapChangedError, MapError, draining, driver, format1, space
 from etcray.runtime import run_file
-from tests.gateway.serving import until
 from tests.objects.inline import InlinePool, InlinePrograms
+from tests.waiting import wait_for
 
 FORMAT_2 = Path(__file__).with_name("maps_format_2.json")
 
@@ -296,7 +296,7 @@ def test_a_second_driver_waits_for_a_live_one_and_not_for_a_dead_one(jobs, local
 
     with ThreadPoolExecutor(2) as pool:
         runs = [pool.submit(jobs.map, work, range(3), name="j", version=1, progress=False) for _ in range(2)]
-        until(lambda: f"waiting for process {os.getpid()}" in capsys.readouterr().err)
+        wait_for(lambda: f"waiting for process {os.getpid()}" in capsys.readouterr().err)
         dead = {**json.loads(local.get("/etcray/maps/j/driver").value), "started": 1.0}
         may_end.set()
         assert [run.result() for run in runs] == [[True] * 3] * 2

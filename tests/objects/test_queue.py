@@ -30,7 +30,7 @@ from etcray.client.objects import queue_consumer
 from etcray.errors import CommandFailedError
 from etcray.support.processes import descendants, wait_until_gone
 from etcray_bench.etcd import EtcdCluster
-from tests.gateway.serving import until
+from tests.waiting import wait_for
 
 
 def kill_consumers(kv, name):
@@ -145,7 +145,7 @@ def test_a_waiting_consumer_is_woken_by_a_put(kv, monkeypatch):
     monkeypatch.setattr(queue_consumer, "MAINTENANCE_SECONDS", 1_000.0)
     with kv.queue("q") as queue, ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(queue.get, 60)
-        until(lambda: not kv._watches.hub.is_idle)
+        wait_for(lambda: not kv._watches.hub.is_idle)
         queue.put("now")
         assert waiting.result(30).value == "now"
 
@@ -163,7 +163,7 @@ def test_a_forgotten_message_or_handle_lets_its_lease_run_out(local):
     last.ack()
     assert last._holder.lease is not lease
     del queue, kept, last
-    until(lambda: not len(local._keeper._schedule))
+    wait_for(lambda: not len(local._keeper._schedule))
 
 
 def test_a_cancelled_claim_lets_its_lease_run_out_and_tasks_share_a_handle(gateway, local):
@@ -314,7 +314,7 @@ def test_draining_waits_for_the_items_of_other_consumers(local):
         held = dying.get()
         queue.put("d", delay=0.2)
         drained = pool.submit(drain)
-        until(lambda: queue.stats().unfinished == 1)
+        wait_for(lambda: queue.stats().unfinished == 1)
         assert not drained.done()
         local.find_lease(held._holder.lease.id).revoke()
         assert drained.result(30) == list("bcda")

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from etcray.client import AsyncClient, BarrierBrokenError, LockLostError, LockTimeoutError, PreconditionError
-from tests.gateway.serving import until
+from tests.waiting import wait_for
 
 
 def count(kv, prefix):
@@ -32,7 +32,7 @@ def test_permits_are_limited_and_served_in_order(kv):
         uses = []
         for number in range(4):
             uses.append(pool.submit(use, number))
-            until(lambda: count(kv, "/etcray/semaphores/gpu/waiters/") == 2 + len(uses))
+            wait_for(lambda: count(kv, "/etcray/semaphores/gpu/waiters/") == 2 + len(uses))
         assert kv.txn().compare(second.is_held).commit().succeeded
         second.release()
         for one in uses:
@@ -75,7 +75,7 @@ def test_tasks_share_a_semaphore_and_a_lost_permit_cancels_its_task(gateway):
 def test_a_waiter_hears_that_its_lease_is_lost(local):
     with local.semaphore("one", 1), ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(local.semaphore("one", 1, ttl=1).acquire)
-        until(lambda: count(local, "/etcray/semaphores/one/waiters/") == 2)
+        wait_for(lambda: count(local, "/etcray/semaphores/one/waiters/") == 2)
         waiter = local.get_prefix("/etcray/semaphores/one/waiters/", sort="create", descending=True).kvs[0]
         local.find_lease(waiter.lease).revoke()
         assert "is lost" in str(waiting.exception(20))
@@ -103,7 +103,7 @@ def test_a_participant_that_does_not_arrive_is_an_error_for_the_others(kv, fate)
         barrier.__enter__()
         (own,) = kv.get_prefix("/etcray/barriers/step/live/")
         other = pool.submit(barrier.wait)
-        until(lambda: kv.get("/etcray/barriers/step/arrivals") is not None)
+        wait_for(lambda: kv.get("/etcray/barriers/step/arrivals") is not None)
         if fate == "died":
             kv.find_lease(own.lease).revoke()
         elif fate == "was reset":

@@ -15,9 +15,9 @@ from etcray.gateway.operations.pages import CHANGES_MAX
 from etcray.protocol.goals import Replace
 from etcray.runtime.log_places import Here
 from etcray.support.event_log import EventLog
-from tests.gateway.serving import until
 from tests.metrics.served_cluster import ServedCluster
 from tests.operations.planning_supervisor import PlanningSupervisor
+from tests.waiting import wait_for
 
 
 def ask(cluster: ServedCluster, method: str, path: str, body: object = None) -> tuple[int, list[Any]]:
@@ -77,7 +77,7 @@ def test_who_follows_sees_what_happens_in_a_second_and_in_the_logs(
         assert ("log", cluster.leader().spec.name) in latency
     response.close()
     connection.close()
-    until(lambda: feed.followers == 0)
+    wait_for(lambda: feed.followers == 0)
     asked = supervisor.asked
     time.sleep(1.2)
     assert supervisor.asked == asked, "nobody looks, and it is asked all the same"
@@ -124,7 +124,7 @@ def test_changes_whose_clients_have_left_count(
         connection.getresponse().close()
         connection.close()
     assert ask(cluster, "POST", "/cluster/changes", {"change": "add"})[0] == 429
-    until(lambda: ask(cluster, "POST", "/cluster/changes", {"change": "add"})[0] == 200)
+    wait_for(lambda: ask(cluster, "POST", "/cluster/changes", {"change": "add"})[0] == 200)
     assert len(supervisor.goals) == CHANGES_MAX + 1
 
 

@@ -13,8 +13,8 @@ from etcray.gateway.postgres import server, session
 from etcray.gateway.postgres.messages import CANCEL_REQUEST, SSL_REQUEST, PostgresError, message, sized, text
 from etcray.gateway.postgres.parameters import parameter
 from etcray_storage.query.postgres_types import BY_ARRAY_OID, BY_OID
-from tests.gateway.serving import until
 from tests.history.endless import ENDLESS
+from tests.waiting import wait_for
 
 SYNC = message(b"S")
 
@@ -141,26 +141,26 @@ def test_any_bytes_are_a_parameter_or_an_error():
 
 
 def test_a_cancel_request_needs_the_secret(port):
-    until(lambda: not port.channel.running)  # a query of an earlier test may still be ending
+    wait_for(lambda: not port.channel.running)  # a query of an earlier test may still be ending
     with Raw(port) as raw:
         key = raw.bodies["K"]
         raw.socket.sendall(message(b"Q", text(f"SET statement_timeout = 0; {ENDLESS}")))
-        until(lambda: bool(port.channel.running))
+        wait_for(lambda: bool(port.channel.running))
         queries = port.gateway.server.postgres.connections[int.from_bytes(key[:4])].queries
         for secret, is_cancelled in ((bytes(byte ^ 1 for byte in key[4:]), False), (key[4:], True)):
             with Raw(port, struct.pack(">ii", 16, CANCEL_REQUEST) + key[:4] + secret) as other:
                 assert (other.kinds, queries.is_cancelled) == ("", is_cancelled)
         assert raw.ask() == "CEZ"
-    until(lambda: not port.channel.running)
+    wait_for(lambda: not port.channel.running)
 
 
 def test_sessions_and_their_statements_are_limited(port, monkeypatch):
     connections = port.gateway.server.postgres.connections
-    until(lambda: not connections)
+    wait_for(lambda: not connections)
     monkeypatch.setattr(server, "CONNECTIONS_MAX", 2)
     monkeypatch.setattr(session, "STATEMENTS_MAX", 2)
     silent = [socket.create_connection(("127.0.0.1", port.port), timeout=60) for _ in range(4)]
-    until(lambda: len(connections) == 4)
+    wait_for(lambda: len(connections) == 4)
     with Raw(port) as first, Raw(port) as second:
         assert first.kinds[-1] == second.kinds[-1] == "Z"
         assert silent[0].recv(1) == b""

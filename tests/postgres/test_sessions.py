@@ -13,10 +13,11 @@ from psycopg.pq import TransactionStatus
 
 from etcray.gateway.postgres import queries
 from etcray.gateway.postgres.messages import message
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
 from tests.history.endless import ENDLESS
 from tests.postgres.serving import Port, program
 from tests.postgres.test_messages import Raw
+from tests.waiting import wait_for
 
 
 def test_psql_runs_several_statements_of_one_string(port):
@@ -104,7 +105,7 @@ def test_a_cursor_gives_a_large_result_in_pieces_and_then_frees_it(port):
             assert [number for number, _ in cursor.fetchall()] == list(range(115_000, 120_000))
             assert port.gateway.server.postgres.shared.held_bytes > 1_000_000
         assert port.gateway.server.postgres.shared.held_bytes < 1_000
-    until(lambda: port.gateway.server.postgres.shared.held_bytes == 0)
+    wait_for(lambda: port.gateway.server.postgres.shared.held_bytes == 0)
     assert port.psql("-At", "-vFETCH_COUNT=2", "-c", "SELECT * FROM range(5)").split() == list("01234")
 
 
@@ -122,16 +123,16 @@ def test_open_results_are_limited_but_do_not_stop_small_queries(port, connection
 
 def test_a_query_ends_by_a_cancel_request_or_by_its_timeout(port, connection):
     def cancel():
-        until(lambda: bool(port.channel.running))
+        wait_for(lambda: bool(port.channel.running))
         connection.cancel_safe()
 
-    until(lambda: not port.channel.running)  # a query of an earlier test may still be ending
+    wait_for(lambda: not port.channel.running)  # a query of an earlier test may still be ending
     thread = threading.Thread(target=cancel)
     thread.start()
     with pytest.raises(errors.QueryCanceled, match="user request"):
         connection.execute(f"SET statement_timeout = 0; {ENDLESS}")
     thread.join()
-    until(lambda: not port.channel.running)
+    wait_for(lambda: not port.channel.running)
     connection.cancel_safe()  # with nothing to cancel
     assert connection.execute("SELECT 1").fetchall() == [(1,)]
     with pytest.raises(errors.QueryCanceled, match="timeout"):
@@ -141,14 +142,14 @@ def test_a_query_ends_by_a_cancel_request_or_by_its_timeout(port, connection):
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_a_query_ends_when_psql_is_interrupted_or_killed(port, number):
     command = [program("psql"), "-X", port.address(options="-c statement_timeout=0"), "-c", ENDLESS]
-    until(lambda: not port.channel.running)  # a query of an earlier test may still be ending
+    wait_for(lambda: not port.channel.running)  # a query of an earlier test may still be ending
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as psql:
         try:
-            until(lambda: bool(port.channel.running))
+            wait_for(lambda: bool(port.channel.running))
         finally:
             psql.send_signal(number)
         assert number is signal.SIGKILL or "canceling statement" in psql.stderr.read()
-    until(lambda: not port.channel.running)
+    wait_for(lambda: not port.channel.running)
 
 
 def test_a_warning_is_a_notice(connection):

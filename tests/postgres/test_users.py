@@ -10,12 +10,13 @@ from etcray.client import Client
 from etcray.protocol.spec import ClientAuth, ClientTls
 from etcray_storage.errors import Code
 from tests import rings
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
 from tests.history import test_readable as readable
 from tests.history.test_readable import stores  # noqa: F401
 from tests.history.test_users import served  # noqa: F401
 from tests.postgres.serving import Port, serving
 from tests.tls.authority import Authority
+from tests.waiting import wait_for
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +58,7 @@ def test_psql_logs_in_with_a_password(port):
 def test_logins_need_the_password_and_are_in_the_audit_log(port, served):  # noqa: F811
     with pytest.raises(psycopg.OperationalError, match="no password supplied"):
         port.connect()
-    until(lambda: not port.gateway.server.postgres.connections)
+    wait_for(lambda: not port.gateway.server.postgres.connections)
     served.heard.clear()
     for user in ("ann", "nobody"):
         with pytest.raises(psycopg.OperationalError, match=f'authentication failed for user "{user}"'):

@@ -7,7 +7,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,10 +16,11 @@ from etcray import Client
 from etcray.runtime import run_file
 from etcray.support.processes import descendants, wait_until_gone
 from etcray_bench import failures
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_SECONDS = 120.0
+WAIT_SECONDS = 120.0
 
 
 def etcray(*words):
@@ -36,13 +36,6 @@ def titles(launcher):
     return found
 
 
-def wait_for(condition):
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
 @pytest.fixture
 def systemd(tmp_path, monkeypatch):
     """The notification socket, in a login session on a machine with 24 cores."""
@@ -54,7 +47,7 @@ def systemd(tmp_path, monkeypatch):
         monkeypatch.setenv(name, str(tmp_path / name))
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
         listener.bind("")
-        listener.settimeout(PATIENCE_SECONDS)
+        listener.settimeout(WAIT_SECONDS)
         monkeypatch.setenv("NOTIFY_SOCKET", "@" + listener.getsockname()[1:].decode())
         yield listener
 
@@ -78,12 +71,12 @@ def test_it_survives_a_logout_and_the_death_of_its_ray(tmp_path, systemd):
         assert "WARNING: durability" in started.stderr
         hear(systemd, "READY=1")
         assert sum(title.startswith("ray::") for title in titles(launcher).values()) <= 4
-        with Client(endpoint, timeout=PATIENCE_SECONDS) as kv:
+        with Client(endpoint, timeout=WAIT_SECONDS) as kv:
             kv.put("kept", "yes")
 
         shutil.rmtree(tmp_path / "XDG_RUNTIME_DIR")
         (run_file.run_directory() / f"{answer['name']}.json").unlink()
-        wait_for(lambda: run_file.read(answer["name"]))
+        wait_for(lambda: run_file.read(answer["name"]), "the run record", WAIT_SECONDS)
         assert etcray("status", name).returncode == 0
 
         failures.expect("died")
@@ -94,7 +87,7 @@ def test_it_survives_a_logout_and_the_death_of_its_ray(tmp_path, systemd):
             hear(systemd, f"STATUS=Ray's {victim} died")
             hear(systemd, "READY=1")
             assert (wait_until_gone(list(before), 5.0), os.path.exists(directory)) == ([], False)
-            with Client(endpoint, timeout=PATIENCE_SECONDS) as kv:
+            with Client(endpoint, timeout=WAIT_SECONDS) as kv:
                 assert kv.get("kept").text == "yes"
 
         assert etcray("down", name).returncode == 0
@@ -103,4 +96,4 @@ def test_it_survives_a_logout_and_the_death_of_its_ray(tmp_path, systemd):
     finally:
         if wait_until_gone([launcher], 0.0):
             os.kill(launcher, signal.SIGTERM)
-            wait_until_gone([launcher], PATIENCE_SECONDS)
+            wait_until_gone([launcher], WAIT_SECONDS)

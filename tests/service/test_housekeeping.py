@@ -13,7 +13,7 @@ import pytest
 from etcray.errors import OptionsError
 from etcray.runtime import ray_directory, run_file
 from etcray.support.processes import boot_id, process_lives, process_started, stat_fields, wait_until_gone
-from tests.cluster.background import until
+from tests.waiting import wait_for
 
 LIVING = run_file.RunRecord(
     name="jobs",
@@ -106,7 +106,7 @@ def test_timestamps_in_rays_directory_stay_fresh_except_those_of_logs(monkeypatc
         kept = [ray_directory.write_token(directory), directory / "logs", directory]
         for path in (log, *kept):
             os.utime(path, (0, 0))
-        until(lambda: all(path.stat().st_mtime > time.time() - 600 for path in kept), lambda: "old times")
+        wait_for(lambda: all(path.stat().st_mtime > time.time() - 600 for path in kept), lambda: "old times")
         assert log.stat().st_mtime == 0
     finally:
         ray_directory.remove(str(directory))
@@ -129,7 +129,7 @@ def test_a_process_lives_until_its_last_thread_has_ended():
         "import ctypes, threading; threading.Thread(target=input).start(); ctypes.CDLL(None).pthread_exit(0)"
     )
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE) as process:
-        until(lambda: stat_fields(process.pid)[0] == "Z", lambda: "a running main thread")
+        wait_for(lambda: stat_fields(process.pid)[0] == "Z", lambda: "a running main thread")
         is_alive = process_lives(process.pid)
         process.kill()
         assert (is_alive, wait_until_gone([process.pid], 30.0)) == (True, [])

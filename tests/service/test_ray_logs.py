@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcray.runtime import ray_directory, ray_logs
-from tests.member.local_cluster import wait_for
+from tests.waiting import wait_for
 
 BLOCK = 64 * 1024
 

@@ -21,7 +21,8 @@ from etcray_storage.bbolt.saving import SaveFailedError
 from etcray_storage.errors import StorageFullError
 from etcray_storage.files import disk_space
 from etcray_storage.limits import DISK_FREE_LOW_BYTES
-from tests.member.local_cluster import LocalCluster, put_batch, wait_for
+from tests.member.local_cluster import LocalCluster, put_batch
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,8 @@ from etcray.gateway.services.snapshot import BLOB_BYTES, PIECE_BYTES
 from etcray_storage.proto.rpc_pb2 import SnapshotResponse
 from tests.gateway.grpc_calls import server_stream
 from tests.gateway.json_calls import post
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
+from tests.waiting import wait_for
 
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 
@@ -38,7 +39,7 @@ def test_the_file_comes_in_blobs_and_its_checksum_last(gateway: ServingGateway, 
         max(0, size - BLOB_BYTES * number) for number in range(1, len(blobs) + 1)
     ]
     assert (last.blob, last.remaining_bytes) == (hashlib.sha256(file).digest(), 0)
-    until(lambda: gateway.member.backups_held == 0)
+    wait_for(lambda: gateway.member.backups_held == 0)
 
 
 def test_json_has_the_same_messages(gateway: ServingGateway) -> None:
@@ -82,10 +83,10 @@ def test_a_client_that_leaves_or_does_not_read_holds_nothing_up(gateway: Serving
     with grpc.insecure_channel(gateway.address) as channel:
         responses = server_stream(channel, SNAPSHOT)(b"", timeout=20)
         next(iter(responses))
-        until(lambda: gateway.member.backups_held == 1)
+        wait_for(lambda: gateway.member.backups_held == 1)
         assert len(asked) < 16
         responses.cancel()
-        until(lambda: gateway.member.backups_held == 0)
+        wait_for(lambda: gateway.member.backups_held == 0)
 
 
 def test_a_client_that_leaves_before_there_is_a_file_holds_none(gateway: ServingGateway) -> None:
@@ -100,8 +101,8 @@ def test_a_client_that_leaves_before_there_is_a_file_holds_none(gateway: Serving
     assert status_of(gateway, seconds=0.5)[0] is grpc.StatusCode.DEADLINE_EXCEEDED
     assert gateway.member.backups_held == 0
     made.set()
-    until(lambda: gateway.member.backups_made == 1)
-    until(lambda: gateway.member.backups_held == 0)
+    wait_for(lambda: gateway.member.backups_made == 1)
+    wait_for(lambda: gateway.member.backups_held == 0)
 
 
 def test_a_file_that_is_gone_ends_the_stream_with_an_error(gateway: ServingGateway) -> None:

@@ -18,8 +18,9 @@ from etcray.runtime import state_file
 from etcray_storage.errors import DataDirectoryError, QuarantinedError
 from etcray_storage.files.data_directory import DataDirectory
 from tests.cluster.test_launch_checks import make_spec
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import LocalCluster
 from tests.snapshots.test_restore import pair, write
+from tests.waiting import wait_for
 
 
 @pytest.fixture(autouse=True)

@@ -27,8 +27,9 @@ from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
 from etcray_storage.errors import QuarantinedError
 from etcray_storage.files.data_directory import DataDirectory
-from tests.member.local_cluster import make_spec, wait_for
+from tests.member.local_cluster import make_spec
 from tests.supervisor.test_lifecycle import SlowActor, done
+from tests.waiting import wait_for
 
 OLD = NodePin(hostname="old", address="10.0.0.1")
 

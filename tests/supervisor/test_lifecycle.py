@@ -29,7 +29,8 @@ from etcray_storage.errors import (
 )
 from etcray_storage.progress import Progress
 from etcray_storage.types import Membership
-from tests.member.local_cluster import make_spec, wait_for
+from tests.member.local_cluster import make_spec
+from tests.waiting import wait_for
 
 
 class Method:

@@ -20,7 +20,7 @@ from etcray.transport.link import MemberUnreachableError
 from etcray_bench import failures
 from etcray_bench.failures import UnexpectedFailureError, Watch
 from etcray_storage.errors import TIMEOUT, error_by_number
-from tests.cluster.writers import wait_for
+from tests.waiting import wait_for
 
 ROOT = Path(__file__).parents[2]
 

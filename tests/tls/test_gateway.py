@@ -18,8 +18,9 @@ from etcray.client import AsyncClient, Client
 from etcray.gateway.http.tls import SecureConnection
 from etcray_storage.proto.rpc_pb2 import RangeRequest, RangeResponse
 from tests.etcd_tools import Distribution, distributions, run_etcdctl
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
 from tests.tls.authority import Identity
+from tests.waiting import wait_for
 
 PATIENCE_SECONDS = 250.0
 WITH_ETCDCTL = [found for found in distributions() if found.etcdctl is not None]
@@ -123,7 +124,7 @@ def test_a_crowd_of_handshakes_holds_up_nobody(
         monkeypatch.setattr(SecureConnection, "shake_hands", slowly)
         coming = threading.Thread(target=lambda: asyncio.run(crowd()))
         coming.start()
-        until(lambda: steps > 0)
+        wait_for(lambda: steps > 0)
         before = steps
         early.put("early", "2")
         assert steps - before < 30

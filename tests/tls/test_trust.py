@@ -14,8 +14,9 @@ import pytest
 from etcray.protocol.spec import ClientTls
 from etcray_bench.etcd import EtcdCluster
 from tests.etcd_tools import require_etcd
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
 from tests.tls.authority import IS_CA, Authority, Identity, joined, self_signed
+from tests.waiting import wait_for
 
 
 class Case(NamedTuple):
@@ -125,7 +126,7 @@ def test_etcd_does_as_recorded(pki: Pki, server: Identity, ca: str, has_crl: boo
     found = {}
     etcd.launch()
     try:
-        until(listens)
+        wait_for(listens)
         for name, case in cases.items():
             if has_crl:
                 shutil.copy(case.crl, crl)

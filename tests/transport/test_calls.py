@@ -18,7 +18,8 @@ from etcray.transport.calls import CallCarrier, envelope_in_reply, envelope_in_r
 from etcray.transport.link import MemberUnreachableError
 from etcray.transport.ray import ABANDONED_CALLS_MAX, PIECE_BYTES, RayAddress, joined
 from tests.member import local_cluster
-from tests.member.local_cluster import LocalCluster, wait_for
+from tests.member.local_cluster import LocalCluster
+from tests.waiting import wait_for
 
 PATIENT = Timing(heartbeat_ms=1_000, election_ms=20_000)
 EMPTY_REPLY = calls._REPLY.pack(0.0, False)

@@ -19,8 +19,9 @@ from etcray.transport.memory import MemoryAddress
 from etcray.transport.ray import PIECE_BYTES, RayAddress
 from etcray_bench import failures
 from etcray_storage.commands import Batch, encode_batch
-from tests.member.local_cluster import LocalCluster, put_batch, range_request, value_of, wait_for
+from tests.member.local_cluster import LocalCluster, put_batch, range_request, value_of
 from tests.transport.stream_cluster import StreamCluster
+from tests.waiting import wait_for
 
 SECONDS = 30.0
 

@@ -24,8 +24,9 @@ from etcray_storage.commands import Batch, CommandKind, encode_batch
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.proto.rpc_pb2 import LeaseGrantRequest
 from etcray_storage.types import ClusterId, MemberId
-from tests.member.local_cluster import LocalCluster, put_batch, range_request, value_of, wait_for
+from tests.member.local_cluster import LocalCluster, put_batch, range_request, value_of
 from tests.member.member_process import MemberProcess
+from tests.waiting import wait_for
 
 from .stream_cluster import StreamCluster, address_of, calls_of, make_stream_spec
 

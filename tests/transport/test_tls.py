@@ -21,7 +21,7 @@ from etcray.transport.direct.sockets import dial
 from etcray.transport.direct.tls import TlsSocket
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.types import MemberId
-from tests.member.local_cluster import wait_for
+from tests.waiting import wait_for
 
 from .stream_cluster import SpreadCluster
 

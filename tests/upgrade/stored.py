@@ -27,9 +27,9 @@ from etcray.config.client_tls import ClientTlsOptions
 from etcray.config.history_options import BackupOptions
 from etcray.config.options import LaunchOptions
 from etcray_bench.etcd import stands_still
-from tests.member.local_cluster import wait_for
 from tests.upgrade import objects
 from tests.upgrade.objects import YEAR_SECONDS
+from tests.waiting import wait_for
 
 NAME: Final = "stored"
 PLACEHOLDER: Final = "DATA_DIR"

@@ -17,7 +17,7 @@ import etcray
 import etcray_storage
 from etcray import Client
 from etcray_storage import versions
-from tests.cluster.writers import wait_for
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 

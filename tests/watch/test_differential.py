@@ -16,9 +16,10 @@ import pytest
 from etcray_storage.proto import rpc_pb2 as rpc
 from tests.gateway.grpc_calls import KV, unary
 from tests.gateway.json_calls import request
-from tests.gateway.serving import ServingGateway, until
+from tests.gateway.serving import ServingGateway
 from tests.gateway.watch_calls import WatchConversation
 from tests.recorded import answers_of_etcd, as_json
+from tests.waiting import wait_for
 
 KEYS = [b"a", b"a1", b"a2", b"b", b"c"]
 RANGES = [(b"a", b""), (b"a", b"b"), (b"b", b"\0"), (b"\0", b"\0"), (b"a1", b"c"), (b"", b""), (b"b", b"a")]
@@ -102,7 +103,7 @@ class Side:
 
     def settle(self) -> None:
         """Until nobody is behind, whom etcd looks after every 100 ms, and nothing has come for a while."""
-        until(lambda: not BEHIND.search(request(self.address, "GET", "/metrics").body))
+        wait_for(lambda: not BEHIND.search(request(self.address, "GET", "/metrics").body))
         while self.take(0.4):
             pass
 
