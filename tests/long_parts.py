@@ -12,6 +12,7 @@ PARTS: Final = {
         "cluster/test_history_copies.py",
         "cluster/test_churn.py::test_one_change",
     ),
+    "backups": ("backup/",),
     "churn": ("cluster/test_churn.py",),
     "consistency": ("consistency/", "cluster/test_watch_guarantees.py", "cluster/test_membership.py"),
     "clients": ("cluster/test_client_libraries.py", "cluster/test_etcdctl", "kubernetes/", "postgres/"),

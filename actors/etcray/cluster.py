@@ -33,7 +33,7 @@ from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
 from etcray.runtime import ray_connection, ray_runtime, run_file
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.ray_runtime import STATUS_SECONDS
-from etcray.support.job_paths import lasting
+from etcray.support.job_paths import lasting_location
 from etcray.support.quantities import OFF
 from etcray.support.tick_clock import TickClock
 from etcray_storage.types import MemberId
@@ -303,12 +303,14 @@ class Cluster(Membership, Programs):
         )
 
     def backup(self, directory: str | PathLike[str], *, keep: int | None = None) -> BackupReply:
-        """Back up the history into a directory on its machine. With `keep`, remove all but so many of the
-        newest backups there. The reply's `warnings` list damage found in earlier ones."""
+        """Back up the history to the URL of an object store, or into a directory on its machine. With `keep`,
+        remove all but so many of the newest backups there.
+
+        The reply's `warnings` list damage found in earlier ones."""
         wait_for_history(self.status)
         with ray_connection.calls(self._session):
             ray_client.check_absolute(directory)
-            return back_up(self.name, str(lasting(directory)), keep)
+            return back_up(self.name, lasting_location(directory), keep)
 
     def status(self) -> ClusterStatus:
         """The status of all actors. Raises ClusterNotFoundError if the cluster was stopped."""

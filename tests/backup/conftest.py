@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from etcray_storage.history.store import HistoryStore
+from tests.backup.s3 import S3, running
 from tests.history.model import Model, open_store
 
 
@@ -27,3 +28,9 @@ def store(tmp_path: Path, model: Model) -> Iterator[HistoryStore]:
     store.append(model.batch(41, 55))
     yield store
     store.close()
+
+
+@pytest.fixture(scope="module")
+def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3]:
+    with running(tmp_path_factory.mktemp("s3")) as server:
+        yield server

@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from etcray_storage.backup import Point
-from etcray_storage.backup.files import Checker, Lease, Users, find, read_backups
+from etcray_storage.backup import Point, writing
+from etcray_storage.backup.choosing import find
+from etcray_storage.backup.directories import Directory
+from etcray_storage.backup.manifests import Checker, Lease, Users, read_backups
 from etcray_storage.backup.restoring import LEASE_SECONDS, restore_backup
-from etcray_storage.backup.writing import Origin, Written, write_backup
+from etcray_storage.backup.writing import Content, Origin, Written, write_backup
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, StorageCorruptError
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.retention import Retention
@@ -25,18 +27,25 @@ CLUSTER = Origin("jobs", "cafe")
 
 
 def back_up(
-    store: HistoryStore, directory: Path, time_ms: int, keep: int | None = None, users: Users | None = None
+    store: HistoryStore,
+    directory: Directory | Path,
+    time_ms: int,
+    keep: int | None = None,
+    users: Users | None = None,
+    **options: bool,
 ) -> Written:
     snapshot = store.snapshot_to_copy()
     try:
-        return write_backup(directory, CLUSTER, snapshot, time_ms, [Lease(9, 30)], users or Users(), keep)
+        return write_backup(
+            directory, Content(CLUSTER, snapshot, time_ms, [Lease(9, 30)], users or Users()), keep, **options
+        )
     finally:
         snapshot.release()
 
 
-def restored(directory: Path, point: Point, tables: Path) -> State:
+def restored(directory: Directory | Path, point: Point, tables: Path) -> State:
     tables.mkdir()
-    restore_backup(directory, find(directory, point, str), tables, MEMBERS, 10**9)
+    restore_backup(find(directory, point, str), tables, MEMBERS, 10**9)
     assert [path.suffix for path in tables.iterdir()] == [".duckdb"]
     with Stored(tables, MEMBERS[:1]) as stored:
         return state_of(stored)
@@ -131,16 +140,14 @@ def test_damage_is_found(store: HistoryStore, model: Model, tmp_path: Path) -> N
 def test_an_interrupted_backup_is_none(
     store: HistoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from etcray_storage.backup import writing
-
     class Interrupted(Exception):
         pass
 
-    def fail(*_: object) -> None:
+    def fail(**_: object) -> None:
         raise Interrupted
 
     with monkeypatch.context() as patch:
-        patch.setattr(writing, "write_checked", fail)
+        patch.setattr(writing, "Backup", fail)  # after the parts
         with pytest.raises(Interrupted):
             back_up(store, tmp_path / "b", 1)
     with pytest.raises(DataDirectoryError, match="there is no backup in"):
@@ -210,9 +217,7 @@ def test_a_directory_is_for_one_cluster_and_one_backup_at_a_time(store: HistoryS
     back_up(store, tmp_path / "b", 1)
     snapshot = store.snapshot()
     with pytest.raises(DataDirectoryError, match=r"another cluster, jobs \(cafe\): each needs"):
-        write_backup(tmp_path / "b", Origin("other", "beef"), snapshot, 2, [], Users())
+        write_backup(tmp_path / "b", Content(Origin("other", "beef"), snapshot, 2))
     snapshot.release()
-    from etcray_storage.backup.writing import _locked
-
-    with _locked(tmp_path / "b"), pytest.raises(DataDirectoryInUseError):
+    with Directory(tmp_path / "b").locked(), pytest.raises(DataDirectoryInUseError):
         back_up(store, tmp_path / "b", 2)

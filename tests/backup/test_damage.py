@@ -18,7 +18,8 @@ from etcray.cli.operations import backups
 from etcray.errors import CommandFailedError
 from etcray.protocol.history import BackupReply
 from etcray_storage.backup import Point
-from etcray_storage.backup.files import Checker, Users, find, path_of
+from etcray_storage.backup.choosing import find
+from etcray_storage.backup.manifests import Checker, Users, path_of
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.store import HistoryStore

@@ -18,8 +18,9 @@ from etcray.runtime import authority, state_file
 from etcray.support.tls_files import TlsFileError
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments import running
-from etcray_storage.backup import Point, inventory, writing
-from etcray_storage.backup.files import find, path_of, read_backups
+from etcray_storage.backup import Point, directories, inventory, writing
+from etcray_storage.backup.choosing import find
+from etcray_storage.backup.manifests import path_of, read_backups
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.requests import RequestLog
 from etcray_storage.history.store import HistoryStore
@@ -74,9 +75,18 @@ class Killed(BaseException):
     pass
 
 
-@pytest.mark.parametrize("step", ["sync_file", "publish", "write_part", "write_checked", "sync_directory"])
+STEPS = {
+    "syncing a part": (directories, "sync_file"),
+    "renaming a part": (directories, "publish"),
+    "writing the tail": (writing, "write_part"),
+    "before the manifest": (writing, "Backup"),
+    "retention": (directories, "sync_directory"),
+}
+
+
+@pytest.mark.parametrize("step", STEPS)
 def test_the_files_of_an_interrupted_backup_are_removed(store, model, tmp_path, monkeypatch, step) -> None:
-    def kill(*_: object) -> None:
+    def kill(*_: object, **__: object) -> None:
         raise Killed
 
     back_up(store, tmp_path / "b", 1)
@@ -85,7 +95,7 @@ def test_the_files_of_an_interrupted_backup_are_removed(store, model, tmp_path, 
     store.seal()
     store.append(model.batch(57, 59))
     with monkeypatch.context() as patch:
-        patch.setattr(writing, step, kill)
+        patch.setattr(*STEPS[step], kill)
         with pytest.raises(Killed):
             back_up(store, tmp_path / "b", 2, keep=1)
     store.append(model.batch(59, 61))

@@ -8,13 +8,20 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
+import pytest
 from google.protobuf.message import Message
 
+from etcray.history.maintenance import backups
 from etcray.history.service import HistoryService
 from etcray.protocol.spec import BackupPlan
+from etcray.support.tick_clock import wall_ms
 from etcray_storage.backup import Point
-from etcray_storage.backup.files import find, read_backups
+from etcray_storage.backup.choosing import find
+from etcray_storage.backup.directories import Directory
+from etcray_storage.backup.generations import Generations
+from etcray_storage.backup.manifests import read_backups
 from etcray_storage.backup.restoring import restore_backup
+from etcray_storage.backup.writing import Content, Origin, begin_generation
 from etcray_storage.commands import (
     OWN,
     AuthEnable,
@@ -29,6 +36,7 @@ from etcray_storage.commands import (
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.proto.auth_pb2 import Permission
 from tests.history.local_history import serving_history
+from tests.history.model import open_store
 from tests.member.local_cluster import LocalCluster
 from tests.snapshots.states import Stored, state_of
 from tests.snapshots.test_restore import MEMBERS
@@ -123,7 +131,7 @@ def restored(directory: Path) -> Iterator[Stored]:
     """The newest that there is in `b`."""
     tables = directory / "tables"
     tables.mkdir()
-    restore_backup(directory / "b", find(directory / "b", Point(), str), tables, MEMBERS, 10**13)
+    restore_backup(find(directory / "b", Point(), str), tables, MEMBERS, 10**13)
     with Stored(tables, MEMBERS[:1]) as stored:
         yield stored
 
@@ -166,3 +174,51 @@ def said(service: HistoryService) -> str | None:
 
 def newest(directory: Path) -> int:
     return max((backup.number for backup in read_backups(directory)[0]), default=0)
+
+
+def test_continuously(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Changes are backed up, an idle cluster writes nothing, and a superseded one says so."""
+    monkeypatch.setattr(backups, "CONTINUOUS_SECONDS", 0.05)
+    monkeypatch.setattr(backups, "IDLE_LISTING_SECONDS", 0.2)
+    directory = tmp_path / "b"
+    plan = BackupPlan(directory=str(directory), every_seconds=3600, keep=2, is_continuous=True)
+    with (
+        LocalCluster(tmp_path / "members", nodes=1) as cluster,
+        serving_history(cluster, tmp_path / "history", plan) as service,
+    ):
+        wait_for(lambda: service.status().backup.revision or None, "the first backup")
+        cluster.open_session(SESSION)
+        cluster.put(SESSION, 1, b"key", b"1")
+        wait_for(lambda: service.status().backup.revision == 2 or None, "a backup of the write")
+        grant = rpc.LeaseGrantRequest(ID=4, TTL=900).SerializeToString()
+        cluster.propose(Batch(SESSION, 2, 1, bytes([CommandKind.LEASE_GRANT]), [grant]))
+        wait_for(lambda: read_backups(directory)[0][-1].leases or None, "a backup of the lease")
+        assert [one.is_continuous for one in read_backups(directory)[0]] == [False, True, True]
+
+        def wait_for_a_check() -> dict[Path, int]:
+            after = wall_ms() + 300
+            wait_for(lambda: service.status().backup.time_ms > after or None, "a later check")
+            return {path: path.stat().st_mtime_ns for path in directory.rglob("*")}
+
+        assert wait_for_a_check() == wait_for_a_check()
+
+        other = open_store(tmp_path / "other")
+        begin_generation(
+            Generations(Directory(directory)), Content(Origin("jobs", "beef"), other.snapshot(), 1)
+        )
+        other.close()
+        assert "was superseded by cluster beef" in wait_for(lambda: said(service), "a problem")
+
+
+def test_a_clean_stop_backs_up_the_last_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backups, "CONTINUOUS_SECONDS", 3600)
+    plan = BackupPlan(directory=str(tmp_path / "b"), every_seconds=3600, is_continuous=True)
+    with (
+        LocalCluster(tmp_path / "members", nodes=1) as cluster,
+        serving_history(cluster, tmp_path / "history", plan) as service,
+    ):
+        wait_for(lambda: service.status().backup.revision or None, "the first backup")
+        cluster.open_session(SESSION)
+        cluster.put(SESSION, 1, b"key", b"1")
+        service.finish_backups()
+    assert find(tmp_path / "b", Point(), str).revision == 2

@@ -5,8 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from etcray_storage.backup import Point
-from etcray_storage.backup.files import find, read_backups
-from etcray_storage.backup.writing import Origin, write_backup
+from etcray_storage.backup.choosing import find
+from etcray_storage.backup.manifests import read_backups
+from etcray_storage.backup.writing import Content, Origin, write_backup
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 from tests.backup.test_foreign_files import files_in, files_of_the_newest
@@ -26,7 +27,9 @@ def test_it_is_restored_and_extended(tmp_path: Path) -> None:
     cluster = Origin(old.backup.cluster, old.backup.cluster_id)
     store = HistoryStore.open(tmp_path / stored.NAME / "history", cluster.id, Retention(), lambda: 0)
     snapshot = store.snapshot_to_copy()
-    written = write_backup(directory, cluster, snapshot, old.time_ms + 1, [], old.newest.users, keep=1)
+    written = write_backup(
+        directory, Content(cluster, snapshot, old.time_ms + 1, [], old.newest.users), keep=1
+    )
     snapshot.release()
     store.close()
     assert (written.backup.number, written.warnings) == (old.backup.number + 1, [])

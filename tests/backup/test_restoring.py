@@ -20,7 +20,8 @@ from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.protocol.spec import ClusterSpec, Timing
 from etcray.runtime import state_file
 from etcray_storage.backup import Point
-from etcray_storage.backup.files import Users, find
+from etcray_storage.backup.choosing import find
+from etcray_storage.backup.manifests import Users
 from etcray_storage.backup.restoring import restore_history
 from etcray_storage.commands import OWN, ReadKind, decode_credentials, read_by
 from etcray_storage.history.retention import Retention
@@ -66,7 +67,7 @@ def tables_of(spec: ClusterSpec) -> Stored:
 
 @contextmanager
 def history_at(directory: Path, point: Point, target: Path) -> Iterator[HistoryStore]:
-    restore_history(directory, find(directory, point, str), target, "cafe", 10**9)
+    restore_history(find(directory, point, str), target, "cafe", 10**9)
     store = open_store(target)
     try:
         assert store.verify() == store.damage == []

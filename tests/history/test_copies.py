@@ -17,7 +17,7 @@ from etcray.protocol.erasing import EraseRequest
 from etcray.protocol.history import RequestsNote
 from etcray.protocol.spec import BackupPlan, ClientTls, HistoryCopy, HistorySpec, NodePin
 from etcray.runtime import authority, state_file
-from etcray_storage.backup.files import read_backups
+from etcray_storage.backup.manifests import read_backups
 from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.files import disk_space
 from etcray_storage.history import receiving

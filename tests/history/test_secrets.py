@@ -23,7 +23,7 @@ from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.operations.reconfiguring import with_erasure
 from etcray.protocol.erasing import EraseRequest
 from etcray.protocol.spec import HistorySpec
-from etcray_storage.backup.files import read_backups
+from etcray_storage.backup.manifests import read_backups
 from etcray_storage.errors import DataDirectoryError, StorageFullError
 from etcray_storage.history import erasing
 from etcray_storage.history.erasing import request_erasure

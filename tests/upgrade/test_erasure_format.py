@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcray_storage.backup.files import read_backups
+from etcray_storage.backup.manifests import read_backups
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 from tests.history.model import all_rows

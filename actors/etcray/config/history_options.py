@@ -11,7 +11,7 @@ from etcray.config.option_table import BackupOptions, LaunchOptions
 from etcray.config.option_types import PREFIXES
 from etcray.errors import OptionsError
 from etcray.protocol.spec import HISTORY_NAME, BackupPlan, ClusterSpec, HistorySpec
-from etcray.support.job_paths import lasting
+from etcray.support.job_paths import lasting_location
 from etcray.support.quantities import OFF, settled, show_bytes
 
 AUDIT_BYTES_MIN: Final = 1 << 20
@@ -87,4 +87,4 @@ def _plan(chosen: BackupOptions, stored: BackupPlan | None) -> BackupPlan | None
 
 
 def _absolute(path: str) -> str:
-    return str(lasting(path))
+    return lasting_location(path)

@@ -60,6 +60,8 @@ class HistoryActor:
     """The history's process. Created by the supervisor, which alone decides where and when."""
 
     version: Final = VERSION
+    backs_up_to_urls: Final = True
+    """For `has_method`: earlier releases take a URL for a relative path."""
 
     def __init__(self, spec: bytes) -> None:
         from etcray_storage.engine import configure_arrow
@@ -151,4 +153,5 @@ class HistoryActor:
 
     def stop(self) -> None:
         """Cancel what runs and close the store. The process is of no use afterwards. Idempotent."""
+        self._service.finish_backups()
         self._service.close()

@@ -17,7 +17,7 @@ from etcray.history.links import MemberLinks
 from etcray.protocol.member import Outcome, ReadReply, ReadRequest, decode_read_reply, encode
 from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.backup.files import Users
+from etcray_storage.backup.manifests import Users
 from etcray_storage.commands import OWN, ReadKind, decode_credentials, read_by
 from etcray_storage.errors import error_by_number
 from etcray_storage.history.rows import LEASES_SCHEMA, MEMBERS_SCHEMA, SideTables, empty_sides

@@ -51,6 +51,7 @@ from etcray.support.event_log import FILE_NAME, own_output
 from etcray.support.quantities import show_key
 from etcray.transport.direct.handshake import credentials_of
 from etcray.transport.link import Link
+from etcray_storage import urls
 from etcray_storage.files.disk_space import directory_bytes, free_bytes
 from etcray_storage.history.parts import may_be_damage
 from etcray_storage.history.receiving import extent_in
@@ -345,6 +346,11 @@ class HistoryService:
             return BackupReply(problem="the history is starting: retry in a moment")
         return opened.backups.make(directory, keep)
 
+    def finish_backups(self) -> None:
+        """Before a clean stop, once the gateways accept no more writes."""
+        if (opened := self._opened) is not None and (problem := opened.backups.finish()):
+            opened.log.note("trouble", reason=f"no backup at the stop: {problem}")
+
     def erase(self, request: EraseRequest) -> EraseReply:
         """Remove past values for good."""
         opened, plan = self._opened, self._spec.backups
@@ -356,7 +362,7 @@ class HistoryService:
         if not reply.problem:
             key, values = show_key(request.key), reply.erased_values
             opened.log.note("erased", key=key, values=values, user=request.requested_by)
-        return msgspec.structs.replace(reply, backup_directory=plan.directory if plan else "")
+        return msgspec.structs.replace(reply, backup_directory=urls.shown(plan.directory) if plan else "")
 
     def prune(self, keep_bytes: int | None) -> PruneReply:
         """Drop the oldest revisions until so many bytes are left, or with None all."""

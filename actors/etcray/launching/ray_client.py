@@ -22,6 +22,7 @@ from etcray.errors import ClusterError, NodeError, OptionsError, RayError
 from etcray.launching import environments, launch
 from etcray.protocol.spec import Placement
 from etcray.runtime import ray_connection, ray_runtime, run_file, state_file
+from etcray_storage import urls
 from etcray_storage.errors import OperatingError
 
 TELL_SECONDS: Final = 10.0
@@ -43,7 +44,7 @@ def local_directory(name: str) -> Path:
 
 def check_absolute(directory: str | os.PathLike[str]) -> None:
     """For a directory on a node. Only while connected. Raises OptionsError."""
-    if ray_runtime.is_client() and not os.path.isabs(directory):
+    if ray_runtime.is_client() and not os.path.isabs(directory) and not urls.scheme_of(os.fspath(directory)):
         raise OptionsError(f"through Ray Client, give an absolute path on the Ray cluster, not {directory}")
 
 

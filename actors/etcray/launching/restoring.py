@@ -12,6 +12,7 @@ with the tables know all voters and need a majority from the start.
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import time
@@ -26,22 +27,26 @@ from etcray.config.restore_options import BackupMoment, RestoreOptions
 from etcray.errors import OptionsError
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, Founder, MemberSpec, peer_url
 from etcray.runtime import state_file
-from etcray.support.job_paths import to_read
+from etcray.support.job_paths import is_object_url, location_to_read, to_read
 from etcray.support.quantities import show_key, show_time
 from etcray.support.tick_clock import wall_ms
+from etcray_storage import urls
 from etcray_storage.errors import DataDirectoryError, ForeignFileError, StorageCorruptError, StorageFullError
 from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.lineage import NO_TIME_MS, Ancestor, Lineage
 from etcray_storage.machine.members import ListedMember
 
 if TYPE_CHECKING:
-    from etcray_storage.backup.files import Found
+    from etcray_storage.backup.choosing import Found
     from etcray_storage.backup.restoring import RestoredLeases
 
 TELL_SECONDS: Final = 5.0
 """Between two progress messages."""
 
-_STAGED: Final = re.compile(rf"member\d+|{HISTORY_NAME}")
+DOWNLOADS: Final = "object-store-files"
+"""In the staging directory: files on their way from or to an object store."""
+
+_STAGED: Final = re.compile(rf"member\d+|{HISTORY_NAME}|{DOWNLOADS}")
 
 
 def clear(directory: Path) -> None:
@@ -97,8 +102,10 @@ def restore(
     point in time."""
     assert source is not None, "nothing to restore"
     first, told_at = new.members[0], time.monotonic()
-    file = source.directory if isinstance(source, BackupMoment) else source
-    _check_kind(to_read(file), is_backup=isinstance(source, BackupMoment))
+    location = os.fspath(source.directory if isinstance(source, BackupMoment) else source)
+    if not is_object_url(location):
+        _check_kind(to_read(location), is_backup=isinstance(source, BackupMoment))
+    file = urls.shown(location)
     tell(f"reading {file}")
 
     def tell_progress(revisions: int) -> None:
@@ -143,7 +150,7 @@ def _fill_from_snapshot(
 
     now = wall_ms()
     restored = storage.restore(
-        to_read(file),
+        _snapshot_file(os.fspath(file), member.with_name(DOWNLOADS)),
         member / "tables",
         _listed(new),
         now,
@@ -151,25 +158,42 @@ def _fill_from_snapshot(
         bump_revision=options.bump_revision,
         accept_data_loss=options.accept_data_loss,
     )
-    notes = [f"warning: {file}: {warning}" for warning in restored.warnings]
+    notes = [f"warning: {urls.shown(os.fspath(file))}: {warning}" for warning in restored.warnings]
     notes += [f"restored revision {restored.revision:,}", *_bump_note(restored.revision, options)]
     if restored.has_authentication:
         notes += ["authentication is enabled, with the snapshot's users and roles; clients must log in again"]
     return Lineage().restored(restored.revision, -NO_TIME_MS, now), notes
 
 
+def _snapshot_file(location: str, downloads: Path) -> Path:
+    if not is_object_url(location):
+        return to_read(location)
+    from etcray_storage.object_store import ObjectStore
+
+    downloads.mkdir(mode=0o700, exist_ok=True)
+    try:
+        ObjectStore(location).download("", downloads / "snapshot")
+    except FileNotFoundError as error:
+        raise OptionsError(
+            f"there is no file {urls.shown(location)}. For a directory of backups use --from-backup"
+        ) from error
+    return downloads / "snapshot"
+
+
 def _fill_from_backup(
     moment: BackupMoment, new: ClusterSpec, member: Path, options: RestoreOptions, tell: Callable[[int], None]
 ) -> tuple[tuple[Ancestor, ...], list[str]]:
-    from etcray_storage.backup import files, restoring
+    from etcray_storage.backup import choosing, restoring
+    from etcray_storage.backup.directories import open_directory
 
-    directory, bump, now = to_read(moment.directory), options.bump_revision, wall_ms()
-    found = files.find(directory, moment.check(), show_time, accept_data_loss=options.accept_data_loss)
+    directory = open_directory(location_to_read(moment.directory), member.with_name(DOWNLOADS))
+    bump, now = options.bump_revision, wall_ms()
+    found = choosing.find(directory, moment.check(), show_time, accept_data_loss=options.accept_data_loss)
     tables, history = member / "tables", member.with_name(HISTORY_NAME)
-    leases = restoring.restore_backup(directory, found, tables, _listed(new), now, tell, bump_revision=bump)
+    leases = restoring.restore_backup(found, tables, _listed(new), now, tell, bump_revision=bump)
     if options.history:
         cluster_id = f"{new.cluster_id:x}"
-        restoring.restore_history(directory, found, history, cluster_id, now, tell, bump_revision=bump)
+        restoring.restore_history(found, history, cluster_id, now, tell, bump_revision=bump)
     ancestors = found.backup.lineage.restored(found.revision, found.time_ms, now)
     return ancestors, list(_notes_of_backup(found, leases, new, options))
 

@@ -1,4 +1,4 @@
-"""Asking the active copy of the history for a backup. It writes to a directory on its own machine."""
+"""Asking the active copy of the history for a backup. A path is on that copy's machine."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from etcray.protocol.spec import HISTORY_NAME, history_actor_name, supervisor_ac
 from etcray.protocol.status import ClusterStatus, decode_status
 from etcray.runtime import ray_runtime
 from etcray.runtime.ray_runtime import STATUS_SECONDS
+from etcray.support.job_paths import is_object_url
 
 HISTORY_START_SECONDS: Final = 60.0
 
@@ -28,11 +29,16 @@ def wait_for_history(status: Callable[[], ClusterStatus]) -> None:
 
 
 def _active_copy(cluster: str) -> Any:
-    """Its handle, or None."""
+    """The actor handle of the active copy, or None."""
     supervisor = ray_runtime.find_actor(supervisor_actor_name(cluster))
     answers = ray_runtime.wait_for([supervisor.status.remote()] if supervisor else [], STATUS_SECONDS)
     history = decode_status(answers[0]).history if answers else None
     return ray_runtime.find_actor(history_actor_name(cluster, history.name if history else HISTORY_NAME))
+
+
+def check_urls_work(history: Any) -> None:
+    if ray_runtime.answer_of(ray_runtime.has_method(history, "backs_up_to_urls")) is False:
+        raise CommandFailedError("a URL needs a newer version of the history: `etcray restart` upgrades it")
 
 
 def back_up(cluster: str, directory: str, keep: int | None = None) -> BackupReply:
@@ -45,7 +51,9 @@ def back_up(cluster: str, directory: str, keep: int | None = None) -> BackupRepl
             f"the history of cluster {cluster} is not running, and backups need it: see `etcray status`. "
             "`etcdctl snapshot save` works without the history"
         )
-    path = str(Path(directory).expanduser().absolute())
+    path = directory if is_object_url(directory) else str(Path(directory).expanduser().absolute())
+    if is_object_url(directory):
+        check_urls_work(history)
     # `erase` came in the same version as `keep`.
     if keep is not None and ray_runtime.answer_of(ray_runtime.has_method(history, "erase")) is False:
         raise CommandFailedError("--keep needs a newer version of the history: `etcray restart` upgrades it")

@@ -171,10 +171,12 @@ class BackupPlan(msgspec.Struct, frozen=True, kw_only=True):
     """Backups that the history makes by itself."""
 
     directory: str
-    """Absolute, on the machine of the active copy."""
+    """The URL of an object store, or an absolute path on the machine of the active copy."""
     every_seconds: int
     keep: int | None = None
     """So many of the newest; None: all."""
+    is_continuous: bool = False
+    """Also back up every few seconds while anything changes, and at a clean stop."""
 
 
 class HistorySpec(msgspec.Struct, frozen=True, kw_only=True):

@@ -34,7 +34,7 @@ from etcray_storage.query.schema import EXPORT_COLUMNS, LAST_TIME_MS
 
 ROWS_PER_FILE: Final = 500_000
 BYTES_PER_FILE: Final = 32 * MIB
-"""Of keys and values, before compression. It leaves a result room for decoded Kubernetes objects."""
+"""Keys and values before compression. Low enough that decoded Kubernetes objects fit in a result too."""
 KEYS_PER_QUERY: Final = 100_000
 
 _BETWEEN: Final = "mod_revision BETWEEN ? AND ?"
@@ -63,7 +63,7 @@ _LOST: Final = f"""SELECT key, ''::BLOB AS value, $1::BIGINT AS mod_revision,
 
 
 class Answer(Protocol):
-    """What is used here of `SqlResult`."""
+    """The part of `SqlResult` that an export uses."""
 
     @property
     def revision(self) -> int: ...
@@ -72,7 +72,7 @@ class Answer(Protocol):
 
 
 class _Source(NamedTuple):
-    """What all answers of one directory have in common."""
+    """The lineage and permissions, which must be the same in all results for one directory."""
 
     lineage: Lineage
     permissions: str
@@ -82,7 +82,7 @@ Ask = Callable[[str, list[Any]], Answer]
 
 
 class Export:
-    """One run. Its methods raise what `ask` and the directory's methods raise."""
+    """One run of an export. Its methods raise what `ask` and the directory's methods raise."""
 
     def __init__(self, directory: ExportDirectory, ask: Ask, rows_per_file: int = ROWS_PER_FILE) -> None:
         self._directory = directory
@@ -114,7 +114,7 @@ class Export:
         self._erase(self.gaps())
 
     def gaps(self) -> list[Gap]:
-        """Of the history, now."""
+        """The history's current gaps."""
         return [Gap(*row) for row in self._rows("FROM gaps ORDER BY first_revision")]
 
     def contents(self) -> exported.Contents:
@@ -164,7 +164,7 @@ class Export:
         reason = f"this export ends at {when}. Export again, or ask for 'infinity' to get its newest state"
         return [*self._source.lineage.unknown_times(), UnknownTime(known_ms, LAST_TIME_MS, reason)]
 
-    # --- whose history it is ----------------------------------------------------------------------
+    # --- lineage ----------------------------------------------------------------------------------
 
     def _claim(self, gaps: Sequence[Gap]) -> None:
         """Refuses a directory of another history, and records this one before any of its rows is written."""
@@ -245,14 +245,14 @@ class Export:
             first = end + 1
 
     def _base_in(self, first: int, last: int, gaps: Sequence[Gap]) -> int | None:
-        """Where the history's states begin again, if that is in this range and it has dropped revisions that
-        the export has. It then no longer says which of the export's keys were deleted in between."""
+        """The first revision after a gap that began within the export, if it is in this range. The history no
+        longer knows which of the export's keys were deleted in that gap."""
         if not any(file.first < first for file in self._directory.files):
             return None
         return next((gap.last + 1 for gap in gaps if gap.first < first <= gap.last + 1 <= last), None)
 
     def _lost_deletions(self, base: int, rows: pa.Table) -> pa.Table:
-        """A deletion at the base for each key that the export has and the base has not, as after a gap."""
+        """Deletion rows at the base revision for the exported keys that no longer exist there."""
         known = [rows.select(["key"])]
         sql = f"SELECT key FROM kv_at(?) WHERE key >= ? ORDER BY key LIMIT {KEYS_PER_QUERY}"
         start = b""
@@ -312,7 +312,7 @@ class Export:
 
 
 def within(gaps: Sequence[Gap], first: int, last: int) -> list[Gap]:
-    """Their parts in this range."""
+    """The gaps, clipped to this range."""
     return [
         Gap(max(gap.first, first), min(gap.last, last))
         for gap in gaps

@@ -6,6 +6,9 @@
 
 Readers of Parquet datasets skip names that begin with an underscore or a dot. Every file is complete and on
 disk before it gets its name. Files with other names are never touched. New files are for their owner only.
+
+An export to an object store works on a temporary local copy. Each change is uploaded before the next is made,
+so the store goes through the same states as a local directory.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ import hashlib
 import os
 import re
 import shutil
+import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -25,9 +29,12 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from etcray.errors import CommandFailedError
+from etcray_storage import object_store, urls
+from etcray_storage.errors import OperatingError
 from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import Lineage
+from etcray_storage.object_store import ObjectStore
 from etcray_storage.query import exported
 
 FORMAT: Final = 1
@@ -45,7 +52,7 @@ class RowsFile(NamedTuple):
     last: int
     path: Path
     gaps: list[Gap] | None
-    """Within its revisions. None: an earlier etcray wrote it, without these and some columns."""
+    """The gaps within its revisions. None for a file of an earlier release, which also lacks some columns."""
 
 
 class State(msgspec.Struct):
@@ -54,7 +61,7 @@ class State(msgspec.Struct):
     databases: list[str] = []
     """The SHA-256 of the database; while it is being replaced, also of the one before."""
     lineage: Lineage | None = None
-    """Of the history that the files come from. None: an earlier etcray wrote them."""
+    """The lineage of the exported history. None if an earlier release wrote the files."""
     permissions: str = ""
     """As in the metadata of a result."""
 
@@ -68,8 +75,9 @@ def other_content(path: Path, why: str = "") -> CommandFailedError:
 class ExportDirectory:
     """Methods raise CommandFailedError, OSError or DuckDbError."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, objects: ObjectStore | None = None) -> None:
         self.path = path
+        self._objects = objects
         self.files = sorted(self._found(), key=_order)
         try:
             self.state = msgspec.json.decode((path / STATE).read_bytes(), type=State)
@@ -130,6 +138,8 @@ class ExportDirectory:
         before = [_checksum(path)] if path.exists() else []
         if set(before) - set(self.state.databases) or path.with_name(f"{DATABASE}.wal").exists():
             raise other_content(path, " (it has changes that etcray did not make)")
+        if self._objects is not None:
+            contents = contents._replace(url=urls.without_options(self._objects.url))
         exported.connect(contents, str(new)).close()
         new.chmod(0o600)
         self.state.databases = [_checksum(new), *before]
@@ -145,11 +155,13 @@ class ExportDirectory:
         sync_file(new)
         new.replace(path)
         sync_directory(self.path)
+        if self._objects is not None:
+            self._objects.replace(path, path.name)
 
 
 @contextmanager
 def opened(path: Path) -> Iterator[ExportDirectory]:
-    """Created if need be, and locked. Raises CommandFailedError, also for the errors of its methods."""
+    """Create and lock the directory. Raises CommandFailedError, also for the errors of its methods."""
     try:
         path.mkdir(0o700, parents=True, exist_ok=True)
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
@@ -161,7 +173,7 @@ def opened(path: Path) -> Iterator[ExportDirectory]:
         except BlockingIOError as error:
             raise CommandFailedError(f"another export is writing to {path}: wait for it") from error
         try:
-            _remove_temporary(path)  # of a crash: it may hold a value that has been erased since
+            _remove_temporary(path)  # left by a crash; it may hold a value that has been erased since
             yield ExportDirectory(path.resolve())
         finally:
             _remove_temporary(path)
@@ -171,13 +183,33 @@ def opened(path: Path) -> Iterator[ExportDirectory]:
         os.close(descriptor)
 
 
+@contextmanager
+def opened_url(url: str) -> Iterator[ExportDirectory]:
+    """As `opened`, without a lock. Downloads the files of earlier exports, which every run has to read."""
+    with tempfile.TemporaryDirectory(prefix="etcray-export-") as staging:
+        path = Path(staging).resolve()
+        try:
+            objects = ObjectStore(url)
+            for name in objects.entries():
+                if name.startswith(object_store.TEMPORARY):  # it may hold a value that has been erased since
+                    objects.remove(name)
+                elif _NAME.fullmatch(name) or name in (STATE, DATABASE):
+                    objects.download(name, path / name)
+            yield ExportDirectory(path, objects)
+        except CommandFailedError as error:
+            named = str(error).replace(str(path), urls.without_options(url))
+            raise CommandFailedError(named) from error
+        except (OSError, OperatingError, pa.ArrowException, exported.DuckDbError) as error:
+            raise CommandFailedError(f"cannot export to {urls.shown(url)}: {error}") from error
+
+
 def _remove_temporary(directory: Path) -> None:
     for suffix in ("", ".duckdb", ".duckdb.wal"):
         (directory / f"{TEMPORARY}{suffix}").unlink(missing_ok=True)
 
 
 def _sorted(rows: pa.Table) -> pa.Table:
-    """A user without sub revisions got the rows of one revision from an earlier etcray in any order."""
+    """Earlier releases wrote a revision's rows in any order for a user who cannot see sub revisions."""
     return rows.sort_by([("mod_revision", "ascending"), ("key", "ascending")])
 
 

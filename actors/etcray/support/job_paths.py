@@ -1,4 +1,4 @@
-"""Keeps data out of Ray's package cache.
+"""Resolves the paths and URLs that users give, and keeps data out of Ray's package cache.
 
 A job with a `working_dir` runs in a copy of that directory. Ray names the copy by its content and deletes it
 when it likes, so the next submission has another one. Relative paths of data start at the home directory
@@ -13,8 +13,10 @@ from functools import lru_cache
 from itertools import pairwise
 from pathlib import Path
 from typing import Final
+from urllib.parse import unquote
 
 from etcray.errors import OptionsError
+from etcray_storage import urls
 
 _CACHES: Final = frozenset(
     ("runtime_resources", kind) for kind in ("working_dir_files", "py_modules_files", "pip", "uv", "conda")
@@ -27,9 +29,44 @@ def is_cached(path: Path) -> bool:
     return not _CACHES.isdisjoint(pairwise(Path(os.path.realpath(path)).parts))
 
 
+def is_object_url(location: str | os.PathLike[str]) -> bool:
+    """Whether it names a place in S3, GCS or Azure. Raises OptionsError for a URL that cannot be used."""
+    text = os.fspath(location)
+    scheme = urls.scheme_of(text)
+    if scheme in urls.OBJECT_SCHEMES and not text.startswith(f"{scheme}://"):
+        raise OptionsError(f"{urls.shown(text)} is not a valid URL: give {scheme}://BUCKET/PATH, as a string")
+    if scheme not in ("", "file", *urls.OBJECT_SCHEMES):
+        raise OptionsError(f"{scheme}:// is not supported: give a path, or an s3://, gs:// or abfs:// URL")
+    return scheme in urls.OBJECT_SCHEMES
+
+
+def local(path: str | os.PathLike[str]) -> Path:
+    """A path, also from a file:// URL. Raises OptionsError for any other URL."""
+    text = os.fspath(path)
+    if not (scheme := urls.scheme_of(text)):
+        return Path(text)
+    rest = text[len(scheme) + 1 :].removeprefix("//localhost").removeprefix("//")
+    if scheme != "file" or not rest.startswith("/"):
+        raise OptionsError(
+            f"{urls.shown(text)} is a URL, but a local path is needed here. Only backups, snapshots to "
+            "restore and history exports can be in object storage"
+        )
+    return Path(unquote(rest))
+
+
+def lasting_location(location: str | os.PathLike[str]) -> str:
+    """As `lasting`, but the URL of an object store stays as it is."""
+    return os.fspath(location if is_object_url(location) else lasting(location))
+
+
+def location_to_read(location: str | os.PathLike[str]) -> str:
+    """As `to_read`, but the URL of an object store stays as it is."""
+    return os.fspath(location if is_object_url(location) else to_read(location))
+
+
 def lasting(path: str | os.PathLike[str]) -> Path:
     """The absolute path of a directory for data. Raises OptionsError if it could only be in the cache."""
-    given = Path(path).expanduser()
+    given = local(path).expanduser()
     here = given.absolute()
     if not is_cached(here):
         return here
@@ -48,7 +85,7 @@ def lasting(path: str | os.PathLike[str]) -> Path:
 
 def to_read(path: str | os.PathLike[str]) -> Path:
     """A directory that came with the job, or else that an earlier job wrote through `lasting`."""
-    given = Path(path).expanduser()
+    given = local(path).expanduser()
     return given if given.exists() or not is_cached(given) else lasting(given)
 
 

@@ -22,9 +22,10 @@ import pyarrow as pa
 import pyarrow.compute as compute
 import pyarrow.parquet as parquet
 
+from etcray_storage.backup.choosing import Found
+from etcray_storage.backup.directories import copy_part
 from etcray_storage.backup.erased import deletions, restorable_rows
-from etcray_storage.backup.files import Found, Users
-from etcray_storage.backup.writing import copy_part
+from etcray_storage.backup.manifests import Users
 from etcray_storage.bbolt.restore import FirstState, attached_leases
 from etcray_storage.commands import SECRET_BYTES
 from etcray_storage.files.disk_space import check_free_space
@@ -53,7 +54,6 @@ class RestoredLeases(NamedTuple):
 
 
 def restore_backup(
-    directory: Path,
     found: Found,
     tables: Path,
     members: Sequence[ListedMember],
@@ -74,7 +74,7 @@ def restore_backup(
             rows = 0
             for part in found.backup.parts:
                 if part.base or part.first_revision <= found.revision:
-                    rows += loaded.insert("revisions", _sorted(loaded, directory, part, found))
+                    rows += loaded.insert("revisions", _sorted(loaded, part, found))
                     tell(rows)
         builder = Builder(tables, "restore")
         try:
@@ -96,7 +96,6 @@ def restore_backup(
 
 
 def restore_history(
-    directory: Path,
     found: Found,
     history: Path,
     cluster_id: str,
@@ -116,11 +115,11 @@ def restore_history(
     backup = found.backup
     manifest = Manifest(FORMAT, cluster_id, 0, backup.parts, backup.gaps, tuple(compactions), found.erasures)
     deleted = deletions(found.lost_keys, found.revision + 1, time_ms)
-    copy_history(directory, manifest, found.revision, history, position, tell, deleted)
+    copy_history(found.directory, manifest, found.revision, history, position, tell, deleted)
 
 
 def bump_of(found: Found, bump_revision: int) -> int:
-    """What is added to the restored revision. Deleting the keys whose values are gone takes one."""
+    """The amount added to the restored revision. Deleting keys whose values are gone takes one revision."""
     return max(bump_revision, 1 if found.lost_keys else 0)
 
 
@@ -174,8 +173,8 @@ def _copy_through(directory: Path, part: Part, revision: int, history: Path) -> 
         return write_part(kept, history, name, part.first_revision, last, part.base)
 
 
-def _sorted(builder: Builder, directory: Path, part: Part, found: Found) -> Iterator[pa.RecordBatch]:
-    rows = restorable_rows(directory, part, found.values, found.revision)
+def _sorted(builder: Builder, part: Part, found: Found) -> Iterator[pa.RecordBatch]:
+    rows = restorable_rows(found.directory, part, found.values, found.revision)
     batches = builder.engine.cursor().stream(f"{rows} ORDER BY main, sub", _BATCH_ROWS)
     if not found.lost_keys:
         return batches
@@ -184,7 +183,7 @@ def _sorted(builder: Builder, directory: Path, part: Part, found: Found) -> Iter
 
 
 def _compactions(found: Found) -> list[Compaction]:
-    """Those that had happened at the restored point."""
+    """The compactions that had happened at the restored point."""
     return [
         one
         for one in found.backup.compactions

@@ -1,41 +1,46 @@
-"""Making a backup: copy the parts that no earlier backup has intact, then write the manifest."""
+"""Making a backup: copy the parts that no earlier backup has intact, then write the manifest.
+
+An object store has no lock, and two copies of one cluster's history may both be active for a moment. Each
+writer takes a number that no file has, removes only files of lower numbers, and gives up if a manifest with
+its own or a higher number appears, or a part disappears, before it writes its manifest.
+"""
 
 from __future__ import annotations
 
-import fcntl
-import os
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from itertools import accumulate
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
 import pyarrow as pa
-import pyarrow.compute as compute
-from zlib_ng import zlib_ng as zlib
 
-from etcray_storage.backup.files import (
+from etcray_storage.backup import inventory
+from etcray_storage.backup.directories import Directory, as_directory
+from etcray_storage.backup.generations import Generation, Generations
+from etcray_storage.backup.inventory import Inventory
+from etcray_storage.backup.manifests import (
     FORMAT,
     Backup,
     Checker,
     Lease,
+    SizeChecker,
     Users,
     damaged_manifest,
-    path_of,
+    name_of,
     read_backups,
 )
-from etcray_storage.backup.inventory import Inventory
 from etcray_storage.engine import translated
-from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, StorageCorruptError
+from etcray_storage.errors import DataDirectoryInUseError
 from etcray_storage.files.disk_space import check_free_space
-from etcray_storage.files.syncing import sync_directory, sync_file
-from etcray_storage.history.manifest import PARTS, Part, publish, write_checked
+from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.merge import in_groups_by_key
 from etcray_storage.history.parts import write_part
 from etcray_storage.history.store import Snapshot
-from etcray_storage.limits import MIB
 
-_LOCK: Final = "LOCK"
+CONTINUOUS_KEPT: Final = 5
+"""Continuous backups that retention keeps, so that a restore has time to fetch the one that it chose."""
 
 
 class Origin(NamedTuple):
@@ -55,184 +60,280 @@ class Written(NamedTuple):
     """Damage that was found in earlier backups."""
 
 
+class Content(NamedTuple):
+    """What a backup is made of."""
+
+    cluster: Origin
+    snapshot: Snapshot
+    time_ms: int
+    leases: Sequence[Lease] = ()
+    users: Users = Users()
+    current_values: Iterable[pa.Table] = ()
+    """The rows of redacted keys at the snapshot's position."""
+
+    def is_in(self, backup: Backup) -> bool:
+        """Whether nothing has changed since that backup."""
+        snapshot = self.snapshot
+        return (
+            (backup.cluster_id, backup.revision) == (self.cluster.id, snapshot.position)
+            and (backup.erasures, backup.users) == (snapshot.erasures, self.users)
+            and (list(backup.gaps), list(backup.compactions)) == (snapshot.gaps, snapshot.compactions)
+            and set(backup.leases) == set(self.leases)
+        )
+
+
 def write_backup(
-    directory: Path,
-    cluster: Origin,
-    snapshot: Snapshot,
-    time_ms: int,
-    leases: Sequence[Lease],
-    users: Users,
+    location: Directory | Path,
+    content: Content,
     keep: int | None = None,
-    current_values: Iterable[pa.Table] = (),
+    *,
+    checker: Checker | None = None,
+    compares_sizes: bool = False,
+    is_continuous: bool = False,
+    may_take_over: bool = False,
 ) -> Written:
-    """Add a backup, then remove all but the newest `keep`. `current_values` are the rows of redacted keys at
-    the snapshot's position.
+    """Add a backup, then remove all but the newest `keep`.
+
+    Reused parts are verified by their checksums, with the results that `checker` already has; or only by
+    their sizes. With `may_take_over`, a restored or recovered cluster begins a new generation if its ancestor
+    has made no backup here since.
 
     Raises DataDirectoryError if the directory cannot be used, StorageCorruptError if the history's own files
     are damaged, StorageFullError. Earlier backups are unchanged then."""
-    with _locked(directory):
-        backups, damaged = read_backups(directory)
-        foreign = next((one for one in backups if one.cluster_id != cluster.id), None)
-        if foreign is not None:
-            raise DataDirectoryError(
-                f"{directory} has backups of another cluster, {foreign.cluster} ({foreign.cluster_id}): "
-                "each needs a directory of its own"
-            )
-        number = _free_number(directory, max([0, *damaged, *(one.number for one in backups)]) + 1)
-        inventory = Inventory(directory)
-        inventory.add([*_files_of(backups), *_planned_files(number, snapshot)])
-        copier = _Copier(directory, number, backups)
-        values = copier.copy_values(current_values, snapshot.position)  # first: members may compact them
-        backup = Backup(
-            format=FORMAT if snapshot.erasures else 1,
-            number=number,
-            cluster=cluster.name,
-            cluster_id=cluster.id,
-            revision=snapshot.position,
-            time_ms=time_ms,
-            parts=copier.copy(snapshot),
-            gaps=tuple(snapshot.gaps),
-            compactions=tuple(snapshot.compactions),
-            leases=tuple(leases),
-            users=users,
-            erasures=snapshot.erasures,
-            current_values=values,
-            ancestors=snapshot.lineage.ancestors,
-        )
-        write_checked(path_of(directory, number), backup)
-        warnings = copier.warnings
-        if backups and backups[-1].revision > backup.revision:
-            warnings.append(
-                f"the cluster is at revision {backup.revision}, but backup {backups[-1].number} ends at "
-                f"{backups[-1].revision}: its data directory may have been replaced by an older copy"
-            )
+    root = as_directory(location)
+    root.create()
+    generations = Generations(root)
+    if may_take_over and _is_successor(content, generations.current):
+        return begin_generation(generations, content)
+    generations.check_owner(content.cluster.id)
+    current = generations.current
+    directory = current.directory
+    if compares_sizes:
+        checker = SizeChecker(directory)
+    elif checker is None or checker.directory is not directory:
+        checker = Checker(directory)
+    with directory.locked():
+        current = Generation(current.number, directory, current.claimed_by)  # read again, under the lock
+        if current.cluster_ids - {content.cluster.id}:
+            raise _in_use(directory)
+        files = Inventory(directory)
+        written = _write(current, files, content, checker, is_continuous)
         # Which parts a damaged backup needs is unknown, and the user may have a copy of its manifest.
-        if damaged:
-            warnings.append(
-                f"{'; '.join(map(damaged_manifest, damaged))}: no old backup is removed until you replace or "
-                "delete the damaged manifest"
+        if current.damaged:
+            written.warnings.append(
+                f"{'; '.join(map(damaged_manifest, current.damaged))}: no old backup is removed until you "
+                "replace or delete the damaged manifest"
             )
-        else:
-            _apply_retention(directory, [*backups, backup], keep, inventory)
-        return Written(backup, copier.written_bytes, warnings)
+            return written
+        backups = [*current.backups, written.backup]
+        kept = _retained(backups, keep)
+        _remove_others(directory, files, backups, kept, below=written.backup.number)
+        if keep and not is_continuous:
+            _trim_earlier(generations.earlier, keep - _count(kept))
+        return written
 
 
-@contextmanager
-def _locked(directory: Path) -> Iterator[None]:
-    """Create the directory and exclude other writers."""
-    try:
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        (directory / PARTS).mkdir(mode=0o700, exist_ok=True)
-        lock = os.open(directory / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    except OSError as error:
-        raise DataDirectoryError(f"cannot write backups to {directory}: {error.strerror}") from error
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        yield
-    except BlockingIOError as error:
-        raise DataDirectoryInUseError(f"another backup is being written to {directory}") from error
-    finally:
-        os.close(lock)
+def begin_generation(generations: Generations, content: Content) -> Written:
+    """Write the first backup of a cluster that takes over the location. Raises as `write_backup` does."""
+    with generations.taking_over(content.cluster.id) as new, new.directory.locked():
+        return _write(new, Inventory(new.directory), content, Checker(new.directory), False)
 
 
-def _free_number(directory: Path, number: int) -> int:
+def _is_successor(content: Content, current: Generation) -> bool:
+    return any(
+        newest.cluster_id == ancestor.cluster_id and newest.time_ms <= ancestor.restored_ms
+        for newest in current.backups[-1:]
+        for ancestor in content.snapshot.lineage.ancestors
+    )
+
+
+def _in_use(directory: Directory) -> DataDirectoryInUseError:
+    return DataDirectoryInUseError(f"another backup is being written to {directory}")
+
+
+def _write(
+    generation: Generation, files: Inventory, content: Content, checker: Checker, is_continuous: bool
+) -> Written:
+    directory, backups, snapshot = generation.directory, generation.backups, content.snapshot
+    number = _free_number(directory, max([0, *generation.damaged, *(one.number for one in backups)]) + 1)
+    copier = _Copier(checker, number, backups, snapshot, is_continuous)
+    files.add([*_files_of(backups), *copier.planned_files()])
+    values = copier.copy_values(content.current_values)  # first: members may compact them
+    backup = Backup(
+        format=FORMAT if generation.number or is_continuous else 2 if snapshot.erasures else 1,
+        number=number,
+        cluster=content.cluster.name,
+        cluster_id=content.cluster.id,
+        revision=snapshot.position,
+        time_ms=content.time_ms,
+        parts=copier.copy(),
+        gaps=tuple(snapshot.gaps),
+        compactions=tuple(snapshot.compactions),
+        leases=tuple(content.leases),
+        users=content.users,
+        erasures=snapshot.erasures,
+        current_values=values,
+        ancestors=snapshot.lineage.ancestors,
+        is_continuous=is_continuous,
+    )
+    if directory.is_remote:
+        is_overtaken = any(one.number >= number for one in read_backups(directory)[0])
+        if is_overtaken or SizeChecker(directory).why_damaged(backup):
+            raise _in_use(directory)
+    directory.write(name_of(number), backup)
+    if backups and backups[-1].revision > backup.revision:
+        copier.warnings.append(
+            f"the cluster is at revision {backup.revision}, but backup {backups[-1].number} ends at "
+            f"{backups[-1].revision}: its data directory may have been replaced by an older copy"
+        )
+    return Written(backup, copier.written_bytes, copier.warnings)
+
+
+def _free_number(directory: Directory, number: int) -> int:
     """The first from `number` on that no file has in its name, so that nothing is overwritten."""
-    with translated(f"read {directory}"):
-        taken = {path.name[:9] for path in (directory / PARTS).iterdir()}
-        while f"{number:08}-" in taken or any(directory.glob(f"{path_of(directory, number).name}*")):
-            number += 1
+    parts = {name[:9] for name in directory.entries(PARTS)}
+    manifests = {name[: len(name_of(0))] for name in directory.entries()}
+    while f"{number:08}-" in parts or name_of(number) in manifests:
+        number += 1
     return number
-
-
-def _name(number: int, first: int, last: int) -> str:
-    return f"{number:08}-{first}-{last}.parquet"
-
-
-def _tail_range(snapshot: Snapshot) -> tuple[int, int]:
-    return snapshot.sealed[-1].last_revision + 1 if snapshot.sealed else 1, snapshot.position
 
 
 def _files_of(backups: Iterable[Backup]) -> set[str]:
     return {f"{PARTS}/{part.name}" for backup in backups for part in backup.files}
 
 
-def _planned_files(number: int, snapshot: Snapshot) -> Iterator[str]:
-    """Every file that this backup may create besides its manifest, temporary ones included."""
-    yield f"{path_of(Path(), number)}.new"
-    ranges = [(part.first_revision, part.last_revision) for part in snapshot.sealed]
-    for first, last in (*ranges, _tail_range(snapshot), (0, snapshot.position)):
-        path = Path(PARTS, _name(number, first, last))
-        yield from (str(path), str(path.with_suffix(".new")))
+class _Tail:
+    """The rows of the history's tail by their position. There may be 100,000 small tables."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self.first = snapshot.sealed[-1].last_revision + 1 if snapshot.sealed else 1
+        self._tables = [table for table in snapshot.tail if table.num_rows]
+        self._starts = [0, *accumulate(table.num_rows for table in self._tables)]
+        self.rows = self._starts[-1]
+
+    def from_row(self, row: int) -> list[pa.Table]:
+        index = bisect_right(self._starts, row) - 1
+        return [self._tables[index].slice(row - self._starts[index]), *self._tables[index + 1 :]]
+
+    def _value(self, column: str, row: int) -> int:
+        index = bisect_right(self._starts, row) - 1
+        return int(self._tables[index][column][row - self._starts[index]].as_py())
+
+    def shared_with(self, backup: Backup) -> list[Part]:
+        """The backup's parts that hold the first rows of this tail, in order."""
+        shared: list[Part] = []
+        first, end = self.first, 0
+        for part in backup.parts:
+            if part.base or part.first_revision < self.first:
+                continue
+            end += part.rows
+            if part.first_revision != first or end > self.rows:
+                break
+            # The range alone is not enough: after a rollback of the data directory it holds other writes.
+            if self._value("time_ms", end - 1) != part.time_ms_max:
+                break
+            if self._value("main", end - 1) > part.last_revision:
+                break
+            if end < self.rows and self._value("main", end) <= part.last_revision:
+                break
+            shared.append(part)
+            first = part.last_revision + 1
+        return shared
 
 
 class _Copier:
-    """Collects the parts of one backup. A part of an earlier backup is reused only after its checksum was
-    verified."""
+    """Collects the parts of one backup. A part of an earlier backup is reused only if the checker accepts
+    it."""
 
-    def __init__(self, directory: Path, number: int, earlier: Sequence[Backup]) -> None:
-        self._directory = directory
+    def __init__(
+        self,
+        checker: Checker,
+        number: int,
+        earlier: Sequence[Backup],
+        snapshot: Snapshot,
+        is_continuous: bool,
+    ) -> None:
+        self._directory = checker.directory
         self._number = number
         self._earlier = earlier
-        self._checker = Checker(directory)
+        self._checker = checker
+        self._snapshot = snapshot
         self._known = {_content(part): part for backup in earlier for part in backup.parts}
         """The newest copy of each content."""
         self.written_bytes = 0
         self.warnings: list[str] = []
+        self._tail = _Tail(snapshot)
+        self._segments = self._reused_segments(is_continuous)
+        self._rest_first = self._segments[-1].last_revision + 1 if self._segments else self._tail.first
+        """The first revision of the tail that no reused part has."""
 
-    def copy(self, snapshot: Snapshot) -> tuple[Part, ...]:
-        parts = [
-            self._copy_sealed(Path(source), part)
-            for source, part in zip(snapshot.parts, snapshot.sealed, strict=True)
-        ]
-        if any(table.num_rows for table in snapshot.tail):
-            parts.append(self._copy_tail(snapshot))
+    def _name(self, first: int, last: int) -> str:
+        return f"{self._number:08}-{first}-{last}.parquet"
+
+    def _reused_segments(self, is_continuous: bool) -> list[Part]:
+        """A continuous backup adds only the new rows of the tail, merged with the segments before them that
+        are no larger. So n rows are in log(n) segments, and each row is written log(n) times. Other backups
+        write a tail that has changed as one part."""
+        # With other erasures, the same rows may have other values.
+        if not self._earlier or self._earlier[-1].erasures != self._snapshot.erasures:
+            return []
+        segments = self._tail.shared_with(self._earlier[-1])
+        new = self._tail.rows - sum(part.rows for part in segments)
+        while new and segments and (not is_continuous or segments[-1].rows <= new):
+            new += segments.pop().rows
+        is_in_range = not segments or segments[-1].last_revision <= self._snapshot.position
+        return segments if is_in_range and all(map(self._is_intact, segments)) else []
+
+    def planned_files(self) -> Iterator[str]:
+        """Every file that this backup may create besides its manifest, temporary ones included."""
+        yield f"{name_of(self._number)}.new"
+        ranges = [(part.first_revision, part.last_revision) for part in self._snapshot.sealed]
+        position = self._snapshot.position
+        for first, last in (*ranges, (self._rest_first, position), (0, position)):
+            path = Path(PARTS, self._name(first, last))
+            yield from (str(path), str(path.with_suffix(".new")))
+
+    def copy(self) -> tuple[Part, ...]:
+        sources = zip(self._snapshot.parts, self._snapshot.sealed, strict=True)
+        parts = [*(self._copy_sealed(Path(source), part) for source, part in sources), *self._segments]
+        if (reused := sum(part.rows for part in self._segments)) < self._tail.rows:
+            parts.append(self._copy_rest(self._tail.from_row(reused)))
         return tuple(parts)
 
-    def copy_values(self, tables: Iterable[pa.Table], revision: int) -> Part | None:
+    def copy_values(self, tables: Iterable[pa.Table]) -> Part | None:
         """None if there are no rows. Shared with the previous backup if they have not changed."""
-        written = write_part(tables, self._directory, _name(self._number, 0, revision), 0, revision)
+        revision = self._snapshot.position
+        written = write_part(tables, self._directory.path, self._name(0, revision), 0, revision)
         if written is None:
             return None
         known = self._earlier[-1].current_values if self._earlier else None
         is_same = known is not None and (known.bytes, known.checksum) == (written.bytes, written.checksum)
         if known is not None and is_same and self._is_intact(known):
             with translated(f"remove {written.name}"):
-                (self._directory / PARTS / written.name).unlink()
+                (self._directory.path / PARTS / written.name).unlink()
             return known
-        self.written_bytes += written.bytes
-        return written
+        return self._stored(written)
 
     def _copy_sealed(self, source: Path, part: Part) -> Part:
         known = self._known.get(_content(part))
         if known is not None and self._is_intact(known):
             return known
-        name = _name(self._number, part.first_revision, part.last_revision)
-        check_free_space(self._directory, part.bytes)
-        copy_part(source, self._directory / PARTS / name, part)
+        copy = msgspec.structs.replace(part, name=self._name(part.first_revision, part.last_revision))
+        self._directory.copy_in(source, copy)
         self.written_bytes += part.bytes
-        return msgspec.structs.replace(part, name=name)
+        return copy
 
-    def _copy_tail(self, snapshot: Snapshot) -> Part:
-        first, last = _tail_range(snapshot)
-        tables = [table for table in snapshot.tail if table.num_rows]
-        # The range alone is not enough: after a rollback of the data directory it holds other writes.
-        newest_ms = max(compute.max(table["time_ms"]).as_py() for table in tables)
-        wanted = (first, last, sum(table.num_rows for table in tables), newest_ms, False)
-        same = [
-            part
-            for backup in self._earlier
-            if backup.erasures == snapshot.erasures  # otherwise the same rows may have other values
-            for part in backup.parts
-            if (part.first_revision, part.last_revision, part.rows, part.time_ms_max, part.base) == wanted
-        ]
-        if same and self._is_intact(same[-1]):
-            return same[-1]
-        check_free_space(self._directory, sum(table.nbytes for table in tables))
-        name = _name(self._number, first, last)
-        written = write_part(in_groups_by_key(tables), self._directory, name, first, last)
+    def _copy_rest(self, tables: list[pa.Table]) -> Part:
+        path, first, last = self._directory.path, self._rest_first, self._snapshot.position
+        check_free_space(path, sum(table.nbytes for table in tables))
+        written = write_part(in_groups_by_key(tables), path, self._name(first, last), first, last)
         assert written is not None, "a tail with rows is a part"
-        self.written_bytes += written.bytes
-        return written
+        return self._stored(written)
+
+    def _stored(self, part: Part) -> Part:
+        self._directory.store(part)
+        self.written_bytes += part.bytes
+        return part
 
     def _is_intact(self, part: Part) -> bool:
         why = self._checker.check(part)
@@ -251,28 +352,42 @@ def _content(part: Part) -> Part:
     return msgspec.structs.replace(part, name="")
 
 
-def copy_part(source: Path, target: Path, part: Part) -> None:
-    """Verifies the checksum while copying, so that damage does not spread. Raises StorageCorruptError."""
-    temporary = target.with_suffix(".new")
-    value = 0
-    with translated(f"copy {source} to {temporary}"):
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o400)
-        with source.open("rb") as read, os.fdopen(descriptor, "wb") as written:
-            while piece := read.read(MIB):
-                value = zlib.crc32(piece, value)
-                written.write(piece)
-    if value != part.checksum:
-        temporary.unlink()
-        raise StorageCorruptError(f"{source} is damaged: checksum mismatch")
-    sync_file(temporary)
-    publish(temporary, target)
+def _count(backups: Iterable[Backup]) -> int:
+    """The number of backups that count for `keep`."""
+    return sum(not one.is_continuous for one in backups)
 
 
-def _apply_retention(directory: Path, backups: list[Backup], keep: int | None, inventory: Inventory) -> None:
+def _retained(backups: list[Backup], keep: int | None) -> list[Backup]:
+    """The newest `keep` scheduled or requested backups, and the last few continuous ones after the first of
+    them."""
+    counted = [one.number for one in backups if not one.is_continuous]
+    first = counted[-keep] if keep and len(counted) >= keep else 0
+    recent = {one.number for one in backups[-CONTINUOUS_KEPT:]}
+    return [one for one in backups if one.number >= first and (one.number in recent or not one.is_continuous)]
+
+
+def _remove_others(
+    directory: Directory, files: Inventory, backups: list[Backup], kept: list[Backup], below: int
+) -> None:
     """Manifests go first, so that every manifest that remains has its parts."""
-    dropped = len(backups[:-keep]) if keep else 0
-    with translated(f"clean {directory}"):
-        for backup in backups[:dropped]:
-            path_of(directory, backup.number).unlink(missing_ok=True)
-    sync_directory(directory)
-    inventory.remove_all_but(_files_of(backups[dropped:]))
+    numbers = {one.number for one in kept}
+    directory.remove(name_of(one.number) for one in backups if one.number not in numbers)
+    files.remove_all_but(_files_of(kept), below)
+
+
+def _trim_earlier(earlier: list[Generation], keep: int) -> None:
+    """Keep the newest `keep` backups of the superseded generations. Their clusters no longer write there."""
+    for generation in reversed(earlier):
+        if generation.damaged:
+            continue
+        directory, backups = generation.directory, generation.backups
+        kept = _retained(backups, keep) if keep > 0 else []
+        keep -= _count(kept)
+        if kept and kept == backups:
+            continue
+        files = Inventory(directory)
+        files.add(_files_of(backups))
+        _remove_others(directory, files, backups, kept, inventory.ALL_NUMBERS)
+        if not kept and generation.number:
+            directory.remove([inventory.NAME])
+            directory.remove_if_empty()

@@ -52,6 +52,8 @@ class Contents(NamedTuple):
     """With the columns of `schema.EXPORT_COLUMNS`."""
     sides: Mapping[str, pa.Table]
     unknown_times: Sequence[UnknownTime]
+    url: str = ""
+    """Where readers of the database find the files, if `directory` is only a temporary copy."""
 
 
 def connect(contents: Contents, database: str = ":memory:", *, copies_rows: bool = False) -> Connection:
@@ -63,6 +65,8 @@ def connect(contents: Contents, database: str = ":memory:", *, copies_rows: bool
             connection.register("given", table)
             connection.execute(f"CREATE TABLE {name} AS FROM given")
         connection.unregister("given")
+        if contents.url:  # creating a view reads its files
+            connection.execute(f"SET VARIABLE {DIRECTORY_VARIABLE} = {literal(_pattern(contents.directory))}")
         for statement in _statements(contents, copies_rows):
             connection.execute(statement)
     except BaseException:
@@ -74,7 +78,8 @@ def connect(contents: Contents, database: str = ":memory:", *, copies_rows: bool
 def _statements(contents: Contents, copies_rows: bool) -> Iterator[str]:
     rows = "FROM store.no_rows"  # it supplies the columns that older files lack
     if contents.files:
-        directory = f"coalesce(getvariable('{DIRECTORY_VARIABLE}'), {literal(_pattern(contents.directory))})"
+        stored = literal(contents.url or _pattern(contents.directory))
+        directory = f"coalesce(getvariable('{DIRECTORY_VARIABLE}'), {stored})"
         names = ", ".join(map(literal, contents.files))
         paths = f"list_transform([{names}], lambda name: {directory} || '/' || name)"
         rows += (

@@ -14,8 +14,9 @@ from etcray.errors import OptionsError
 from etcray.sql import export_files
 from etcray.sql.export import Export, within
 from etcray.sql.export_files import DATABASE, ExportDirectory
-from etcray.support.job_paths import is_cached, lasting
+from etcray.support.job_paths import is_cached, is_object_url, lasting, local
 from etcray.support.terminal import say
+from etcray_storage import urls
 from etcray_storage.limits import HISTORY_RESULT_ROWS_MAX
 
 ROWS_PER_FILE_MAX: Final = 1_000_000
@@ -28,15 +29,20 @@ def export(directory: str, first: int | None, last: int | None, rows_per_file: i
         raise OptionsError(f"--from must be at least 1 and --to at least --from, not {begin} and {last}")
     if not 1 <= rows_per_file <= ROWS_PER_FILE_MAX:
         raise OptionsError(f"--rows-per-file must be from 1 to {ROWS_PER_FILE_MAX}, not {rows_per_file}")
-    target = lasting(directory) if is_cached(Path(directory)) else Path(directory)
-    with until_interrupted(), at.client() as client, export_files.opened(target) as opened:
+    if is_object_url(directory):
+        target, opening = urls.without_options(directory), export_files.opened_url(directory)
+    else:
+        place = lasting(directory) if is_cached(local(directory)) else local(directory)
+        target, opening = str(place), export_files.opened(place)
+    database = _below(target, DATABASE)
+    with until_interrupted(), at.client() as client, opening as opened:
         asked = Asked(stale=False, rows_max=HISTORY_RESULT_ROWS_MAX, timeout_seconds=client.timeout)
         run = Export(opened, lambda sql, parameters: ask(client, sql, parameters, asked), rows_per_file)
         if first is None:
             begin = next((hole.first for hole in opened.holes(run.end)), run.end + 1)
         files, total = [], 0
         for path, rows in run.run(first, last):
-            files.append(target / path.name)
+            files.append(_below(target, path.name))
             total += rows
             print(f"{files[-1]}: {rows} rows", file=sys.stderr)
         contents = run.contents()
@@ -45,7 +51,7 @@ def export(directory: str, first: int | None, last: int | None, rows_per_file: i
             lacking = f"{gap.first} to {gap.last}"
             say(f"Warning: the history lacks revisions {lacking}: the export is incomplete there", sys.stderr)
         if files and first is not None:
-            _warn_of_overlap(opened, files, first, run.end)
+            _warn_of_overlap(opened, target, files, first, run.end)
         files_told = "1 file" if len(files) == 1 else f"{len(files)} files"
         lines = [f"{total} rows of revisions {begin} to {run.end} in {files_told} in {target}"]
         if not files and first is None:
@@ -53,22 +59,28 @@ def export(directory: str, first: int | None, last: int | None, rows_per_file: i
         if run.erased_values:
             lines.append(f"erased values removed from earlier files: {run.erased_values}")
         content = {
-            "files": list(map(str, files)),
+            "files": files,
             "rows": total,
             "from_revision": begin,
             "to_revision": run.end,
         }
-        content |= {"database": str(target / DATABASE), "erased_values": run.erased_values}
-        at.answer(content, [*lines, f"open it with: duckdb {shlex.quote(str(target / DATABASE))}"])
+        content |= {"database": database, "erased_values": run.erased_values}
+        at.answer(content, [*lines, f"open it with: duckdb {shlex.quote(database)}"])
 
 
-def _warn_of_overlap(directory: ExportDirectory, files: list[Path], first: int, last: int) -> None:
-    written = {file.name for file in files}
+def _below(target: str, name: str) -> str:
+    return urls.joined(target, name) if urls.scheme_of(target) else str(Path(target, name))
+
+
+def _warn_of_overlap(
+    directory: ExportDirectory, target: str, files: list[str], first: int, last: int
+) -> None:
+    written = {Path(file).name for file in files}
     overlapping = (file.path.name for file in directory.files if file.first <= last and first <= file.last)
     if earlier := [name for name in overlapping if name not in written]:
         more = f" and {len(earlier) - 1} more" if len(earlier) > 1 else ""
         say(
-            f"Warning: this export overlaps {earlier[0]}{more}: the Parquet files in {directory.path} now "
+            f"Warning: this export overlaps {earlier[0]}{more}: the Parquet files in {target} now "
             "have duplicate rows. Leave out --from to continue an export",
             sys.stderr,
         )

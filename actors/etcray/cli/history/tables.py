@@ -16,6 +16,7 @@ import pyarrow as pa
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.files import WRITERS, rows_of
 from etcray.sql.values import text_of
+from etcray.support.job_paths import local
 from etcray.support.terminal import harmless, harmless_json
 
 TABLE_ROWS_MAX: Final = 500
@@ -40,7 +41,7 @@ def write(table: pa.Table, output_format: str, output: str | None) -> None:
     if writer is None:
         raise OptionsError(f"--format must be one of {', '.join(_WRITERS)}, not {output_format!r}")
     if output is not None:
-        _write_file(Path(output), table, writer)
+        _write_file(local(output), table, writer)
         return
     if output_format in _BINARY and sys.stdout.isatty():
         raise OptionsError(f"{output_format} is a binary format: use --output FILE, or redirect the output")

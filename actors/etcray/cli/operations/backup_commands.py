@@ -1,4 +1,4 @@
-"""The command line of backups and of migrations. As in `main`: names, options and help."""
+"""Declares the backup and migration commands: their names, options and help."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def backup(
     """Make an incremental backup in DIR. Other files in DIR are left alone.
 
     `etcray up --from-backup DIR --at '2026-12-20 11:55'` restores a cluster to that or any other point in the
-    history. DIR is on the machine that runs the history; the output names it.
+    history. DIR is an s3://, gs:// or abfs:// URL, or a path on the machine that runs the history.
     """
     from etcray.cli.operations import backups
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import sys
+import tempfile
+from pathlib import Path
 
 import msgspec
 
 from etcray.cli.options import Answering, Running
 from etcray.errors import CommandFailedError
-from etcray.support.job_paths import to_read
+from etcray.support.job_paths import is_object_url, location_to_read
 from etcray.support.quantities import show_size, show_time
 from etcray.support.terminal import say
 
@@ -17,10 +19,10 @@ def make(directory: str, at: Running, keep: int | None = None) -> None:
     """Raises ClusterNotFoundError, or CommandFailedError."""
     with at.connected() as cluster:
         reply = cluster.backup(directory, keep=keep)
+    host = "" if is_object_url(directory) else f" on {reply.host}"
     line = (
         f"backup {reply.number} has revisions up to {reply.revision}, until {show_time(reply.time_ms)}: "
-        f"{show_size(reply.written_bytes)} new of {show_size(reply.size_bytes)}, in {reply.directory} on "
-        f"{reply.host}"
+        f"{show_size(reply.written_bytes)} new of {show_size(reply.size_bytes)}, in {reply.directory}{host}"
     )
     lines = [line]
     if reply.gaps:
@@ -33,17 +35,26 @@ def make(directory: str, at: Running, keep: int | None = None) -> None:
 
 def check(directory: str, at: Answering) -> None:
     """Reads every byte. Raises CommandFailedError if there is damage, or no backup."""
-    from etcray_storage.backup.files import Checker, damaged_manifest, read_backups
+    from etcray_storage.backup.directories import open_directory
+    from etcray_storage.backup.generations import Generations
+    from etcray_storage.backup.manifests import check_backups, damaged_manifest
 
-    path = to_read(directory)
-    backups, damaged = read_backups(path)
-    damage = [damaged_manifest(number) for number in damaged]
-    checker = Checker(path)
-    found = [(backup, checker.why_damaged(backup)) for backup in backups]
+    damage: list[str] = []
+    found = []
+    with tempfile.TemporaryDirectory(prefix="etcray-check-") as staging:
+        path = open_directory(location_to_read(directory), Path(staging))
+        generations = Generations(path)
+        for generation in generations.all:
+            within = f" in generation {generation.number}" if generation.number else ""
+            damage += [damaged_manifest(number) + within for number in generation.damaged]
+            found += check_backups(generation.directory)
+    current = generations.current.cluster_ids
     told = [
         {
             "number": backup.number,
             "cluster": backup.cluster,
+            "cluster_id": backup.cluster_id,
+            "is_superseded": backup.cluster_id not in current,
             "first_revision": backup.first_revision,
             "revision": backup.revision,
             "time_ms": backup.time_ms,
@@ -55,7 +66,7 @@ def check(directory: str, at: Answering) -> None:
     lines = [
         f"backup {backup.number} of cluster {backup.cluster}: revisions {backup.first_revision} to "
         f"{backup.revision}, until {show_time(backup.time_ms)}, {show_size(backup.bytes)}: "
-        f"{why or 'intact'}"
+        f"{why or 'intact'}" + ("" if backup.cluster_id in current else f" (superseded: {backup.cluster_id})")
         for backup, why in found
     ]
     at.answer({"backups": told, "damage": damage}, lines)

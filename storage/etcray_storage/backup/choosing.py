@@ -1,8 +1,7 @@
-"""Reading and verifying a backup directory, and choosing the backup to restore."""
+"""Choosing the backup to restore for a point in time."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -13,84 +12,27 @@ import pyarrow.compute as compute
 import pyarrow.parquet as parquet
 
 from etcray_storage.backup import Point
+from etcray_storage.backup.directories import Directory, as_directory
 from etcray_storage.backup.erased import keys_without_value
-from etcray_storage.errors import DataDirectoryError, OperatingError, StorageCorruptError
+from etcray_storage.backup.generations import Generation, Generations
+from etcray_storage.backup.manifests import Backup, Checker, damaged_manifest, newest_part_number
+from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history.erasures import Erasure
-from etcray_storage.history.manifest import PARTS, Part, read_checked
-from etcray_storage.history.parts import why_damaged
-from etcray_storage.history.rows import Compaction, Gap
-from etcray_storage.lineage import Ancestor, Lineage
+from etcray_storage.history.manifest import PARTS, Part
+from etcray_storage.history.rows import Gap
 
-FORMAT: Final = 2
-"""Format 2 added erasures and `current_values`. A backup without erasures is still written as format 1."""
 KEYS_NAMED_MAX: Final = 5
+ATTEMPTS: Final = 3
+"""How often a backup is chosen while a running cluster's retention removes the chosen one."""
 
-_NAME: Final = re.compile(r"backup-(\d{8})\.json")
-_PART_NAME: Final = re.compile(r"(\d{8})-\d+-\d+\.parquet")
 _CONSENT: Final = "--accept-data-loss"
-
-
-class Lease(NamedTuple):
-    id: int
-    ttl_seconds: int
-
-
-class Users(msgspec.Struct, frozen=True):
-    """The authentication state."""
-
-    is_enabled: bool = False
-    revision: int = 1
-    """etcd's auth revision."""
-    users: tuple[bytes, ...] = ()
-    """etcd's protobuf messages, with password hashes."""
-    roles: tuple[bytes, ...] = ()
-
-
-class Backup(msgspec.Struct, frozen=True, kw_only=True):
-    """The manifest of one backup."""
-
-    format: int
-    number: int
-    """Increases with every backup."""
-    cluster: str
-    cluster_id: str
-    revision: int
-    """Complete through this revision, except for the gaps."""
-    time_ms: int
-    """Every write that was acknowledged before this time is included."""
-    parts: tuple[Part, ...]
-    gaps: tuple[Gap, ...]
-    compactions: tuple[Compaction, ...]
-    leases: tuple[Lease, ...]
-    """As of the end of the backup."""
-    users: Users = Users()
-    """As of the end of the backup."""
-    erasures: tuple[Erasure, ...] = ()
-    current_values: Part | None = None
-    """The values of redacted keys at `revision`, read from the members. In `parts` they are NULL."""
-    ancestors: tuple[Ancestor, ...] = ()
-
-    @property
-    def lineage(self) -> Lineage:
-        return Lineage(self.cluster_id, self.ancestors)
-
-    @property
-    def files(self) -> tuple[Part, ...]:
-        return self.parts if self.current_values is None else (*self.parts, self.current_values)
-
-    @property
-    def first_revision(self) -> int:
-        """The oldest revision that can be restored."""
-        return self.gaps[0].last + 1 if self.gaps and self.gaps[0].first == 1 else 1
-
-    @property
-    def bytes(self) -> int:
-        return sum(part.bytes for part in self.files)
 
 
 class Found(NamedTuple):
     """What a restore will use."""
 
+    directory: Path
+    """Has the verified parts. For an object store, the staging directory to which they were downloaded."""
     backup: Backup
     """Supplies keys, history and leases."""
     revision: int
@@ -106,7 +48,7 @@ class Found(NamedTuple):
 
     @property
     def erasures(self) -> tuple[Erasure, ...]:
-        """For the restored history. Those requested after the backup still have to be carried out."""
+        """The erasures of the restored history. Those requested after the backup are still to be done."""
         done = {one.id: one for one in self.backup.erasures}
         later = {
             one.id: one if one.id in done else msgspec.structs.replace(one, state="repeat")
@@ -115,83 +57,35 @@ class Found(NamedTuple):
         return tuple(one for _, one in sorted((done | later).items()))
 
 
-def path_of(directory: Path, number: int) -> Path:
-    return directory / f"backup-{number:08}.json"
-
-
-def read_backups(directory: Path) -> tuple[list[Backup], list[int]]:
-    """The readable manifests and the numbers of the damaged ones, each oldest first.
-
-    Raises DataDirectoryError if the directory cannot be read, or if a newer version wrote there."""
-    backups: list[Backup] = []
-    damaged: list[int] = []
-    try:
-        matches = (_NAME.fullmatch(path.name) for path in directory.iterdir() if path.is_file())
-        for number in sorted(int(match[1]) for match in matches if match):
-            path = path_of(directory, number)
-            try:
-                body = read_checked(path)
-                _check_format(path, body)
-                backup = msgspec.json.decode(body, type=Backup)
-            except FileNotFoundError:
-                continue  # retention has just removed it
-            except (StorageCorruptError, msgspec.MsgspecError):
-                if not _is_date(number):
-                    damaged.append(number)
-                continue
-            if backup.number == number:  # otherwise it is the user's copy of a manifest
-                backups.append(backup)
-    except OSError as error:
-        raise DataDirectoryError(f"cannot read {error.filename or directory}: {error.strerror}") from error
-    return backups, damaged
-
-
-def _is_date(number: int) -> bool:
-    """Users call their own files backup-20261201.json. A backup every 10 s gets there in 6 years."""
-    return number >= 19_700_101
-
-
-def damaged_manifest(number: int) -> str:
-    return f"{path_of(Path(), number)} is damaged"
-
-
-def _check_format(path: Path, body: bytes) -> None:
-    version = msgspec.json.decode(body, type=dict[str, object]).get("format")
-    if isinstance(version, int) and version > FORMAT:
-        raise DataDirectoryError(
-            f"{path} has format {version}, this version reads up to {FORMAT}: use a newer version of etcray"
-        )
-
-
-class Checker:
-    """Verifies the checksums of parts, reading each part once."""
-
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self._known: dict[Part, str] = {}
-
-    def why_damaged(self, backup: Backup) -> str:
-        """Empty if the backup is intact."""
-        return next(filter(None, map(self.check, backup.files)), "")
-
-    def check(self, part: Part) -> str:
-        """Empty if the part is intact."""
-        if part not in self._known:
-            try:
-                self._known[part] = why_damaged(self._directory, part, thorough=True)
-            except (OSError, OperatingError) as error:
-                self._known[part] = f"{part.name} cannot be read: {error}"
-        return self._known[part]
-
-
 def find(
-    directory: Path, point: Point, shown: Callable[[int], str], *, accept_data_loss: bool = False
+    location: Directory | Path, point: Point, shown: Callable[[int], str], *, accept_data_loss: bool = False
 ) -> Found:
-    """Choose the backup to restore. `shown` formats a time.
+    """Choose the backup to restore, and verify it. `shown` formats a time.
 
     Raises DataDirectoryError if no intact backup has the point, or if damage or erased values would cost data
     and that was not accepted. The message says what can be restored instead."""
-    backups, damaged = read_backups(directory)
+    generations = Generations(as_directory(location))
+    for _ in range(ATTEMPTS - 1):
+        try:
+            return _find(generations, point, shown, accept_data_loss)
+        except DataDirectoryError:
+            before, generations = generations, Generations(generations.root)
+            if generations.current.backups == before.current.backups:
+                raise
+    return _find(generations, point, shown, accept_data_loss)
+
+
+def _generation_at(generations: Generations, point: Point) -> Generation:
+    """A time belongs to the cluster that served then. A revision number belongs to the current one."""
+    earlier = (one for one in generations.earlier if point.time_ms is not None and one.backups)
+    return next((one for one in earlier if _reaches(one.backups[-1], point)), generations.current)
+
+
+def _find(
+    generations: Generations, point: Point, shown: Callable[[int], str], accept_data_loss: bool
+) -> Found:
+    current, chosen = generations.current, _generation_at(generations, point)
+    directory, backups, damaged = current.directory, current.backups, current.damaged
     warnings = [damaged_manifest(number) for number in damaged]
     if not backups:
         why = f": {'; '.join(warnings)}" if warnings else ""
@@ -206,7 +100,7 @@ def find(
     if point == Point():
         found = _find_latest(directory, backups, warnings)
     else:
-        found = _find_point(directory, backups, point, warnings, shown)
+        found = _find_point(chosen.directory, chosen.backups, point, warnings, shown)._replace(newest=newest)
     loss = ""
     if max(damaged, default=0) > newest.number:
         loss = f"later changes of users and roles{', and later writes,' if point == Point() else ''} are lost"
@@ -222,7 +116,12 @@ def find(
             )
         warnings.append(fallback)
     warnings += _without_manifest(directory, max([newest.number, *damaged]))
-    found = _with_values(directory, backups, found)
+    warnings += (
+        f"{one.directory} has no manifest and is ignored: a start did not finish, or manifests were removed"
+        for one in generations.all
+        if one.number > current.number and newest_part_number(one.directory)
+    )
+    found = _with_values(chosen.directory, chosen.backups, found)
     if found.lost_keys:
         gone = _values_gone(found)
         if not accept_data_loss:
@@ -234,7 +133,7 @@ def find(
     return found._replace(warnings=tuple(warnings))
 
 
-def _with_values(directory: Path, backups: list[Backup], found: Found) -> Found:
+def _with_values(directory: Directory, backups: list[Backup], found: Found) -> Found:
     """A redacted value is in the backups that were made while it was current: for a point between two
     backups, in one of these two or in none."""
     if not found.backup.erasures:
@@ -243,9 +142,13 @@ def _with_values(directory: Path, backups: list[Backup], found: Found) -> Found:
     before = [one for one in backups if one.number < found.backup.number and one.revision <= found.revision]
     if before and found.revision < found.backup.revision:
         earlier = before[-1].current_values
-        values.append(earlier if earlier is not None and not Checker(directory).check(earlier) else None)
+        values.append(
+            earlier
+            if earlier is not None and not Checker(directory, keeps_downloads=True).check(earlier)
+            else None
+        )
     files = tuple(filter(None, values))
-    lost = keys_without_value(directory, found.backup.parts, files, found.revision)
+    lost = keys_without_value(directory.path, found.backup.parts, files, found.revision)
     return found._replace(values=files, lost_keys=lost)
 
 
@@ -256,23 +159,23 @@ def _values_gone(found: Found) -> str:
     return f"the values that {named}{more} had then were erased or redacted"
 
 
-def _find_latest(directory: Path, backups: list[Backup], damage: list[str]) -> Found:
+def _find_latest(directory: Directory, backups: list[Backup], damage: list[str]) -> Found:
     """The end of the newest intact backup. Appends to `damage` what it skips."""
-    checker = Checker(directory)
+    checker = Checker(directory, keeps_downloads=True)
     for backup in reversed(backups):
         why = checker.why_damaged(backup)
         if not why:
-            return Found(backup, backup.revision, backup.time_ms, backups[-1])
+            return Found(directory.path, backup, backup.revision, backup.time_ms, backups[-1])
         damage.append(f"backup {backup.number} is damaged: {why}")
     raise DataDirectoryError(f"no backup in {directory} is intact: {'; '.join(damage)}")
 
 
 def _find_point(
-    directory: Path, backups: list[Backup], point: Point, damage: list[str], shown: Callable[[int], str]
+    directory: Directory, backups: list[Backup], point: Point, damage: list[str], shown: Callable[[int], str]
 ) -> Found:
     """The oldest intact backup that has the point: it has lost the least history to retention, and its leases
     are closest in time. Appends to `damage` what it skips."""
-    checker, newest = Checker(directory), backups[-1]
+    checker, newest = Checker(directory, keeps_downloads=True), backups[-1]
     lacks = ""
     for backup in backups:
         if not _reaches(backup, point):
@@ -284,7 +187,7 @@ def _find_point(
         revision, time_ms = _locate(directory, backup, point)
         gap = _gap_at(backup, revision, by_time=point.time_ms is not None)
         if gap is None:
-            found = Found(backup, revision, time_ms, newest)
+            found = Found(directory.path, backup, revision, time_ms, newest)
             _check_time(directory, found, point, shown)
             return found
         lacks = lacks or _lacking(directory, backup, revision, gap, shown)
@@ -301,10 +204,9 @@ def _find_point(
     )
 
 
-def _without_manifest(directory: Path, newest: int) -> list[str]:
+def _without_manifest(directory: Directory, newest: int) -> list[str]:
     """Parts of a later backup suggest that the directory is an incomplete copy."""
-    matches = (_PART_NAME.fullmatch(path.name) for path in (directory / PARTS).glob("*.parquet"))
-    later = max((int(match[1]) for match in matches if match and not _is_date(int(match[1]))), default=0)
+    later = newest_part_number(directory)
     if later <= newest:
         return []
     return [f"backup {later} has no manifest and is ignored: it did not finish, or the manifest was removed"]
@@ -316,7 +218,7 @@ def _reaches(backup: Backup, point: Point) -> bool:
     return point.time_ms is None or backup.time_ms >= point.time_ms
 
 
-def _locate(directory: Path, backup: Backup, point: Point) -> tuple[int, int]:
+def _locate(directory: Directory, backup: Backup, point: Point) -> tuple[int, int]:
     """The revision and the time of a point. Times never decrease from one revision to the next."""
     for times in _times(directory, backup):
         if point.revision is not None:
@@ -329,7 +231,7 @@ def _locate(directory: Path, backup: Backup, point: Point) -> tuple[int, int]:
     return point.revision or 1, point.time_ms or 0
 
 
-def _check_time(directory: Path, found: Found, point: Point, shown: Callable[[int], str]) -> None:
+def _check_time(directory: Directory, found: Found, point: Point, shown: Callable[[int], str]) -> None:
     """Raises DataDirectoryError for a time before the first write: a mistyped year must not restore an empty
     cluster."""
     if point.time_ms is None or found.revision > 1:
@@ -344,10 +246,10 @@ def _check_time(directory: Path, found: Found, point: Point, shown: Callable[[in
         )
 
 
-def _times(directory: Path, backup: Backup) -> Iterator[pa.Table]:
+def _times(directory: Directory, backup: Backup) -> Iterator[pa.Table]:
     """Revisions and their times, newest part first."""
     for part in reversed(backup.parts):
-        yield parquet.read_table(directory / PARTS / part.name, columns=["main", "time_ms"])
+        yield parquet.read_table(directory.path / PARTS / part.name, columns=["main", "time_ms"])
 
 
 def _gap_at(backup: Backup, revision: int, *, by_time: bool) -> Gap | None:
@@ -356,7 +258,9 @@ def _gap_at(backup: Backup, revision: int, *, by_time: bool) -> Gap | None:
     return next((gap for gap in backup.gaps if gap.first - by_time <= revision <= gap.last), None)
 
 
-def _lacking(directory: Path, backup: Backup, revision: int, gap: Gap, shown: Callable[[int], str]) -> str:
+def _lacking(
+    directory: Directory, backup: Backup, revision: int, gap: Gap, shown: Callable[[int], str]
+) -> str:
     _, after_ms = _locate(directory, backup, Point(revision=gap.last + 1))
     before = f"{gap.first - 1} or " if gap.first > 1 else ""
     return (

@@ -1,0 +1,141 @@
+"""Which cluster owns a backup location, and how the next one takes over.
+
+A *generation* is the backups of one cluster ID. Generation 0 is the location itself; later ones are its
+subdirectories `generation-NUMBER-CLUSTERID`. The *current* generation is the highest that has a manifest. A
+cluster adds and replaces files only in its own generation, and removes files only there and in lower ones. So
+a superseded cluster cannot damage its successor's backups, whenever it learns that it was superseded.
+
+Taking over needs no lock and no conditional write:
+
+1. The new cluster creates its subdirectory, which claims a number above all others.
+2. It lists the location, and gives up if there is another claim of that or a higher number, or if the current
+   generation is no longer the one that it continues.
+3. It writes its first backup, which makes its generation current.
+4. It lists again, and gives up if there is a higher claim.
+
+Each of two rivals writes before it lists, so at least one sees the other. Both may give up. A claim without a
+manifest supersedes nobody.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cached_property
+from typing import Final
+
+from etcray_storage.backup.directories import Directory
+from etcray_storage.backup.inventory import Inventory
+from etcray_storage.backup.manifests import Backup, read_backups
+from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
+
+REVISIONS_PER_GENERATION: Final = 10**12
+"""115 days at 100,000 writes a second. Revisions stay below 2**53 for 9,000 generations."""
+
+_NAME: Final = re.compile(r"generation-(\d{8})-([0-9a-f]+)")
+
+
+class SupersededError(DataDirectoryError):
+    """A cluster that was restored from this one's backups has taken over their location."""
+
+
+class Generation:
+    """Its manifests are read at their first use."""
+
+    def __init__(self, number: int, directory: Directory, claimed_by: str = "") -> None:
+        self.number: Final = number
+        self.directory: Final = directory
+        self.claimed_by: Final = claimed_by
+        """A cluster ID; empty for generation 0."""
+
+    @cached_property
+    def _manifests(self) -> tuple[list[Backup], list[int]]:
+        return read_backups(self.directory)
+
+    @property
+    def backups(self) -> list[Backup]:
+        return self._manifests[0]
+
+    @property
+    def damaged(self) -> list[int]:
+        """The numbers of its unreadable manifests."""
+        return self._manifests[1]
+
+    @property
+    def has_manifests(self) -> bool:
+        return any(self._manifests)
+
+    @property
+    def cluster_ids(self) -> set[str]:
+        return {one.cluster_id for one in self.backups} | ({self.claimed_by} - {""})
+
+
+class Generations:
+    """One listing of a location. Raises DataDirectoryError if it cannot be read."""
+
+    def __init__(self, root: Directory) -> None:
+        self.root: Final = root
+        names = sorted(name for name, entry in root.entries().items() if entry.is_directory)
+        later = filter(None, map(_NAME.fullmatch, names))
+        self.all: Final = [
+            Generation(0, root),
+            *(Generation(int(one[1]), root.child(one[0]), one[2]) for one in later),
+        ]
+        self.current: Final = next((one for one in reversed(self.all) if one.has_manifests), self.all[0])
+
+    @property
+    def earlier(self) -> list[Generation]:
+        return [one for one in self.all if one.number < self.current.number]
+
+    @property
+    def next_number(self) -> int:
+        return self.all[-1].number + 1
+
+    def next_revision(self, revision: int) -> int:
+        """The first revision of the next generation, when the newest backup ends at `revision`. It is above
+        every revision that an earlier cluster can have issued, including those that no backup has."""
+        step = REVISIONS_PER_GENERATION
+        return max(self.next_number - 1, (revision + step // 2) // step + 1) * step
+
+    def check_not_superseded(self, cluster_id: str) -> None:
+        """Raises SupersededError."""
+        current = self.current
+        if cluster_id in current.cluster_ids or not current.number:
+            return
+        known = {one.cluster_id for backup in current.backups[-1:] for one in backup.ancestors}
+        if cluster_id in known or any(cluster_id in one.cluster_ids for one in self.earlier):
+            raise SupersededError(
+                f"this cluster ({cluster_id}) was superseded by cluster {current.claimed_by}, which has "
+                f"taken over the backups in {self.root}"
+            )
+
+    def check_owner(self, cluster_id: str) -> None:
+        """Raises DataDirectoryError unless this cluster may add a backup to the current generation."""
+        self.check_not_superseded(cluster_id)
+        if others := self.current.cluster_ids - {cluster_id}:
+            other = min(others)
+            names = (one.cluster for one in self.current.backups if one.cluster_id == other)
+            raise DataDirectoryError(
+                f"{self.root} has backups of another cluster, {next(names, 'of unknown name')} ({other}): "
+                "each needs a directory of its own"
+            )
+
+    @contextmanager
+    def taking_over(self, cluster_id: str) -> Iterator[Generation]:
+        """Claim the next generation; the block writes its first backup. Raises DataDirectoryInUseError if
+        another cluster does the same."""
+        number = self.next_number
+        directory = self.root.child(f"generation-{number:08}-{cluster_id}")
+        directory.create()
+        Inventory(directory).create()
+        now = Generations(self.root)
+        self._check_rivals(now, number, cluster_id, has_changed=now.current.number != self.current.number)
+        yield Generation(number, directory, cluster_id)
+        self._check_rivals(Generations(self.root), number + 1, cluster_id)
+
+    def _check_rivals(self, now: Generations, first: int, own: str, *, has_changed: bool = False) -> None:
+        if has_changed or any(one.number >= first and one.claimed_by != own for one in now.all):
+            raise DataDirectoryInUseError(
+                f"another cluster is starting from the backups in {self.root}: start only one, and try again"
+            )
