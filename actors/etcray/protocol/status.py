@@ -128,6 +128,7 @@ class HistoryReport(ActorReport, frozen=True, kw_only=True):
     retention_bytes: int | None = None
     backup_directory: str = ""
     """Where scheduled backups go; empty without a schedule."""
+    backup_is_continuous: bool = False
     backup_revision: int = 0
     """The revision of the newest backup."""
     backup_time_ms: int = 0

@@ -135,13 +135,15 @@ class Supervisor:
         )
 
     def stop(self) -> None:
-        """Stop gateways and history, then members, each cleanly, and end their processes. Idempotent. The
-        supervisor does nothing any more then, and is for the caller to kill."""
+        """Stop gateways, then the history, then members, each cleanly, and end their processes. Idempotent.
+        The supervisor does nothing any more then, and is for the caller to kill."""
         with self._stop_lock:
             self._stopping.set()
             self._lifecycle.wake()
             self._thread.join()
             record = list(self._lifecycle.records.values())
+            # Gateways first, so that the history's last backup has every acknowledged write.
+            self._lifecycle.stop([one for one in record if isinstance(one, GatewayRecord)])
             self._lifecycle.stop([one for one in record if not isinstance(one, MemberRecord)])
             members: list[ActorRecord] = [one for one in record if isinstance(one, MemberRecord)]
             self._lifecycle.stop(members)

@@ -37,6 +37,7 @@ from etcray.supervisor.placement.disks import Copy, DiskSearch
 from etcray.supervisor.placement.matching import check_directory
 from etcray.transport.link import Address
 from etcray.transport.ray import RayAddress
+from etcray_storage import urls
 from etcray_storage.limits import WATCH_POLLS_MAX
 from etcray_storage.progress import Progress
 from etcray_storage.types import NOBODY, MemberId, Term
@@ -330,7 +331,8 @@ class HistoryRecord(ActorRecord):
         told = _matching_fields(HistoryReport, self.spec, self.status)
         told |= {"directory": self.directory, "role": self.role, "is_usable": self.is_usable}
         if self.spec.backups is not None:
-            told["backup_directory"] = self.spec.backups.directory
+            told["backup_directory"] = urls.shown(self.spec.backups.directory)
+            told["backup_is_continuous"] = self.spec.backups.is_continuous
         if self.status is not None:
             told |= {"source": names.get(self.status.source, ""), "note": self.status.problem}
             told["building"] = self.status.copy.building if self.status.copy else ""
