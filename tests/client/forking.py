@@ -202,7 +202,8 @@ def put(key: str) -> str:
 
 def hanging_up(_: Client) -> None:
     """A parent's connections end with the parent's client, also when a child lives on."""
-    from tests.gateway.serving import ServingGateway, until  # a second of imports
+    from tests.gateway.serving import ServingGateway  # a second of imports
+    from tests.waiting import wait_for
 
     with ServingGateway() as gateway:
         kv = Client(gateway.address)
@@ -210,7 +211,7 @@ def hanging_up(_: Client) -> None:
         child = Child(lambda: time.sleep(CHILD_SECONDS_MAX))
         try:
             kv.close()
-            until(lambda: gateway.call(gateway.server.counters).connections == 0)
+            wait_for(lambda: gateway.call(gateway.server.counters).connections == 0)
         finally:
             child.kill()
 
