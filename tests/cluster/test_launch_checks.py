@@ -17,9 +17,10 @@ from etcray.config.client_auth import ClientAuthOptions
 from etcray.config.gateways import check_ports, compose_gateways
 from etcray.config.options import LaunchOptions, check_against_stored, check_options, placement_of
 from etcray.errors import ClusterRunningError, OptionsError, PortInUseError, RayError, naming_parameters
-from etcray.launching.launch import _newest_anywhere, checked, launch
+from etcray.launching.launch import checked, launch
+from etcray.launching.selecting import select
 from etcray.protocol.spec import ClusterSpec, NodePin, Placement, compose_members, derive_cluster_id
-from etcray.runtime import ray_runtime, run_file, state_file
+from etcray.runtime import run_file, state_file
 from etcray.runtime.run_file import RunRecord
 from etcray.supervisor.placement.matching import (
     check_directory,
@@ -31,6 +32,7 @@ from etcray.supervisor.placement.matching import (
 )
 from etcray.support.processes import process_started
 from etcray_storage.errors import DataDirectoryError, QuarantinedError
+from tests.service.test_identity import with_other_node
 
 
 def make_spec(directory: Path, name: str = "here", count: int = 3) -> ClusterSpec:
@@ -172,25 +174,22 @@ def test_a_damaged_state_file_is_refused(tmp_path: Path, content: str) -> None:
 
 @pytest.mark.parametrize("is_copy_here", [True, False])
 def test_a_truncated_state_file_gives_way_to_a_members_copy(tmp_path, monkeypatch, is_copy_here) -> None:
-    spec, told = make_spec(tmp_path), []
-    (tmp_path / "cluster.json").write_text('{"format": 1, "clu')
-    elsewhere = []
-    monkeypatch.setattr(ray_runtime, "wait_for", lambda *_: elsewhere)
+    here, there = tmp_path / "here", tmp_path / "there"
+    here.mkdir()
+    nodes = with_other_node(monkeypatch, here, there)
+    spec = make_spec(here)
+    (here / "cluster.json").write_text('{"format": 1, "clu')
     with pytest.raises(DataDirectoryError, match="the copy in any member's directory"):
-        checked(LaunchOptions(name="here"), tmp_path)
+        checked(LaunchOptions(name="here"), here)
     joining = LaunchOptions(name="here", address="auto")
-    assert checked(joining, tmp_path)[0] is None
+    assert checked(joining, here)[0] is None
     with pytest.raises(DataDirectoryError, match="not a cluster file"):
-        _newest_anywhere("here", tmp_path, None, [], told.append)
-    if is_copy_here:
-        (tmp_path / "member1").mkdir()
-        state_file.save(tmp_path / "member1", spec)
-    else:
-        elsewhere.append(spec)
-    stored, _ = checked(joining, tmp_path)
-    assert _newest_anywhere("here", tmp_path, stored, [], told.append).token == spec.token
-    assert "is damaged: using a member's copy" in told[0]
-    assert (tmp_path / "cluster.json.damaged").read_text() == '{"format": 1, "clu'
+        select(joining, here, nodes, print)
+    member = (here if is_copy_here else there) / "member1"
+    member.mkdir(parents=True)
+    state_file.save(member, spec)
+    assert select(joining, here, nodes, print).token == spec.token
+    assert state_file.keep_damaged(here).read_text() == '{"format": 1, "clu'
 
 
 def test_a_file_of_a_newer_format_does_not_give_way_to_a_copy(tmp_path: Path) -> None:

@@ -141,6 +141,11 @@ class LaunchOptions:
         unset="./etcray-data",
         etcd=True,
     )
+    must_exist: bool = option(SWITCH, "Never create the cluster: fail if no node has its data.", unset=False)
+    cluster_id: str | None = option(
+        types.CLUSTER_ID,
+        "Start only the stored cluster with this ID, and set aside the data of others of the same name.",
+    )
     address: str | None = option(
         text("ADDRESS"),
         "Join a running Ray cluster, at auto, HOST:PORT or ray://HOST:PORT, instead of starting Ray. In a "

@@ -88,6 +88,12 @@ def _ports(text: str) -> tuple[int, int]:
     return first, last
 
 
+def _cluster_id(text: str) -> str:
+    if not re.fullmatch(r"[0-9a-fA-F]{1,16}", text.strip()):
+        raise OptionsError(f"{text!r} is not a cluster ID, which has up to 16 hexadecimal digits")
+    return f"{int(text, 16):x}"
+
+
 def _merge_quota(_stored: int, given: int | str) -> int:
     """As in etcd, 0 is the default quota, and a negative value disables it."""
     if isinstance(given, str) or given < 0:
@@ -192,6 +198,7 @@ PREFIX_SIZES: Final = Type(
     merge=_prefix_quotas,
 )
 NODES: Final = Type("NODE,...", str, lambda words: ",".join(words) or ANY_NODE, merge=_nodes)
+CLUSTER_ID: Final = Type("ID", _cluster_id)
 TRANSPORT: Final = Type("[ray|direct]", str, merge=_transport)
 AUTH_TOKEN: Final = Type(
     "simple|jwt,...", str, merge=lambda stored, given: _with_absolute_paths(given) or stored

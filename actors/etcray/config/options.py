@@ -57,6 +57,8 @@ def check_options(options: LaunchOptions) -> None:
     gateways = options.gateways if isinstance(options.gateways, int) else 1
     if not 1 <= gateways <= GATEWAYS_MAX:
         raise OptionsError(f"--gateways must be from 1 to {GATEWAYS_MAX}, not {options.gateways}")
+    if options.has_past and (options.must_exist or options.cluster_id is not None):
+        raise OptionsError("a restore creates a cluster, which --must-exist and --cluster-id forbid")
     restore_source(options)
     restore_options(options).check(has_source=options.has_past)
     history_options.check(options, has_history=options.history is not False)

@@ -8,6 +8,7 @@ When a step fails, the earlier ones are undone.
 A data directory stores its cluster's name, token, members and their placement. A later launch continues that
 cluster, and refuses options that contradict it. Each launch plans the gateways anew. On a
 multi-node Ray every node may have a copy: the newest is used, so a cold start needs no particular node.
+`selecting` makes sure that it is a copy of the right cluster.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from etcray.config.options import (
 )
 from etcray.config.settings import changes
 from etcray.errors import ClusterRunningError
-from etcray.launching import environments, existing_data, restoring, survivors
+from etcray.launching import environments, existing_data, restoring, selecting, survivors
 from etcray.launching.awaiting_nodes import wait_for_nodes
 from etcray.launching.platforms import check_platform
 from etcray.protocol.spec import (
@@ -59,7 +60,15 @@ from etcray.protocol.spec import (
     supervisor_actor_name,
 )
 from etcray.protocol.tuning import WRITTEN_WARNING, Durability
-from etcray.runtime import ray_connection, ray_directory, ray_protection, ray_runtime, run_file, state_file
+from etcray.runtime import (
+    inventory,
+    ray_connection,
+    ray_directory,
+    ray_protection,
+    ray_runtime,
+    run_file,
+    state_file,
+)
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.run_file import RunRecord
 from etcray.supervisor.placement.matching import pin_of, place_members, suited
@@ -157,9 +166,12 @@ def launch(
         lock = state_file.LaunchLock(directory)
         undo.callback(lock.release)
         restoring.clear(directory)
-        stored, new = checked(options, directory)
         before = check_run_record(options.name, directory, tell)
-        if not options.address and not ray_connection.is_connected():
+        is_alone = not options.address and not ray_connection.is_connected()
+        if is_alone:  # refuses before Ray starts
+            selecting.select(options, directory, inventory.machines([]), tell)
+        stored, new = checked(options, directory)
+        if is_alone:
             _with_gateways(in_force(stored or new, options, directory), [])  # fails before Ray starts
             environments.refuse_in_own_ray(options)
         if options.has_past:
@@ -202,10 +214,12 @@ def checked(options: LaunchOptions, directory: Path) -> tuple[ClusterSpec | None
     sense beside it, DataDirectoryError."""
     try:
         stored = state_file.load(directory, options.name)
-    except state_file.DamagedFileError:
-        if options.address is None or options.has_past:
+    except (state_file.DamagedFileError, state_file.SeveralClustersError):
+        if not (options.address or ray_connection.is_connected()) or options.has_past:
             raise
-        stored = None  # other nodes may have a copy; `_newest_anywhere` raises if none has
+        stored = None  # `selecting` decides, once it has read the other nodes
+    if stored is not None and options.cluster_id not in (None, f"{stored.cluster_id:x}"):
+        stored = None
     if stored is not None:
         check_against_stored(options, stored)
     elif not options.has_past:
@@ -280,10 +294,10 @@ def _start(
     factories: Factories,
 ) -> Launched:
     nodes = [] if session.is_own else ray_runtime.nodes_from_here()
-    stored = _newest_anywhere(options.name, directory, stored, nodes, tell)
+    _refuse_running(options.name)
+    stored = selecting.select(options, directory, inventory.machines(nodes), tell)
     if stored is not None:
         check_against_stored(options, stored)
-    _refuse_running(options.name)
     if stored is None and not options.has_past:
         _check_empty_start(options, directory, nodes, tell)
     placement = placement_of((stored or new).placement, options)
@@ -297,6 +311,8 @@ def _start(
         founders=spec.first_members,
         version=spec.version + 1,
     )
+    if kept := state_file.keep_damaged(directory):
+        tell(f"warning: {state_file.FILE_NAME} is damaged: using a member's copy, and keeping {kept}")
     if options.has_past:
         restoring.move_in(spec, directory)
     state_file.save(directory, spec)
@@ -379,31 +395,6 @@ def find_supervisor(name: str) -> Any:
 def living_nodes() -> list[NodePin]:
     """The machines of the connected Ray, this one first, the others in a fixed order."""
     return [pin_of(node) for node in ray_runtime.nodes_from_here()]
-
-
-def _newest_anywhere(
-    name: str,
-    directory: Path,
-    stored: ClusterSpec | None,
-    nodes: list[dict[str, Any]],
-    tell: Callable[[str], None],
-) -> ClusterSpec | None:
-    """The newest spec that this machine or any other of the Ray cluster has. The launcher may have run
-    elsewhere before, and the membership may have changed while this machine was away."""
-    tasks = [ray_runtime.run_on(node, state_file.load, directory, name) for node in _other_machines(nodes)]
-    answers = ray_runtime.wait_for(tasks, COPIES_SECONDS)
-    if len(answers) < len(tasks):
-        tell(
-            f"warning: {len(tasks) - len(answers)} of {len(tasks)} other Ray nodes did not report what they "
-            f"have in {directory}; if they hold a newer state of this cluster, it is not used"
-        )
-    found: list[ClusterSpec] = [spec for spec in (stored, *answers) if spec is not None]
-    if not found:
-        state_file.read(directory)  # a damaged file is not the absence of a cluster
-        return None
-    if kept := state_file.keep_damaged(directory):
-        tell(f"warning: {state_file.FILE_NAME} is damaged: using a member's copy, and keeping {kept}")
-    return max(found, key=lambda spec: spec.age)
 
 
 def _other_machines(nodes: list[dict[str, Any]]) -> list[str]:

@@ -21,6 +21,7 @@ import msgspec
 
 from etcray.errors import ClusterRunningError
 from etcray.protocol.spec import ClusterSpec, derive_cluster_id, with_old_defaults
+from etcray.runtime.identity import Entry, Open, Record, decide
 from etcray.runtime.run_file import for_owner
 from etcray_storage.errors import DataDirectoryError
 
@@ -33,10 +34,16 @@ ETCDS: Final = Path("member", "snap", "db")
 """Where an etcd has its keys, below its data directory."""
 ASIDE: Final = ".removed-"
 """In the name of a directory whose member was removed."""
+OTHER_CLUSTER: Final = f"cluster{ASIDE}"
+"""Followed by a cluster ID: the directory in which that cluster's data is set aside."""
 
 
 class DamagedFileError(DataDirectoryError):
     """A cluster file cannot be decoded."""
+
+
+class SeveralClustersError(DataDirectoryError):
+    """A directory has the files of different clusters, and none supersedes the others."""
 
 
 class _Version(msgspec.Struct):
@@ -63,7 +70,7 @@ def load(directory: Path, name: str) -> ClusterSpec | None:
     if own is None and not copies:
         _refuse_orphans(directory)
         return None
-    spec = max([spec for spec in (own, *copies) if spec is not None], key=lambda spec: spec.age)
+    spec = _newest([spec for spec in (own, *copies) if spec is not None], directory)
     path = directory / FILE_NAME
     if spec.name != name:
         raise DataDirectoryError(
@@ -75,6 +82,24 @@ def load(directory: Path, name: str) -> ClusterSpec | None:
             f"{path} was changed: its cluster ID does not match its token. Restore it from a copy"
         )
     return _at_home(spec, directory)
+
+
+def _newest(specs: list[ClusterSpec], directory: Path) -> ClusterSpec:
+    records = [Record.of(spec) for spec in specs]
+    decision = decide(Entry("", FILE_NAME, record.ids[-1], record) for record in records)
+    if not isinstance(decision, Open):
+        ids = ", ".join(sorted({record.ids[-1] for record in records}))
+        raise SeveralClustersError(
+            f"{directory} has data of different clusters: {ids}. `etcray up` lists them, and selects one "
+            "with --cluster-id"
+        )
+    return specs[records.index(decision.cluster.record or records[0])]
+
+
+def is_of_other_cluster(directory: Path, spec: ClusterSpec) -> bool:
+    """Whether the file there is another cluster's. A recovery changes the cluster ID, but not the token."""
+    stored = _read_copy(directory)
+    return stored is not None and stored.token != spec.token
 
 
 def read(directory: Path) -> ClusterSpec | None:
@@ -142,8 +167,13 @@ def set_aside(member_directory: Path) -> None:
 
 
 def save(directory: Path, spec: ClusterSpec) -> None:
-    """Replace the file atomically and durably. Raises DataDirectoryError if it cannot be written."""
+    """Replace the file atomically and durably. Raises DataDirectoryError if it cannot be written, or is
+    another cluster's."""
     path = directory / FILE_NAME
+    if is_of_other_cluster(directory, spec):
+        raise DataDirectoryError(
+            f"refusing to overwrite {path}, which belongs to another cluster of this name"
+        )
     temporary = directory / f".{FILE_NAME}.{os.getpid()}"
     raw = msgspec.json.format(msgspec.json.encode({"format": FORMAT, "cluster": spec}), indent=2)
     try:
@@ -235,7 +265,9 @@ def _refuse_orphans(directory: Path) -> None:
         return
     refuse_etcds(directory)
     found = [path for path in directory.iterdir() if path.is_dir() and path.name != RESTORING]
-    orphans = sorted(path.name for path in found if any(path.iterdir()))
+    orphans = sorted(
+        path.name for path in found if not path.name.startswith(OTHER_CLUSTER) and any(path.iterdir())
+    )
     if orphans:
         raise DataDirectoryError(
             f"{directory} has data ({', '.join(orphans[:3])}) but no {FILE_NAME}. "

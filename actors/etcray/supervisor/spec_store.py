@@ -143,7 +143,8 @@ class SpecStore:
             self.spec, version=self.spec.version + 1, founders=founders, **changes
         )
         directory = Path(cluster_directory(self.spec))
-        if (directory / state_file.FILE_NAME).exists():
+        is_here = (directory / state_file.FILE_NAME).exists()
+        if is_here and not state_file.is_of_other_cluster(directory, self.spec):
             state_file.save(directory, self.spec)
 
     def copy_to(self, member: MemberRecord, call: Callable[..., None]) -> None:

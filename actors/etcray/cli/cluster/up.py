@@ -143,7 +143,7 @@ def _run(options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Not
 
 def _continuing(options: LaunchOptions) -> LaunchOptions:
     """Without what applies to the first start only: a restore, and settings that may have changed since."""
-    first_only = ("nodes", "replicas", *RESTORING)
+    first_only = ("nodes", "replicas", "cluster-id", *RESTORING)
     for row in OPTIONS.values():
         if row.changeable or row.name in first_only:
             options = with_value(options, row.path, value_of(UNSET, row))

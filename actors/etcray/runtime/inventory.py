@@ -1,0 +1,270 @@
+"""Lists, sets aside and deletes what the nodes have in a cluster's directory.
+
+Only what names its cluster is touched: `cluster.json`, and directories with a member's `identity.json` or a
+history's `manifest.json`. Data of another cluster is set aside in `cluster.removed-ID/`, from where
+`--cluster-id` brings it back.
+
+The functions that run on nodes are closures without globals. Ray sends those by value, so they also work on a
+node that has no etcray, or another version of it. They return no token or key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from etcray.runtime import ray_runtime
+from etcray.runtime.identity import Entry, Found, Record
+from etcray.runtime.state_file import OTHER_CLUSTER
+from etcray.support.quantities import show_time
+from etcray_storage.errors import DataDirectoryError
+
+ANSWER_SECONDS: Final = 60.0
+"""How long a node may take, including the start of a Ray worker."""
+HERE: Final = ""
+"""Stands for the node of this process, which needs no Ray."""
+
+Nodes = Mapping[str, str]
+"""The name of each machine, by the ID of one of its Ray nodes or by `HERE`."""
+
+
+class Inventory(NamedTuple):
+    entries: list[Entry]
+    unanswered: dict[str, str]
+    """Why a node could not be read, by node."""
+
+
+def machines(nodes: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+    """`Nodes` from Ray's descriptions, of which the first is this process's. Without any, this machine."""
+    first: dict[tuple[str, str, str], str] = {}
+    for node in nodes:
+        machine = node["NodeManagerHostname"], node["NodeManagerAddress"], node.get("NodeName", "")
+        first.setdefault(machine, node["NodeID"] if first else HERE)
+    return {node: f"{host} ({address})" for (host, address, _), node in first.items()} or {
+        HERE: "this machine"
+    }
+
+
+def take(directory: Path, nodes: Iterable[str]) -> Inventory:
+    found = Inventory([], {})
+    for node, answer in _run(_scanner(), {node: (str(directory),) for node in nodes}).items():
+        if isinstance(answer, Exception):
+            found.unanswered[node] = _problem(answer)
+            continue
+        rows, problem = answer
+        if problem:
+            found.unanswered[node] = problem
+        for path, cluster_id, record, written_ms in rows:
+            record = record and Record(*record)
+            found.entries.append(Entry(node, path, cluster_id, record, written_ms, ".removed-" in path))
+    return found
+
+
+def set_aside(directory: Path, cluster: Found, nodes: Nodes) -> None:
+    """Raises DataDirectoryError, also if one of its members still runs."""
+    target = f"{OTHER_CLUSTER}{cluster.cluster_id}"
+    moves = [(one, f"{target}/{one.path}") for one in cluster.entries if "/" not in one.path]
+    _change(directory, moves, nodes)
+
+
+def bring_back(directory: Path, cluster: Found, nodes: Nodes) -> None:
+    """Undoes `set_aside`. Raises DataDirectoryError."""
+    moves = [(one, one.path.partition("/")[2]) for one in cluster.entries if "/" in one.path]
+    _change(directory, moves, nodes)
+
+
+def delete(directory: Path, entries: Iterable[Entry], nodes: Nodes) -> None:
+    """Raises DataDirectoryError. Nothing is deleted if one of the directories is in use."""
+    _change(directory, [(entry, None) for entry in entries], nodes)
+
+
+def delete_remains(directory: Path, nodes: Nodes) -> None:
+    """Once no cluster has data there: removes etcray's logs, generated certificates and lock, and then the
+    directory if it is empty. Raises DataDirectoryError."""
+
+    def sweep(directory: str) -> None:
+        import contextlib
+        import pathlib
+
+        root = pathlib.Path(directory)
+        files = ("up.log", "supervisor.log*", "gateway*.log*", "launch.lock", "cluster.json.damaged")
+        for pattern in (*files, ".tls/cert.pem", ".tls/key.pem"):
+            for path in root.glob(pattern):
+                path.unlink(missing_ok=True)
+        for path in (root / ".tls", root):
+            with contextlib.suppress(OSError):
+                path.rmdir()
+
+    _check(_run(sweep, {node: (str(directory),) for node in nodes}), nodes)
+
+
+def describe(directory: Path, clusters: Sequence[Found], nodes: Nodes) -> list[str]:
+    """One line for each cluster, with its hosts, revision and last write."""
+    lines = []
+    for cluster in clusters:
+        paths: dict[str, list[str]] = {}
+        for entry in cluster.entries:
+            paths.setdefault(entry.node, []).append(str(directory / entry.path))
+        answers = _run(_revision_reader(), {node: (one,) for node, one in paths.items()}).values()
+        revision = max((one for one in answers if isinstance(one, int)), default=0)
+        facts = [
+            f"cluster {cluster.cluster_id} on {', '.join(nodes[node] for node in paths)}",
+            f"revision {revision:,} or later" if revision else "revision unknown",
+            f"last write {show_time(max(entry.written_ms for entry in cluster.entries))}",
+            "set aside" * cluster.is_set_aside,
+            "no cluster.json" * (cluster.record is None),
+        ]
+        lines.append("; ".join(filter(None, facts)))
+    return lines
+
+
+def _run(function: Callable[..., Any], arguments: Mapping[str, tuple[Any, ...]]) -> dict[str, Any]:
+    """The result or the exception of each node."""
+    tasks = {
+        node: ray_runtime.run_on(node, function, *one) for node, one in arguments.items() if node != HERE
+    }
+    answers: dict[str, Any] = dict.fromkeys(arguments, TimeoutError(f"no answer in {ANSWER_SECONDS:.0f} s"))
+    if HERE in arguments:
+        try:
+            answers[HERE] = function(*arguments[HERE])
+        except OSError as error:
+            answers[HERE] = error
+    return answers | (ray_runtime.outcomes(tasks, ANSWER_SECONDS) if tasks else {})
+
+
+def _problem(error: Exception) -> str:
+    return (str(error).strip() or type(error).__name__).splitlines()[-1]
+
+
+def _check(answers: Mapping[str, Any], nodes: Nodes) -> None:
+    for node, answer in answers.items():
+        if isinstance(answer, Exception):
+            raise DataDirectoryError(f"on {nodes[node]}: {_problem(answer)}")
+
+
+def _change(directory: Path, moves: Sequence[tuple[Entry, str | None]], nodes: Nodes) -> None:
+    """Checks all nodes, then changes one at a time, because they may share a file system."""
+    by_node: dict[str, list[tuple[str, str | None]]] = {}
+    # Entries with a record go last, so that an interrupted change leaves the cluster recognisable.
+    for entry, target in sorted(moves, key=lambda move: move[0].record is not None):
+        by_node.setdefault(entry.node, []).append((entry.path, target))
+    _check(_run(_mover(), {node: (str(directory), own, True) for node, own in by_node.items()}), nodes)
+    for node, own in by_node.items():
+        _check(_run(_mover(), {node: (str(directory), own, False)}), nodes)
+
+
+def _mover() -> Callable[[str, list[tuple[str, str | None]], bool], None]:
+    def move(directory: str, moves: list[tuple[str, str | None]], is_dry_run: bool) -> None:
+        """A target of None deletes."""
+        import contextlib
+        import fcntl
+        import os
+        import pathlib
+        import shutil
+
+        root = pathlib.Path(directory)
+        for name, target in moves:
+            path = root / name
+            if not path.exists():
+                continue
+            with contextlib.ExitStack() as held:
+                if (path / "LOCK").exists():
+                    try:
+                        fcntl.flock(
+                            held.enter_context(open(path / "LOCK", "rb")), fcntl.LOCK_EX | fcntl.LOCK_NB
+                        )
+                    except BlockingIOError:
+                        raise OSError(f"{path} is in use: stop its cluster first") from None
+                if is_dry_run:
+                    continue
+                if target is not None:
+                    new, number = root / target, 0
+                    while new.exists():  # keep both
+                        new = root / f"{target}.removed-{(number := number + 1)}"
+                    new.parent.mkdir(mode=0o700, exist_ok=True)
+                    path.rename(new)
+                elif path.is_dir():
+                    # The files that name its cluster go last, so that a deletion can be resumed.
+                    last = ("cluster.json", "identity.json", "manifest.json")
+                    for part in sorted(path.iterdir(), key=lambda one: one.name in last):
+                        shutil.rmtree(part) if part.is_dir() and not part.is_symlink() else part.unlink()
+                    with contextlib.suppress(OSError):  # a mount point, or a symbolic link
+                        path.rmdir()
+                else:
+                    path.unlink()
+            for parent in {root, path.parent, (root / (target or name)).parent}:
+                descriptor = os.open(parent, os.O_RDONLY)
+                try:
+                    os.fsync(descriptor)
+                finally:
+                    os.close(descriptor)
+            if path.parent != root and not any(path.parent.iterdir()):
+                path.parent.rmdir()
+
+    return move
+
+
+def _scanner() -> Callable[[str], tuple[list[tuple[Any, ...]], str]]:
+    def scan(directory: str) -> tuple[list[tuple[Any, ...]], str]:
+        """The fields of each `Entry`, and what could not be read."""
+        import contextlib
+        import hashlib
+        import json
+        import os
+        import pathlib
+
+        unreadable = OSError, ValueError, KeyError, TypeError
+
+        def record_in(file: pathlib.Path) -> tuple[Any, ...] | None:
+            with contextlib.suppress(*unreadable):
+                spec = json.loads(file.read_bytes())["cluster"]
+                base = f"cluster/{spec['name']}/{spec['token']}"  # as `derive_cluster_id`
+                texts = [base, *(f"{base}/{epoch + 1}" for epoch in range(spec.get("epoch", 0)))]
+                hashes = [int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big") for text in texts]
+                ancestors = tuple(one["cluster_id"] for one in spec.get("ancestors", ()))
+                return tuple(f"{one >> 1 or 1:x}" for one in hashes), spec.get("version", 0), ancestors
+            return None
+
+        def owner_of(path: pathlib.Path) -> str:
+            for name in ("identity.json", "manifest.json"):
+                with contextlib.suppress(*unreadable):  # a manifest ends with a checksum
+                    return str(json.JSONDecoder().raw_decode((path / name).read_text())[0]["cluster_id"])
+            return ""
+
+        root, rows, problem = pathlib.Path(directory), [], ""
+        if not os.path.isdir(root):
+            return [], ""
+        for top in sorted(root.iterdir()):
+            for path in sorted(top.iterdir()) if top.name.startswith("cluster.removed-") else [top]:
+                is_file = path.name == "cluster.json" or path.name.startswith("cluster.json.removed-")
+                record = record_in(path if is_file else path / "cluster.json")
+                if cluster_id := owner_of(path) or (record[0][-1] if record else ""):
+                    times = [0]
+                    for file in [*path.glob("log/*")] or [path]:
+                        with contextlib.suppress(OSError):
+                            times.append(file.stat().st_mtime_ns // 1_000_000)
+                    rows.append((str(path.relative_to(root)), cluster_id, record, max(times)))
+                elif is_file or os.path.exists(path / "identity.json"):
+                    problem = f"{path} is damaged or unreadable"
+        return rows, problem
+
+    return scan
+
+
+def _revision_reader() -> Callable[[list[str]], int]:
+    def read(paths: list[str]) -> int:
+        """The highest revision in the members' tables, or 0. Their logs may have later ones."""
+        import contextlib
+        import pathlib
+
+        import duckdb
+
+        revisions = [0]
+        for path in paths:
+            for file in sorted(pathlib.Path(path).glob("tables/mvcc-*.duckdb"))[-1:]:
+                with contextlib.suppress(duckdb.Error), duckdb.connect(str(file), read_only=True) as tables:
+                    revisions += [row[0] for row in tables.execute("SELECT revision FROM meta").fetchall()]
+        return max(revisions)
+
+    return read
