@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from etcray_storage.errors import StorageFullError
+from etcray_storage.files import atomic
 from etcray_storage.history import manifest, parts, store, tail
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import Compaction
@@ -43,7 +44,7 @@ class StoreImages(Images):
     def before_all(self, monkeypatch: pytest.MonkeyPatch) -> None:
         for name in ("create", "remove"):
             self.before(monkeypatch, tail.Tail, name)
-        for owner in (manifest, parts, store, tail):
+        for owner in (atomic, parts, store, tail):
             self.before(monkeypatch, owner, "sync_directory")
         for owner in (manifest, parts, tail):
             self.before(monkeypatch, owner, "sync_file")

@@ -240,7 +240,7 @@ MUTANTS = (
     Mutant(
         "a directory may be opened twice",
         "G1",
-        (Edit("data_directory._take", "fcntl.LOCK_EX | fcntl.LOCK_NB", "fcntl.LOCK_SH | fcntl.LOCK_NB"),),
+        (Edit("data_directory._take", "take_lock(lock)", "take_lock(lock, shared=True)"),),
         (_TEST_DIRECTORY + "::test_second_open_is_refused_and_names_the_process",),
     ),
     Mutant(

@@ -8,7 +8,6 @@ programs that clean /tmp: systemd-tmpfiles skips a directory on which a process 
 
 from __future__ import annotations
 
-import fcntl
 import os
 import secrets
 import shutil
@@ -24,6 +23,7 @@ from etcray.errors import RayError
 from etcray.runtime import ray_logs
 from etcray.support.periodic import Periodic
 from etcray.support.processes import descendants, wait_until_gone
+from etcray_storage.files.locks import take_lock
 
 PREFIX: Final = "etcray-ray-"
 OPEN_DIRECTORY: Final = "r"
@@ -53,7 +53,7 @@ def create() -> Path:
             f"writable directory with a path of at most {PARENT_BYTES_MAX} bytes"
         ) from error
     with suppress(OSError):  # on a file system without flock the timestamps still protect it
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        take_lock(descriptor, shared=True)
     refreshing = Periodic("etcray-ray-directory", REFRESH_SECONDS, partial(_refresh, directory))
     trimming = Periodic("etcray-ray-logs", ray_logs.TRIM_SECONDS, partial(_trim_logs, directory))
     _protected[directory] = descriptor, refreshing, trimming

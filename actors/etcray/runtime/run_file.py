@@ -24,6 +24,7 @@ import msgspec
 
 from etcray.errors import OptionsError
 from etcray.support.processes import boot_id, process_lives
+from etcray_storage.files.atomic import replace_file
 
 _CHOOSE: Final = "Set ETCRAY_RUN_DIR to a writable directory: commands find the cluster by a file there"
 
@@ -134,9 +135,8 @@ def write(record: RunRecord, directory: Path | None = None) -> None:
         if _is_foreign(path):
             raise OptionsError(f"{path} was not written by etcray: move it, or set ETCRAY_RUN_DIR")
         temporary = directory / f".{record.name}.{os.getpid()}.{threading.get_ident()}"
-        with open(temporary, "wb", opener=for_owner) as file:
-            file.write(msgspec.json.format(msgspec.json.encode(record), indent=2))
-        temporary.replace(path)
+        content = msgspec.json.format(msgspec.json.encode(record), indent=2)
+        replace_file(path, content, temporary, durable=False)
     except OSError as error:
         raise OptionsError(f"cannot write to {directory}: {error.strerror}. {_CHOOSE}") from error
 

@@ -12,7 +12,6 @@ from where the file was found.
 
 from __future__ import annotations
 
-import fcntl
 import os
 from pathlib import Path
 from typing import Any, Final
@@ -24,6 +23,9 @@ from etcray.protocol.spec import ClusterSpec, derive_cluster_id, with_old_defaul
 from etcray.runtime.identity import Entry, Open, Record, decide
 from etcray.runtime.run_file import for_owner
 from etcray_storage.errors import DataDirectoryError
+from etcray_storage.files.atomic import replace_file
+from etcray_storage.files.locks import open_lock_file, read_holder, record_holder, take_lock
+from etcray_storage.files.syncing import fsync_path
 
 FORMAT: Final = 1
 FILE_NAME: Final = "cluster.json"
@@ -177,12 +179,7 @@ def save(directory: Path, spec: ClusterSpec) -> None:
     temporary = directory / f".{FILE_NAME}.{os.getpid()}"
     raw = msgspec.json.format(msgspec.json.encode({"format": FORMAT, "cluster": spec}), indent=2)
     try:
-        with open(temporary, "wb", opener=for_owner) as file:
-            file.write(raw + b"\n")
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(path)
-        sync(directory)
+        replace_file(path, raw + b"\n", temporary, durable=True)
     except OSError as error:
         raise DataDirectoryError(
             f"cannot write {path}: {error.strerror}. Check owner, mode and space"
@@ -213,27 +210,24 @@ class LaunchLock:
         """Raises ClusterRunningError if another process holds it."""
         path = directory / LOCK_NAME
         try:
-            self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            self._file = open_lock_file(path)
         except OSError as error:
             raise DataDirectoryError(
                 f"cannot open {path}: {error.strerror}. Check its owner and mode"
             ) from error
-        try:
-            fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:
-            holder = os.pread(self._file, 32, 0).decode(errors="replace").strip()
+        if not take_lock(self._file):
+            holder = read_holder(self._file)
             os.close(self._file)
             name = directory.name
-            who = f"process {holder or 'unknown'}"
+            who = f"process {holder}"
             advice = f"`etcray status --name {name}` shows it, `etcray down --name {name}` stops it"
             if holder == str(os.getpid()):  # a notebook's cell that is run again
                 who = f"this program, process {holder}"
                 advice = f"Cluster.connect({name!r}) connects to it, and stop() stops it"
             raise ClusterRunningError(
                 f"the cluster in {directory} is already running, launched by {who}. {advice}"
-            ) from error
-        os.ftruncate(self._file, 0)
-        os.pwrite(self._file, f"{os.getpid()}\n".encode(), 0)
+            )
+        record_holder(self._file)
 
     @property
     def is_held(self) -> bool:
@@ -286,8 +280,4 @@ def refuse_etcds(directory: Path) -> None:
 
 def sync(path: Path) -> None:
     """Make a file durable, or the creations and renames in a directory."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    fsync_path(path)

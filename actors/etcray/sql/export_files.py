@@ -13,7 +13,6 @@ so the store goes through the same states as a local directory.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import re
@@ -31,7 +30,8 @@ from pyarrow import parquet
 from etcray.errors import CommandFailedError
 from etcray_storage import object_store, urls
 from etcray_storage.errors import OperatingError
-from etcray_storage.files.syncing import sync_directory, sync_file
+from etcray_storage.files.atomic import replacing
+from etcray_storage.files.locks import take_lock
 from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import Lineage
 from etcray_storage.object_store import ObjectStore
@@ -148,13 +148,11 @@ class ExportDirectory:
 
     def _replace(self, path: Path, write: Callable[[Path], object]) -> None:
         new = self.path / TEMPORARY
-        new.touch(0o600)
-        write(new)
-        if path.exists():
-            shutil.copymode(path, new)
-        sync_file(new)
-        new.replace(path)
-        sync_directory(self.path)
+        with replacing(path, new, durable=True):
+            new.touch(0o600)
+            write(new)
+            if path.exists():
+                shutil.copymode(path, new)
         if self._objects is not None:
             self._objects.replace(path, path.name)
 
@@ -168,10 +166,8 @@ def opened(path: Path) -> Iterator[ExportDirectory]:
     except OSError as error:
         raise CommandFailedError(f"cannot create {path}: {error.strerror}") from error
     try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:
-            raise CommandFailedError(f"another export is writing to {path}: wait for it") from error
+        if not take_lock(descriptor):
+            raise CommandFailedError(f"another export is writing to {path}: wait for it")
         try:
             _remove_temporary(path)  # left by a crash; it may hold a value that has been erased since
             yield ExportDirectory(path.resolve())

@@ -6,7 +6,6 @@ directory itself, and for an object store a staging directory that files pass th
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 from collections.abc import Iterable, Iterator
@@ -20,9 +19,11 @@ from zlib_ng import zlib_ng as zlib
 from etcray_storage import urls
 from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, StorageCorruptError
+from etcray_storage.files.atomic import publish
 from etcray_storage.files.disk_space import check_free_space
+from etcray_storage.files.locks import open_lock_file, take_lock
 from etcray_storage.files.syncing import sync_directory, sync_file
-from etcray_storage.history.manifest import PARTS, Part, publish, read_checked, write_checked
+from etcray_storage.history.manifest import PARTS, Part, read_checked, write_checked
 from etcray_storage.history.parts import checksum
 from etcray_storage.limits import MIB
 from etcray_storage.object_store import Entry, ObjectStore
@@ -123,14 +124,13 @@ class Directory:
         self.create()
         try:
             (self.path / PARTS).mkdir(mode=0o700, exist_ok=True)
-            lock = os.open(self.path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            lock = open_lock_file(self.path / LOCK)
         except OSError as error:
             raise DataDirectoryError(f"cannot write backups to {self}: {error.strerror}") from error
         try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if not take_lock(lock):
+                raise DataDirectoryInUseError(f"another backup is being written to {self}")
             yield
-        except BlockingIOError as error:
-            raise DataDirectoryInUseError(f"another backup is being written to {self}") from error
         finally:
             os.close(lock)
 

@@ -12,9 +12,9 @@ What differs from the original cluster:
 
 from __future__ import annotations
 
-import fcntl
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
 from pathlib import Path
@@ -40,6 +40,7 @@ from etcray_storage.commands import (
     encode_payload,
 )
 from etcray_storage.errors import ForeignFileError, error_by_number
+from etcray_storage.files.locks import take_lock
 from etcray_storage.limits import LEASE_TTL_SECONDS_MAX, MIB
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.machine import StateMachine
@@ -130,14 +131,11 @@ def _warnings(database: Database, accept_data_loss: bool) -> Iterator[str]:
 
 def _refuse_in_use(database: Database) -> None:
     """etcd locks its file while it runs, and changes pages in place."""
-    try:
-        fcntl.flock(database.descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError as error:
-        raise ForeignFileError(
-            "a running etcd is using it: stop that etcd, or take a snapshot with `etcdctl snapshot save`"
-        ) from error
-    except OSError:
-        pass  # not every filesystem has locks; then nobody else has one either
+    with suppress(OSError):  # on a file system without locks, etcd holds none either
+        if not take_lock(database.descriptor, shared=True):
+            raise ForeignFileError(
+                "a running etcd is using it: stop that etcd, or take a snapshot with `etcdctl snapshot save`"
+            )
 
 
 class _Rows:

@@ -1,1 +1,6 @@
-"""Durable files: syncing, free space, errors, and a member's data directory."""
+"""File handling that the whole product shares.
+
+`atomic` replaces files, `locks` excludes other processes, and `syncing` makes files and directories durable.
+`disk_space` measures free space, and `file_errors` classifies I/O errors. `data_directory` is a member's
+directory, with its identity and lock.
+"""

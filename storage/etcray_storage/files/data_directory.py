@@ -28,7 +28,6 @@ log or the tables missing knows that they were lost.
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -43,8 +42,10 @@ from etcray_storage.errors import (
     QuarantinedError,
     StorageFatalError,
 )
+from etcray_storage.files.atomic import replace_file
 from etcray_storage.files.disk_space import FULL, Ballast
 from etcray_storage.files.file_errors import is_refusal, refusal
+from etcray_storage.files.locks import open_lock_file, read_holder, record_holder, take_lock
 from etcray_storage.files.syncing import sync_directory
 from etcray_storage.types import ClusterId, Incarnation, MemberId
 
@@ -126,7 +127,7 @@ class DataDirectory:
             complete = known is not None and known.complete
             identity = Identity(FORMAT, *ids, incarnation, complete)
             _write_identity(path, identity)
-            _note_process(lock)
+            record_holder(lock)
             _refuse_quarantined(path)  # written by whoever held the lock before
         except OSError as e:
             os.close(lock)
@@ -211,22 +212,15 @@ def _prepare(path: Path) -> int:
             f"{path} has no {_IDENTITY} but contains {', '.join(sorted(names)[:3])}: use an empty "
             "directory, or restore the file"
         )
-    return os.open(path / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    return open_lock_file(path / _LOCK)
 
 
 def _take(path: Path, lock: int) -> None:
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError as e:
-        holder = os.pread(lock, 32, 0).decode("ascii", "replace").strip() or "unknown"
+    if not take_lock(lock):
         raise DataDirectoryInUseError(
-            f"{path} is in use by process {holder}: stop that process first, or use another directory"
-        ) from e
-
-
-def _note_process(lock: int) -> None:
-    os.ftruncate(lock, 0)
-    os.pwrite(lock, f"{os.getpid()}\n".encode(), 0)
+            f"{path} is in use by process {read_holder(lock)}: stop that process first, or use another "
+            "directory"
+        )
 
 
 def _read_identity(path: Path) -> Identity | None:
@@ -300,19 +294,8 @@ def _write_identity(path: Path, identity: Identity) -> None:
 def _write_durably(path: Path, name: str, content: bytes) -> None:
     """Replace a file, all or nothing, durably. On a full disk the reserve is given up for it."""
     try:
-        _replace_file(path, name, content)
+        replace_file(path / name, content, path / f"{name}.tmp", durable=True)
     except OSError as e:
         if e.errno not in FULL or not Ballast(path).release():
             raise
-        _replace_file(path, name, content)
-
-
-def _replace_file(path: Path, name: str, content: bytes) -> None:
-    temporary = path / (name + ".tmp")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.rename(path / name)
-    sync_directory(path)
+        replace_file(path / name, content, path / f"{name}.tmp", durable=True)

@@ -45,12 +45,17 @@ def write_at(descriptor: int, parts: list[bytes], offset: int) -> int:
     return os.pwrite(descriptor, b"".join(parts), offset)
 
 
+def fsync_path(path: Path | str, flags: int = os.O_RDONLY) -> None:
+    """Sync a file or a directory. Raises OSError."""
+    descriptor = os.open(path, flags)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
 def _sync(path: Path, flags: int) -> None:
     try:
-        fd = os.open(path, flags)
-        try:
-            os.fsync(fd)
-        finally:
-            os.close(fd)
+        fsync_path(path, flags)
     except OSError as e:
         raise failure(f"sync {path}", e) from e

@@ -15,7 +15,8 @@ from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError
-from etcray_storage.files.syncing import sync_directory, sync_file
+from etcray_storage.files.atomic import publish
+from etcray_storage.files.syncing import sync_file
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.rows import Compaction, Gap
 
@@ -102,12 +103,6 @@ def read_checked(path: Path) -> bytes:
     if checksum != f"{zlib.crc32(body):08x}".encode():
         raise StorageCorruptError(f"{path} is damaged: checksum mismatch")
     return body
-
-
-def publish(temporary: Path, path: Path) -> None:
-    with translated(f"rename {temporary}"):
-        os.replace(temporary, path)
-    sync_directory(path.parent)
 
 
 def read_manifest(directory: Path, cluster_id: str) -> Manifest | None:

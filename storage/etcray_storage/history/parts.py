@@ -29,8 +29,9 @@ from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError
+from etcray_storage.files.atomic import publish
 from etcray_storage.files.syncing import sync_directory, sync_file
-from etcray_storage.history.manifest import PARTS, Manifest, Part, publish
+from etcray_storage.history.manifest import PARTS, Manifest, Part
 from etcray_storage.history.merge import row_sizes, spans
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.limits import HISTORY_ROW_GROUP_ROWS, MIB

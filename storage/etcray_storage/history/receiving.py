@@ -19,10 +19,11 @@ from zlib_ng import zlib_ng as zlib
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageFullError
 from etcray_storage.extents import EVERYTHING, Extent
+from etcray_storage.files.atomic import publish
 from etcray_storage.files.disk_space import check_free_space
 from etcray_storage.files.syncing import sync_file
 from etcray_storage.history.copying import Offer, after_transfer, extent_of
-from etcray_storage.history.manifest import PARTS, Part, publish
+from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.parts import row_groups, write_part
 from etcray_storage.history.rows import ROWS_SCHEMA, Gap
 from etcray_storage.history.store import HistoryStore

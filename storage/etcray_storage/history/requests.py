@@ -18,6 +18,7 @@ import pyarrow as pa
 import pyarrow.parquet as parquet
 
 from etcray_storage.engine import translated
+from etcray_storage.files.atomic import replacing
 from etcray_storage.files.syncing import sync_file
 from etcray_storage.history.rows import REQUESTS_SCHEMA, Requests
 from etcray_storage.limits import MIB
@@ -83,22 +84,24 @@ class RequestLog:
     def _begin(self) -> None:
         """A new file for what is in memory, and what comes now."""
         path = self._directory / _TAIL
-        self._file = path.with_suffix(".new").open("wb")
-        os.fchmod(self._file.fileno(), 0o600)
-        self._writer = pa.ipc.new_stream(self._file, REQUESTS_SCHEMA)
-        for table in self._tables:
-            self._writer.write_table(table)
-        self._file.flush()
-        path.with_suffix(".new").replace(path)
+        temporary = path.with_suffix(".new")
+        with replacing(path, temporary, durable=False):
+            self._file = temporary.open("wb")
+            os.fchmod(self._file.fileno(), 0o600)
+            self._writer = pa.ipc.new_stream(self._file, REQUESTS_SCHEMA)
+            for table in self._tables:
+                self._writer.write_table(table)
+            self._file.flush()
         self._is_whole = True
 
     def _seal(self) -> None:
         number = int(self._files[-1].stem) + 1 if self._files else 1
         path = self._directory / f"{number:010}.parquet"
-        parquet.write_table(pa.concat_tables(self._tables), path.with_suffix(".new"), compression="zstd")
-        os.chmod(path.with_suffix(".new"), 0o400)
-        sync_file(path.with_suffix(".new"))
-        path.with_suffix(".new").replace(path)
+        temporary = path.with_suffix(".new")
+        with replacing(path, temporary, durable=False):
+            parquet.write_table(pa.concat_tables(self._tables), temporary, compression="zstd")
+            os.chmod(temporary, 0o400)
+            sync_file(temporary)
         self._files.append(path)
         self._tables = []
         self.close()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import threading
 from collections import Counter
@@ -22,6 +21,7 @@ from etcray_storage.errors import (
     StorageCorruptError,
     StorageFullError,
 )
+from etcray_storage.files.locks import open_lock_file, take_lock
 from etcray_storage.files.syncing import sync_directory
 from etcray_storage.history.base import BaseBuilder
 from etcray_storage.history.erasures import Erasure, at_position, redacted
@@ -135,18 +135,16 @@ class HistoryStore:
         """
         try:
             (directory / PARTS).mkdir(parents=True, exist_ok=True)
-            lock = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            lock = open_lock_file(directory / LOCK)
         except OSError as e:
             raise DataDirectoryError(
                 f"{directory} cannot be used: {e.strerror}; give another directory, or make it writable"
             ) from e
         try:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError as e:
+            if not take_lock(lock):
                 raise DataDirectoryInUseError(
                     f"another process uses the history in {directory}: stop it first"
-                ) from e
+                )
             store = cls._open_locked(directory, cluster_id, lock)
         except BaseException:
             os.close(lock)

@@ -28,7 +28,7 @@ import msgspec
 from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError
-from etcray_storage.files.syncing import sync_directory
+from etcray_storage.files.atomic import replace_file
 from etcray_storage.log.record import Checksum, Sequence
 from etcray_storage.log.segment import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS
 from etcray_storage.types import Index, Term
@@ -69,11 +69,7 @@ class HighWaterMarkFile:
         """Make the file of an empty log, all or nothing."""
         temporary = path.with_name(path.name + ".tmp")
         slot = _encode(HighWaterMark(), 0, SEGMENT_FORMAT_BLOB)
-        temporary.write_bytes(slot.ljust(2 * _SLOT_DISTANCE, b"\0"))
-        with temporary.open("rb") as file:
-            os.fsync(file.fileno())
-        temporary.rename(path)
-        sync_directory(path.parent)
+        replace_file(path, slot.ljust(2 * _SLOT_DISTANCE, b"\0"), temporary, durable=True, mode=0o666)
         return cls.open(path)
 
     @classmethod

@@ -18,6 +18,7 @@ from etcray.sql.files import WRITERS, rows_of
 from etcray.sql.values import text_of
 from etcray.support.job_paths import local
 from etcray.support.terminal import harmless, harmless_json
+from etcray_storage.files.atomic import replacing
 
 TABLE_ROWS_MAX: Final = 500
 """A table on the screen shows so many; the other formats give all."""
@@ -65,16 +66,11 @@ def _write_file(path: Path, table: pa.Table, writer: Callable[[pa.Table, IO[byte
             return
         target = Path(os.path.realpath(path))
         temporary = target.with_name(f".etcray-{secrets.token_hex(8)}.incomplete")
-        with temporary.open("xb") as file:
-            try:
-                if target.exists():
-                    shutil.copymode(target, temporary)
-                writer(table, file)
-                file.close()
-                temporary.replace(target)
-            except BaseException:
-                temporary.unlink(missing_ok=True)
-                raise
+        file = temporary.open("xb")
+        with replacing(target, temporary, durable=False), file:
+            if target.exists():
+                shutil.copymode(target, temporary)
+            writer(table, file)
     except OSError as error:
         raise CommandFailedError(f"cannot write {path}: {error.strerror or error}") from error
 

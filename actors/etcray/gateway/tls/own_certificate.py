@@ -6,7 +6,6 @@ servers gives it to clients. The key is readable by its owner only, and never le
 
 from __future__ import annotations
 
-import fcntl
 import ipaddress
 import os
 from collections.abc import Iterable, Iterator
@@ -17,6 +16,7 @@ from typing import Final
 from etcray.protocol.spec import Authority, ClientTls, ClusterSpec, GatewaySpec
 from etcray.runtime.authority import issue
 from etcray.support.tls_files import TlsFileError
+from etcray_storage.files.locks import take_lock
 
 NAMES: Final = "names"
 """A file beside the certificate: for which hosts it is, and from whom."""
@@ -60,7 +60,7 @@ def _alone_in(folder: Path) -> Iterator[None]:
     """Several gateways of a machine may begin at once."""
     lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+        take_lock(lock, wait=True)
         yield
     finally:
         os.close(lock)

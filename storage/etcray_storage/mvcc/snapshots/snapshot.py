@@ -23,7 +23,8 @@ import msgspec
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError
-from etcray_storage.files.syncing import Writeback, sync_directory, sync_file
+from etcray_storage.files import atomic
+from etcray_storage.files.syncing import Writeback, sync_file
 from etcray_storage.limits import MIB, SNAPSHOT_CHUNK_BYTES
 from etcray_storage.types import Index, Membership, SnapshotMeta, Term
 
@@ -106,10 +107,9 @@ def publish(part: Path, path: Path) -> tuple[int, str]:
     """Give a finished snapshot its name, on the same filesystem; durable on return, and complete if its name
     exists. Returns its size in bytes and its SHA-256."""
     sync_file(part)
-    with translated(f"rename {part}"):
+    with translated(f"read {part}"):
         size, digest = part.stat().st_size, file_sha256(part)
-        part.rename(path)
-    sync_directory(path.parent)
+    atomic.publish(part, path)
     return size, digest
 
 
