@@ -27,18 +27,28 @@ Out of scope
 Slow watchers. On one machine three members share the cores and the disk, so figures show relative cost, not
 what three machines would achieve.
 
+Each of these imports only from those below it:
+
+    commands       `etcray experiment`; bench_command: `etcray bench`
     lab            the public API for your own experiments
-    load           the load generator
-    etcd           a real etcd on this machine
-    log_cost       CPU time of the log per entry
-    kubernetes_decoding   Kubernetes objects decoded per second in SQL
-    query_cost            how the time of a query grows with the history
-    postgres_latency      what the PostgreSQL port adds to a query
-    processes      CPU time and memory
+    prediction     throughput, latency and bottleneck of clusters that were not measured
+    report         pages and comparisons, made from a results file alone
+    catalog        the built-in experiments
+    experiments    the framework: variables, faults, and how a parameter sweep runs
     systems        etcray and etcd clusters for experiments, behind one interface
     network        an emulated network between the actors: delay, jitter, loss, bandwidth, partitions
-    experiments    the experiments, and how a parameter sweep runs
-    prediction     throughput, latency and bottleneck of clusters that were not measured
+    load           the load generator
+    processes      CPU time and memory of processes
     results        the DuckDB results file
-    report         pages, comparisons and tables, made from that file alone
+    etcd           runs a real etcd; failures: detects unplanned actor deaths; tables: prints tables
+
+These run with `python -m etcray_bench.NAME`:
+
+    first_minutes         the time from a fresh clone to the first put
+    idle                  CPU time and memory of a cluster without clients
+    kubernetes_decoding   Kubernetes objects decoded per second in SQL
+    log_cost              CPU time of the log per entry
+    postgres_latency      the latency that the PostgreSQL port adds to a query
+    programs              queues, semaphores and `Cluster.map` under load and kills
+    query_cost            how the time of a query grows with the history
 """

@@ -16,13 +16,16 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import ClassVar, Final, Self
 
+import psutil
+
 from etcray.client import AccessDeniedError, Client, UnavailableError
-from etcray.support.processes import stat_fields
 
 START_SECONDS_MAX: Final = 30.0
+_NOT_RUNNING: Final = (psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD)
 
 
 class EtcdNotFoundError(FileNotFoundError):
@@ -233,9 +236,13 @@ class EtcdCluster:
 
 
 def stands_still(process_id: int) -> bool:
-    """Stopped in all its threads, or gone."""
+    """Whether all threads of the process are stopped, or it has ended."""
     try:
-        threads = os.listdir(f"/proc/{process_id}/task")
-    except OSError:
+        threads = psutil.Process(process_id).threads()
+    except psutil.NoSuchProcess:
         return True
-    return all(state in "TZX" for thread in threads for state in stat_fields(int(thread))[:1])
+    for thread in threads:
+        with suppress(psutil.NoSuchProcess):
+            if psutil.Process(thread.id).status() not in _NOT_RUNNING:
+                return False
+    return True

@@ -10,20 +10,18 @@ Memory is the proportional set size, which divides shared pages among their proc
 from __future__ import annotations
 
 import os
-import re
 import signal
 import subprocess
 import sys
 import tempfile
 import time
-from pathlib import Path
 from typing import Final
 
 from etcray.runtime import ray_connection, ray_runtime
-from etcray.support.processes import stat_fields
+from etcray.support.processes import descendants
 from etcray_bench import failures
 from etcray_bench.etcd import free_ports
-from etcray_bench.processes import cpu_seconds
+from etcray_bench.processes import cpu_seconds, proportional_bytes
 
 START_SECONDS_MAX: Final = 180.0
 SETTLE_SECONDS: Final = 20.0
@@ -35,21 +33,7 @@ ETCRAY: Final = (sys.executable, "-m", "etcray.cli")
 
 def process_tree(root: int) -> list[int]:
     """The process and all its descendants."""
-    ids = [int(path.name) for path in Path("/proc").glob("[0-9]*")]
-    parents = {one: int(fields[1]) for one in ids if (fields := stat_fields(one))}
-    found = [root]
-    for parent in found:
-        found += [one for one in parents if parents[one] == parent]
-    return found
-
-
-def proportional_mib(process_id: int) -> float:
-    """0 once the process is gone."""
-    try:
-        text = Path(f"/proc/{process_id}/smaps_rollup").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        return 0.0
-    return sum(map(int, re.findall(r"^Pss: +(\d+) kB", text, re.MULTILINE))) / 1024
+    return [root, *descendants(root)]
 
 
 def _wait_until_serving(up: subprocess.Popen[bytes], endpoint: str) -> None:
@@ -65,7 +49,7 @@ def _measure(root: int) -> None:
     time.sleep(MEASURE_SECONDS)
     processes = process_tree(root)
     cores = sum(cpu_seconds(one) - before.get(one, 0.0) for one in processes) / MEASURE_SECONDS
-    memory = sum(map(proportional_mib, processes))
+    memory = sum(map(proportional_bytes, processes)) / 2**20
     print(f"{len(processes)} processes, {memory:,.0f} MiB, {cores:.0%} of one core")
 
 

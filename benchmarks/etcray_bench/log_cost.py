@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from etcray_bench.experiments.parts import MEMBER_ID, entry_of, requests_of
+from etcray_bench.catalog.parts import MEMBER_ID, entry_of, requests_of
 from etcray_storage.engine import configure_arrow
 from etcray_storage.log import Log, Record
 from etcray_storage.types import HardState, Index, Term

@@ -1,42 +1,46 @@
-"""CPU seconds and memory of processes, from /proc (Linux)."""
+"""CPU time and memory of processes. A process that has ended counts as 0."""
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
-from pathlib import Path
-from typing import Final
 
-from etcray.support.processes import stat_fields
+import psutil
+
 from etcray_bench.results.records import RoleUse
 
-_TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
-_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
-
-def cpu_seconds(process_id: int) -> float:
-    """User and system time of one process, all its threads included; 0 once it is gone."""
-    fields = stat_fields(process_id)
-    return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND if fields else 0.0
+def cpu_seconds(process_id: int, *, with_children: bool = False) -> float:
+    """User and system time of all threads. `with_children` adds the children that ended and were reaped."""
+    try:
+        times = psutil.Process(process_id).cpu_times()
+    except psutil.NoSuchProcess:
+        return 0.0
+    return times.user + times.system + (times.children_user + times.children_system if with_children else 0.0)
 
 
 def private_bytes(process_id: int) -> int:
-    """What a process has in memory and shares with no other; 0 once it is gone."""
-    resident, shared = _memory_pages(process_id)
-    return (resident - shared) * _PAGE_BYTES
+    """Resident memory without file-backed and shared pages."""
+    try:
+        memory = psutil.Process(process_id).memory_info()
+    except psutil.NoSuchProcess:
+        return 0
+    return int(memory.rss - memory.shared)
 
 
 def resident_bytes(process_id: int) -> int:
-    """What a process has in memory, what it shares with others included; 0 once it is gone."""
-    return _memory_pages(process_id)[0] * _PAGE_BYTES
-
-
-def _memory_pages(process_id: int) -> tuple[int, int]:
+    """Resident memory, including shared pages."""
     try:
-        fields = Path(f"/proc/{process_id}/statm").read_text().split()
-    except (FileNotFoundError, ProcessLookupError):
-        return 0, 0
-    return int(fields[1]), int(fields[2])
+        return psutil.Process(process_id).memory_info().rss
+    except psutil.NoSuchProcess:
+        return 0
+
+
+def proportional_bytes(process_id: int) -> int:
+    """The proportional set size: each shared page is divided among the processes that map it."""
+    try:
+        return int(psutil.Process(process_id).memory_full_info().pss)
+    except psutil.NoSuchProcess:
+        return 0
 
 
 def use_of(processes: Sequence[int]) -> RoleUse:

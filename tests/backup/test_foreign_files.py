@@ -16,8 +16,8 @@ from etcray.launching import restoring
 from etcray.protocol.spec import ClientTls
 from etcray.runtime import authority, state_file
 from etcray.support.tls_files import TlsFileError
+from etcray_bench.commands import running
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.experiments import running
 from etcray_storage.backup import Point, directories, inventory, writing
 from etcray_storage.backup.choosing import find
 from etcray_storage.backup.manifests import path_of, read_backups

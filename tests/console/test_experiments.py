@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcray_bench.experiments import running
+from etcray_bench.commands import running
 from etcray_bench.report import comparison
 from etcray_bench.report.contents import report_json
 from etcray_bench.results.records import Run, Sample

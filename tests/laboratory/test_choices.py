@@ -9,11 +9,11 @@ from typer.testing import CliRunner
 
 from etcray.config.option_table import OPTIONS, options_from
 from etcray.protocol.tuning import KNOBS
+from etcray_bench.catalog.registry import experiments, find
+from etcray_bench.commands.experiment import experiment_app
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.checking import check, notes, parse_settings
-from etcray_bench.experiments.commands import experiment_app
 from etcray_bench.experiments.experiment import Experiment, Settings
-from etcray_bench.experiments.registry import experiments, find
 from etcray_bench.experiments.sweep import steps_of
 from etcray_bench.load import Load
 from etcray_bench.results.records import canonical

@@ -11,9 +11,9 @@ from etcray_bench.report import comparison
 from etcray_bench.report.comparison import compare
 from etcray_bench.report.intervals import HIGHER, LOWER, UNCLEAR, UNKNOWN
 from etcray_bench.report.page import comparison_page
-from etcray_bench.report.tables import BETTER, WORSE
 from etcray_bench.results.reading import read_source
 from etcray_bench.results.records import Variables
+from etcray_bench.tables import BETTER, WORSE
 from tests.laboratory.synthetic import ENVIRONMENT, run_of, sample, write_run
 
 

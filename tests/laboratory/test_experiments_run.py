@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from etcray_bench.catalog.registry import experiments
 from etcray_bench.etcd import find_etcd
 from etcray_bench.experiments.experiment import Experiment, Settings
-from etcray_bench.experiments.registry import experiments
 from etcray_bench.experiments.sweep import Clusters, measure_once
 from etcray_bench.results.records import Point, Value
 from tests.etcd_tools import etcd_program

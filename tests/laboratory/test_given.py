@@ -6,9 +6,9 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray.client import Client
+from etcray_bench.commands.experiment import experiment_app
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.etcd import EtcdCluster
-from etcray_bench.experiments.commands import experiment_app
 from etcray_bench.results.reading import read_runs
 
 pytestmark = pytest.mark.slow

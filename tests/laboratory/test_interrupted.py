@@ -18,7 +18,7 @@ from tests.etcd_tools import require_etcd
 pytestmark = pytest.mark.slow
 
 SIZES = (1_000, 2_000, 3_000, 4_000)
-COMMAND = "from etcray_bench.experiments.commands import experiment_app; experiment_app()"
+COMMAND = "from etcray_bench.commands.experiment import experiment_app; experiment_app()"
 WAIT_SECONDS_MAX = 120.0
 
 

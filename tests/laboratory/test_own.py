@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray.client import Client
-from etcray_bench.experiments.commands import experiment_app
+from etcray_bench.commands.experiment import experiment_app
 from etcray_bench.experiments.sweep import Clusters
 from etcray_bench.lab import (
     Experiment,

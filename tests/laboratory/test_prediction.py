@@ -8,12 +8,13 @@ import msgspec
 import pytest
 from typer.testing import CliRunner
 
+from etcray_bench.catalog.calibration import CALIBRATE, COUNTED, HELD_OUT
+from etcray_bench.catalog.geo import GEO
+from etcray_bench.commands import predicting
+from etcray_bench.commands.experiment import experiment_app
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.experiments.calibration import CALIBRATE, COUNTED, HELD_OUT
-from etcray_bench.experiments.commands import experiment_app
-from etcray_bench.experiments.geo import GEO
 from etcray_bench.network import Network
-from etcray_bench.prediction import fitting, running
+from etcray_bench.prediction import fitting
 from etcray_bench.prediction.configuration import Configuration, configuration_of
 from etcray_bench.prediction.costs import BUILT_IN, ROLES, Cost, Costs, Model
 from etcray_bench.prediction.simulation import simulate
@@ -158,7 +159,7 @@ def test_a_fit_recovers_the_costs_and_leaves_out_disturbed_repetitions(tmp_path)
         points.append((options, [quiet, counted(truth, clients, size, other_cores=1.0, factor=3.0)[1]]))
     results, output = tmp_path / "results.duckdb", tmp_path / "model.json"
     store(results, "calibrate", [({"rate": "off", **one}, samples) for one, samples in points], dict)
-    running.fit(str(results), output)
+    predicting.fit(str(results), output)
     found = Model.read(output).transports["ray"]
     assert msgspec.structs.astuple(found.roles["leader"]) == pytest.approx(
         msgspec.structs.astuple(leader), rel=0.05, abs=1e-12
@@ -169,7 +170,7 @@ def test_a_fit_recovers_the_costs_and_leaves_out_disturbed_repetitions(tmp_path)
     assert found.roles["ray"].second == 0.02
     assert found.ranges["clients"] == (1, 256)
     with pytest.raises(LaboratoryError, match="is not a model"):
-        running.fit(str(results), results)
+        predicting.fit(str(results), results)
 
 
 @pytest.fixture
@@ -189,7 +190,7 @@ def test_predictions_are_stored_beside_a_run_and_marked_where_they_extrapolate(t
         path, "far", [({"clients": 1}, [sample(50)])], dict, question="?", networks={'{"clients":1}': network}
     )
     for _ in range(2):
-        running.run_predictions(["clients=128"], model, str(path))
+        predicting.run_predictions(["clients=128"], model, str(path))
     faulty, mine, far = read_runs(path)
     assert not faulty.predictions
     assert "faulty: not predicted: faults are not modelled" in capsys.readouterr().err
@@ -218,7 +219,7 @@ def test_predictions_are_stored_beside_a_run_and_marked_where_they_extrapolate(t
 )
 def test_the_command_explains_wrong_variables(model, words, error):
     with pytest.raises(LaboratoryError, match=error):
-        running.run_predictions(words, model, None)
+        predicting.run_predictions(words, model, None)
 
 
 def test_a_damaged_model_is_refused(model):

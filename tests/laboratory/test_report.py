@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from etcray_bench.catalog.registry import experiments
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.experiments.registry import experiments
 from etcray_bench.report.charts import charts_of
 from etcray_bench.report.page import report_page
 from etcray_bench.report.percentiles import curve, value_at

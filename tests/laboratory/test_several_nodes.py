@@ -27,7 +27,7 @@ NAMES = ("head", "left", "right")
 WAIT_SECONDS_MAX = 180.0
 COMMAND = """
 import signal
-from etcray_bench.experiments.commands import experiment_app
+from etcray_bench.commands.experiment import experiment_app
 signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background jobs ignore it
 experiment_app()
 """

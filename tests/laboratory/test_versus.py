@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from etcray_bench.catalog.versus_etcd import LOADS, LONG_LOADS, VersusEtcd, parse_load
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.experiments.versus_etcd import LOADS, LONG_LOADS, VersusEtcd, parse_load
 from etcray_bench.report import versus
-from etcray_bench.report.tables import print_table
 from etcray_bench.results.reading import read_runs
 from etcray_bench.results.records import Run, Sample, Variables
+from etcray_bench.tables import print_table
 from tests.laboratory.synthetic import killed, sample, write_run
 
 RATES = {"put-1": 300.0, "put-64": 1000.0, "put-256": 2000.0, "range-256": 3000.0, "put-256-1M-keys": 1500.0}

@@ -41,7 +41,8 @@ def module_of(path: Path) -> str:
     return ".".join(parts)
 
 
-MODULES = {module_of(path): path for path in PRODUCT}
+BENCHMARKS = [path for path in SOURCES if path.is_relative_to(ROOT / "benchmarks")]
+MODULES = {module_of(path): path for path in (*PRODUCT, *BENCHMARKS)}
 
 
 class Source(NamedTuple):
@@ -170,6 +171,50 @@ def imports_in_cycles(imports: Mapping[str, Set[str]]) -> set[str]:
 def test_there_is_no_import_cycle() -> None:
     """Imports inside functions and under TYPE_CHECKING count."""
     assert imports_in_cycles({module: source_of(path).imports for module, path in MODULES.items()}) == set()
+
+
+def imports_between_packages(imports: Mapping[str, Set[str]]) -> dict[str, set[str]]:
+    """For each package, the packages of the same parent that any module below it imports from."""
+    packages = {module.rpartition(".")[0] for module in imports}
+    found: dict[str, set[str]] = {}
+    for module, others in imports.items():
+        for other in others:
+            ours, theirs = module.split("."), other.split(".")
+            for depth in range(1, min(len(ours), len(theirs)) + 1):
+                if ours[:depth] != theirs[:depth]:
+                    importer, imported = ".".join(ours[:depth]), ".".join(theirs[:depth])
+                    if {importer, imported} <= packages:
+                        found.setdefault(importer, set()).add(imported)
+                    break
+    return found
+
+
+WITH_PACKAGE_CYCLES = (
+    "etcray.gateway.",
+    "etcray.history.",
+    "etcray.member.",
+    "etcray.supervisor.",
+    "etcray_storage.mvcc.",
+)
+"""The subpackages of these still import from each other in a cycle. Do not add to this list."""
+
+
+def test_there_is_no_cycle_between_packages() -> None:
+    imports = {module: source_of(path).imports for module, path in MODULES.items()}
+    found = imports_in_cycles(imports_between_packages(imports))
+    assert not [one for one in found if not one.startswith(WITH_PACKAGE_CYCLES)]
+
+
+def test_a_package_cycle_is_found_although_its_modules_have_none() -> None:
+    imports = {
+        "top.a.deep.one": {"top.b.one", "top.plain", "json"},
+        "top.a.two": set(),
+        "top.b.one": {"top.c.one"},
+        "top.b.two": {"top.a.two"},
+        "top.c.one": set(),
+    }
+    assert not imports_in_cycles(imports)
+    assert imports_in_cycles(imports_between_packages(imports)) == {"top.a -> top.b", "top.b -> top.a"}
 
 
 LAYERS = (

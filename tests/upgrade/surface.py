@@ -24,8 +24,8 @@ from etcray.gateway.metrics.text import Page
 from etcray.gateway.routes import HttpRoutes
 from etcray.protocol.history import BackupStatus, HistoryStatus
 from etcray_bench.bench_command import app as bench_app
-from etcray_bench.experiments.commands import experiment_app
-from etcray_bench.experiments.registry import ANSWERED, experiments
+from etcray_bench.catalog.registry import ANSWERED, experiments
+from etcray_bench.commands.experiment import experiment_app
 from etcray_storage.query.schema import TABLE_FUNCTIONS, TABLES
 from tests.history.model import Model, ask, open_store, rows_of
 from tests.metrics.reading import read_page

@@ -119,10 +119,10 @@ def encode(value: Any, codec: codecs.Codec, folder: str | None, classes: dict[st
         raise CodecError(Code.INVALID_ARGUMENT, message) from None
     if folder is not None and len(data) > INLINE_BYTES_MAX:
         return _FILE_MARK + msgspec.json.encode(_write(folder, data))
-    if len(data) > codecs.VALUE_BYTES_MAX:
+    if len(data) > steps.VALUE_BYTES_MAX:
         raise CodecError(
             Code.INVALID_ARGUMENT,
-            f"the result is {len(data):,} bytes as {codec}, and the store takes {codecs.VALUE_BYTES_MAX:,}: "
+            f"the result is {len(data):,} bytes as {codec}, and the store takes {steps.VALUE_BYTES_MAX:,}: "
             "pass storage=, a directory or URL for large results",
         )
     return data

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NoReturn
 
 from etcray.client import Client, CodecError, ExhaustedError, NotAnsweredError, UnavailableError
+from etcray.client.core import steps
 from etcray.client.generated.object_base import run
 from etcray.client.objects import codecs
 from etcray.maps import records, results
@@ -119,7 +120,7 @@ class Handler:
                 now = time.monotonic()
                 if not goes_on or now - started >= TASK_SECONDS_MAX:
                     break
-                if self._pending_bytes >= codecs.VALUE_BYTES_MAX or now - committed_at >= COMMIT_SECONDS:
+                if self._pending_bytes >= steps.VALUE_BYTES_MAX or now - committed_at >= COMMIT_SECONDS:
                     self._commit()
                     committed_at = time.monotonic()
             self._commit()

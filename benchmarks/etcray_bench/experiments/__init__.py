@@ -1,4 +1,4 @@
-"""Experiments on real clusters, each run by one command.
+"""Defines and runs experiments on real clusters.
 
     etcray experiment list
     etcray experiment run clients --quick
@@ -7,8 +7,8 @@
     etcray experiment run mine.py
     etcray experiment report mine.duckdb -o mine.html
 
-An experiment declares a question, its variables, and how to measure one point. The built-in ones use the
-public API, `etcray_bench.lab`; a new one goes into a module that `registry` lists.
+An experiment declares a question, its variables, and how to measure one point. This package is the
+framework; the built-in experiments are in `etcray_bench.catalog`.
 
 How a sweep runs
 ----------------
@@ -29,6 +29,5 @@ How a sweep runs
     measuring     one load on one system, as a sample, with elections and the machines' load
     sweep         the order of points, and their clusters
     runner        one run: its plan and its results file
-    commands, running, progress    the command line
-    registry      the built-in experiments by name; all other modules define them
+    progress      the progress display
 """

@@ -21,13 +21,13 @@ from etcray_bench.experiments.trial import Teller as Teller
 from etcray_bench.experiments.trial import Trial
 from etcray_bench.load import own
 from etcray_bench.network import Network, network_of
-from etcray_bench.report.tables import Table
 from etcray_bench.results.frames import COLUMNS
 from etcray_bench.results.records import Point, Sample, Value, canonical
 from etcray_bench.results.store import now
 from etcray_bench.systems import throttling
 from etcray_bench.systems.spec import SystemSpec
 from etcray_bench.systems.system import System
+from etcray_bench.tables import Table
 
 T = TypeVar("T")
 

@@ -29,7 +29,7 @@ have happened.
     keys, messages       key distributions, values, and requests as prepared bytes
     clients              a logical client, and its kinds of operations
     single_key           single-key puts and gets; operations: all others, as generators
-    workloads            operation mixes; kubernetes: an API server's mix
+    workloads            all workloads, built from mixes; kubernetes: that of an API server
     watching             watchers of all writes; watch_idle: memory use of idle watchers
     arrivals, driver     scheduling: closed loop, open loop, lost connections
     recorder, tally      recorded measurements; latency, histogram: their distribution

@@ -22,10 +22,10 @@ from collections import deque
 from typing import Final
 
 from etcray_bench.load.clients import Operation, Steps, Stepwise, Workload, Writer
+from etcray_bench.load.mixes import Mix, NewKeys
 from etcray_bench.load.operations import Operations
 from etcray_bench.load.options import Load
 from etcray_bench.load.single_key import Get
-from etcray_bench.load.workloads import Mix, NewKeys
 
 SHARES: Final = {
     "renew-node": 0.35,

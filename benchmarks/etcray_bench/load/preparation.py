@@ -15,10 +15,10 @@ from etcray_bench.load.driver import Driver
 from etcray_bench.load.errors import LoadError
 from etcray_bench.load.ledger import Ledger
 from etcray_bench.load.messages import DELETE_RANGE, LEASE_REVOKE, delete, keys_at_once, lease_request
+from etcray_bench.load.mixes import Mix
 from etcray_bench.load.operations import Operations
 from etcray_bench.load.options import WRITERS_MAX, Load
 from etcray_bench.load.single_key import revision_of
-from etcray_bench.load.workloads import Mix
 
 PRELOADERS: Final = 4
 """More would make a store's queues the limit."""

@@ -9,20 +9,19 @@ F 50 % reads and 50 % read-modify-write, which is a read and a transaction here.
 from __future__ import annotations
 
 import random
-from bisect import bisect
 from collections import deque
-from collections.abc import Callable, Iterable
-from itertools import accumulate
 from typing import Final
 
 from etcray_bench.load import messages
 from etcray_bench.load.clients import Choose, Client, Operation, Steps, Stepwise, Workload, Writer
 from etcray_bench.load.errors import CheckFailedError, RequestFailedError
 from etcray_bench.load.keys import Zipfian, chooser
+from etcray_bench.load.kubernetes import Kubernetes
 from etcray_bench.load.ledger import Ledger
 from etcray_bench.load.messages import lease_request
+from etcray_bench.load.mixes import Mix, NewKeys
 from etcray_bench.load.operations import Operations
-from etcray_bench.load.options import KEYS_MAX, Load
+from etcray_bench.load.options import Load
 from etcray_bench.load.single_key import Get, Put
 from etcray_bench.load.watching import WatchedPut, Watchers
 from etcray_storage.proto import rpc_pb2
@@ -37,41 +36,6 @@ YCSB_SHARES: Final[dict[str, dict[str, float]]] = {
     "ycsb-e": {"scan": 0.95, "insert": 0.05},
     "ycsb-f": {"read": 0.5, "read-modify-write": 0.5},
 }
-
-
-class Mix(Workload):
-    """Operations in given shares, each drawn by itself."""
-
-    def __init__(
-        self, shares: dict[str, float], kinds: Iterable[Operation], draw: Callable[[], float]
-    ) -> None:
-        by_name = {kind.name: kind for kind in kinds}
-        self._choices = [by_name[name] for name in shares]
-        self._bounds = list(accumulate(shares.values()))[:-1]
-        self._draw = draw
-
-    def next(self, writer: Writer) -> Operation:
-        if not self._bounds:
-            return self._choices[0]
-        return self._choices[bisect(self._bounds, self._draw())]
-
-
-class NewKeys:
-    """Those behind the keys that were there in the beginning. Each part of a load has every n-th."""
-
-    def __init__(self, ledger: Ledger, first: int, part: int, parts: int) -> None:
-        self._ledger = ledger
-        self._next = first + part
-        self._step = parts
-
-    def take(self) -> int:
-        """A key that nobody has used."""
-        key = self._next
-        self._next += self._step
-        if key > KEYS_MAX:
-            raise ValueError(f"there is no key behind {KEYS_MAX}")
-        self._ledger.grow(key + 1)
-        return key
 
 
 class Inserts:
@@ -105,8 +69,6 @@ def make_workload(
     if load.workload.startswith("lease"):
         return Leases(load, operations)
     if load.workload == "kubernetes":
-        from etcray_bench.load.kubernetes import Kubernetes
-
         return Kubernetes(load, operations, part, parts)
     if load.workload in ("create", "delete"):
         return CreateOrDelete(load, operations, part, parts)

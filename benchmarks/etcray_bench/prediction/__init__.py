@@ -20,5 +20,4 @@ the model has no tail latency, and its median is near the real mean. It has no e
     simulation      one load, and its bottleneck
     fitting         from counted work to costs; observations: that work, from a results file
     predicting      predictions for variables and for stored runs, and what they extrapolate
-    running         what the commands do
 """

@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from etcray.support.quantities import OFF
+from etcray_bench.catalog.calibration import CALIBRATE, COUNTED
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.experiments.calibration import CALIBRATE, COUNTED
 from etcray_bench.prediction.configuration import configuration_of
 from etcray_bench.prediction.costs import Model
 from etcray_bench.prediction.fitting import Observation, fit

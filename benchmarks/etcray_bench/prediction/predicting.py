@@ -6,10 +6,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import product
 
 from etcray.protocol.tuning import DEFAULT_TUNING
+from etcray_bench.catalog.calibration import CALIBRATE, VALIDATE
+from etcray_bench.catalog.registry import experiments
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.experiments.calibration import CALIBRATE, VALIDATE
 from etcray_bench.experiments.experiment import Experiment
-from etcray_bench.experiments.registry import experiments
 from etcray_bench.network import VARIABLES, Network, network_of
 from etcray_bench.network.description import PERFECT
 from etcray_bench.prediction.configuration import HARDWARE, Configuration, configuration_of

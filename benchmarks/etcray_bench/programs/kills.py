@@ -12,6 +12,8 @@ from itertools import cycle, islice
 from pathlib import Path
 from typing import Final
 
+import psutil
+
 from etcray import Client, Cluster
 from etcray.client import UnavailableError
 from etcray.support.processes import descendants
@@ -91,8 +93,8 @@ def _process_of(cluster: Cluster, kind: str, target: str) -> int:
     ours = descendants(os.getpid())
     if target == "worker":
         for process in ours:
-            with suppress(OSError):
-                if Path(f"/proc/{process}/cmdline").read_text().startswith(victims.TASK_TITLE[kind]):
+            with suppress(psutil.Error):
+                if " ".join(psutil.Process(process).cmdline()).startswith(victims.TASK_TITLE[kind]):
                     return process
         return 0
     status = cluster.status()

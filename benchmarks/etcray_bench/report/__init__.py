@@ -39,5 +39,4 @@ Plots need matplotlib, from the extra `etcray[lab]`. Sentences, tables and compa
     summary       warnings and headlines for a terminal
     comparison    two results, point by point
     versus        the additional tables of versus-etcd
-    tables        a table, independent of its output format
 """

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from etcray_bench.catalog.registry import find
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment, Plot
-from etcray_bench.experiments.registry import find
 from etcray_bench.report import findings, timelines
 from etcray_bench.report.findings import Finding
 from etcray_bench.report.intervals import LOWER

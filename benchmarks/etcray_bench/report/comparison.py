@@ -10,9 +10,9 @@ from etcray_bench.report.cautions import Caution, cautions_of
 from etcray_bench.report.intervals import HIGHER, LOWER, UNCLEAR, UNKNOWN, Contrast, contrast
 from etcray_bench.report.lines import label
 from etcray_bench.report.measures import STANDARD, better_when, figures_of, title_of, values
-from etcray_bench.report.tables import BETTER, WORSE, Table
 from etcray_bench.report.wording import change_cells, counted, listed, number
 from etcray_bench.results.records import Point, Run, canonical
+from etcray_bench.tables import BETTER, WORSE, Table
 
 VERDICTS: Final = {
     WORSE: "worse",

@@ -18,9 +18,9 @@ from etcray_bench.report.lines import in_order, names_of
 from etcray_bench.report.measures import STANDARD, THROUGHPUT, better_when, figures_of, title_of, values
 from etcray_bench.report.plots import Drawn
 from etcray_bench.report.style import COLOURS
-from etcray_bench.report.tables import Table
 from etcray_bench.report.wording import change_cells, counted, interval, number, settings
 from etcray_bench.results.records import PLACES, Point, Run, Sample, canonical
+from etcray_bench.tables import Table
 
 FORMAT: Final = "etcray experiment report"
 VERSION: Final = 1

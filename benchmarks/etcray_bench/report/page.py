@@ -10,8 +10,8 @@ from etcray_bench.report.cautions import Caution, cautions_of
 from etcray_bench.report.comparison import Comparison
 from etcray_bench.report.contents import RunReport, describe
 from etcray_bench.report.style import STYLE
-from etcray_bench.report.tables import Table, mood_of
 from etcray_bench.results.records import Run
+from etcray_bench.tables import Table, mood_of
 
 
 def report_page(runs: Sequence[Run], source: str) -> str:

@@ -9,9 +9,9 @@ from etcray_bench.experiments.experiment import shown
 from etcray_bench.report.intervals import Estimate, estimate
 from etcray_bench.report.lines import predicted_value, varied_in
 from etcray_bench.report.measures import P50, THROUGHPUT, Quantity, title_of, values
-from etcray_bench.report.tables import Table
 from etcray_bench.report.wording import counted, interval, number, sentence
 from etcray_bench.results.records import Prediction, Run
+from etcray_bench.tables import Table
 
 TARGETS: Final = {THROUGHPUT: 0.20, P50: 0.15}
 """The error that the model aims to stay within."""

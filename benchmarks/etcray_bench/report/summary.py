@@ -11,9 +11,9 @@ from etcray_bench.report.charts import charts_of
 from etcray_bench.report.intervals import estimate
 from etcray_bench.report.lines import in_order, names_of
 from etcray_bench.report.measures import P50, P99, STANDARD, THROUGHPUT, figures_of, values
-from etcray_bench.report.tables import Table
 from etcray_bench.report.wording import interval, number
 from etcray_bench.results.records import Point, Run
+from etcray_bench.tables import Table
 
 HEADLINES_MAX: Final = 12
 HEADINGS: Final = {THROUGHPUT: "requests/s (95 % CI)", P50: "p50 ms", P99: "p99 ms"}

@@ -8,9 +8,9 @@ from typing import Final
 
 from etcray_bench.report.intervals import contrast, estimate
 from etcray_bench.report.lines import in_order
-from etcray_bench.report.tables import FAILED, Table
 from etcray_bench.report.wording import change_cells
 from etcray_bench.results.records import Run, Sample
+from etcray_bench.tables import FAILED, Table
 
 FAILOVER: Final = "failover"
 ROLES: Final = ("gateway", "leader", "followers", "history", "ray")

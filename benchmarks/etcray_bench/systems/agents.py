@@ -11,6 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+import psutil
+
 from etcray_bench.load import LoadError, Part
 from etcray_bench.load.access import using
 from etcray_bench.processes import use_of
@@ -30,9 +32,7 @@ class Observer:
     def __init__(self) -> None:
         self._ray = [os.getpid(), os.getppid()]
         """This process, the raylet, and the GCS if it is here."""
-        for path in Path("/proc").glob("[0-9]*/comm"):
-            with suppress(OSError):
-                self._ray += [int(path.parent.name)] if path.read_text() == "gcs_server\n" else []
+        self._ray += [one.pid for one in psutil.process_iter(["name"]) if one.info["name"] == "gcs_server"]
 
     def use_of(self, processes: Sequence[int]) -> RoleUse:
         return use_of(processes)

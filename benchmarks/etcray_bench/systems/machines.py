@@ -9,15 +9,16 @@ import os
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
-from etcray.support.processes import boot_id, stat_fields
+import psutil
+
+from etcray.support.processes import boot_id
+from etcray_bench.processes import cpu_seconds
 
 PREFIX: Final = "machine."
 _CORES: Final = os.sched_getaffinity(0)
 """Read before an experiment pins this process."""
-_TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,22 +39,17 @@ class Reading:
 
 def read_machine(own: Iterable[int], workers: int) -> Reading:
     """`own` are the ids of the experiment's processes."""
-    cores = {f"cpu{number}" for number in _CORES}
-    rows = [line.split() for line in Path("/proc/stat").read_text().splitlines() if line.startswith("cpu")]
-    # Some containers number the cores in /proc/stat from 0, whichever they are: the first row is the total.
-    ours = [row for row in rows if row[0] in cores]
-    columns = zip(
-        *(map(int, row[1:9]) for row in (ours if len(ours) == len(cores) else rows[:1])), strict=True
-    )
-    user, nice, system, _idle, _iowait, irq, softirq, steal = map(sum, columns)
+    per_core = psutil.cpu_times(percpu=True)
+    # Some containers number their cores from 0, whichever they are. The total is used then.
+    ours = [per_core[core] for core in _CORES] if max(_CORES) < len(per_core) else [psutil.cpu_times()]
+    interrupts = sum(times.irq + times.softirq for times in ours)
     return Reading(
         machine=boot_id() or os.uname().nodename,
         at=time.monotonic(),
-        cores=len(cores),
-        busy_seconds=(user + nice + system + irq + softirq + steal) / _TICKS_PER_SECOND,
-        interrupt_seconds=(irq + softirq) / _TICKS_PER_SECOND,
-        # With the children that have ended and were waited for.
-        own_seconds=sum(sum(map(int, stat_fields(one)[11:15])) for one in set(own)) / _TICKS_PER_SECOND,
+        cores=len(_CORES),
+        busy_seconds=interrupts + sum(times.user + times.nice + times.system + times.steal for times in ours),
+        interrupt_seconds=interrupts,
+        own_seconds=sum(cpu_seconds(process_id, with_children=True) for process_id in set(own)),
         workers=workers,
     )
 

@@ -11,6 +11,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+import psutil
+
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.results.records import Variables
 
@@ -58,10 +60,10 @@ def limited(processes: Mapping[str, Sequence[int]], variables: Variables) -> Ite
 
 
 def _pin(process: int, cores: set[int]) -> None:
-    with suppress(FileNotFoundError):
-        for thread in os.listdir(f"/proc/{process}/task"):
+    with suppress(psutil.NoSuchProcess):
+        for thread in psutil.Process(process).threads():
             with suppress(ProcessLookupError):
-                os.sched_setaffinity(int(thread), cores)
+                os.sched_setaffinity(thread.id, cores)
 
 
 def _throttle(process: int, cores: float, undo: ExitStack) -> None:

@@ -42,8 +42,10 @@ def _read(pipe: IO[bytes], newest: list[Report]) -> None:
 
 
 def _is_stopped(process_id: int) -> bool:
-    with suppress(OSError), open(f"/proc/{process_id}/stat", "rb") as file:
-        return file.read().rpartition(b")")[2].split()[0] == b"T"
+    import psutil
+
+    with suppress(psutil.Error):
+        return psutil.Process(process_id).status() == psutil.STATUS_STOPPED
     return False
 
 

@@ -26,14 +26,16 @@ from etcray.client.errors import (
     NotFoundError,
     UnavailableError,
 )
-from etcray.client.objects.codecs import VALUE_BYTES_MAX
 from etcray.client.results import KeyValue, LeaseResult, OperationResult, RangeResult, TxnResult
 from etcray.client.values import prefix_end
 from etcray_storage import errors as store
 from etcray_storage.errors import Code
+from etcray_storage.limits import MIB
 
 T = TypeVar("T")
 
+VALUE_BYTES_MAX: Final = 1 * MIB
+"""Leaves room for keys, and for base64 in a queue item, within etcd's request limit of 1.5 MiB."""
 TXN_OPS_MAX: Final = 128
 """etcd's default. A nested transaction may use what the longest list of its parent leaves of it."""
 BATCH_ITEMS_MAX: Final = 100

@@ -8,15 +8,12 @@ import pickle
 from collections.abc import Callable
 from typing import Any, Final, Literal
 
+from etcray.client.core.steps import VALUE_BYTES_MAX
 from etcray.client.objects import pickling
 from etcray.client.objects.errors import CodecError, ValueTooLargeError
 from etcray_storage.errors import Code
-from etcray_storage.limits import MIB
 
 Codec = Literal["json", "pickle"]
-
-VALUE_BYTES_MAX: Final = 1 * MIB
-"""Leaves room for keys, and for base64 in a queue item, within etcd's request limit of 1.5 MiB."""
 
 _PICKLE_MARK: Final = b"\x80"
 """The first byte of every pickle since protocol 2, and of no JSON text."""

@@ -22,10 +22,9 @@ from etcray.client.compare import CreateRevision
 from etcray.client.core import calls, steps
 from etcray.client.core.keeping import OwnedLease
 from etcray.client.core.requests import Put, Range, TxnParts
-from etcray.client.core.steps import BATCH_ITEMS_MAX, Context, Steps, Wait, as_range, as_txn
+from etcray.client.core.steps import BATCH_ITEMS_MAX, VALUE_BYTES_MAX, Context, Steps, Wait, as_range, as_txn
 from etcray.client.errors import CompactedError
 from etcray.client.objects import queue_calls
-from etcray.client.objects.codecs import VALUE_BYTES_MAX
 from etcray.client.objects.queue_items import (
     CONSUMER_GONE,
     SECOND_NS,

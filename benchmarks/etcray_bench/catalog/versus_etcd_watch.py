@@ -5,8 +5,8 @@ from __future__ import annotations
 from statistics import harmonic_mean
 from typing import Final
 
-from etcray_bench.experiments.trial import Settings
-from etcray_bench.lab import Experiment, Plot, Trial
+from etcray_bench.experiments.experiment import Experiment, Plot
+from etcray_bench.experiments.trial import Settings, Trial
 from etcray_bench.load.watch_idle import SETTLE_SECONDS, run_idle
 from etcray_bench.results.records import Sample
 from etcray_bench.results.store import now

@@ -13,8 +13,9 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
 from etcray.client import Client, WatchEvent
-from etcray_bench.experiments.changes import NEEDLE, TIMEOUT_SECONDS, Changes
-from etcray_bench.lab import Experiment, Plot, Trial
+from etcray_bench.catalog.changes import NEEDLE, TIMEOUT_SECONDS, Changes
+from etcray_bench.experiments.experiment import Experiment, Plot
+from etcray_bench.experiments.trial import Trial
 from etcray_bench.load import CheckFailedError
 from etcray_bench.systems.spec import ETCD
 

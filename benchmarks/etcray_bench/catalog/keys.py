@@ -1,6 +1,7 @@
 """Many keys in the store: does it serve as fast as an empty one, and how much memory do they take?"""
 
-from etcray_bench.lab import Experiment, Plot, Trial
+from etcray_bench.experiments.experiment import Experiment, Plot
+from etcray_bench.experiments.trial import Trial
 
 KEYS = Experiment(
     "keys",

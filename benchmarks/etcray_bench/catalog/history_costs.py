@@ -12,9 +12,11 @@ from typing import Final
 
 from etcray.client import Client, EtcrayError, Put
 from etcray.support.processes import wait_until_gone
-from etcray_bench.experiments.changes import TIMEOUT_SECONDS, Changes
-from etcray_bench.experiments.probes import percentile
-from etcray_bench.lab import Experiment, LaboratoryError, Plot, Trial
+from etcray_bench.catalog.changes import TIMEOUT_SECONDS, Changes
+from etcray_bench.catalog.probes import percentile
+from etcray_bench.errors import LaboratoryError
+from etcray_bench.experiments.experiment import Experiment, Plot
+from etcray_bench.experiments.trial import Trial
 from etcray_bench.load import CheckFailedError
 from etcray_bench.systems.etcray_system import EtcraySystem
 

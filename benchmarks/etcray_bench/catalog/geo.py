@@ -3,7 +3,8 @@
 from collections.abc import Mapping
 from typing import Final
 
-from etcray_bench.lab import Experiment, Network, Plot
+from etcray_bench.experiments.experiment import Experiment, Plot
+from etcray_bench.network import Network
 
 REGIONS: Final = ("us-east", "us-west", "europe")
 RTT_MS: Final = {"us-east": {"us-west": 60.0, "europe": 80.0}, "us-west": {"europe": 140.0}}

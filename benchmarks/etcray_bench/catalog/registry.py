@@ -38,7 +38,7 @@ def experiments() -> dict[str, Experiment]:
     """One of each, by name."""
     found: dict[str, Experiment] = {}
     for module_name in MODULES:
-        module = import_module(f"etcray_bench.experiments.{module_name}")
+        module = import_module(f"etcray_bench.catalog.{module_name}")
         found |= defined_in(vars(module))
     for experiment in found.values():
         experiment.is_built_in = True

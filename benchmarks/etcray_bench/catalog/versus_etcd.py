@@ -5,10 +5,10 @@ from __future__ import annotations
 import time
 from typing import Final
 
+from etcray_bench.catalog import faults
+from etcray_bench.catalog.versus_etcd_watch import measure_creations
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.experiments import faults
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
-from etcray_bench.experiments.versus_etcd_watch import measure_creations
 from etcray_bench.results.records import Sample, Value
 from etcray_bench.systems.spec import ETCD, ETCRAY, TRANSPORTS
 from etcray_bench.systems.system import System

@@ -1,6 +1,7 @@
 """Experiments that run a built-in workload at each point, and vary the cluster or the load."""
 
-from etcray_bench.lab import Experiment, Plot, Trial
+from etcray_bench.experiments.experiment import Experiment, Plot
+from etcray_bench.experiments.trial import Trial
 
 P50, P99 = "latency_ms_p50", "latency_ms_p99"
 

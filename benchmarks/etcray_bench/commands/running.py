@@ -12,19 +12,19 @@ from threading import current_thread, main_thread
 from typing import Final
 
 from etcray.client.core.retry import parse_endpoints
+from etcray_bench.catalog.registry import experiments, find
+from etcray_bench.catalog.versus_etcd import LONG_LOADS, VersusEtcd
+from etcray_bench.commands.options import RunOptions
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments import files, variables
 from etcray_bench.experiments.checking import parse_settings
-from etcray_bench.experiments.commands import Wishes
 from etcray_bench.experiments.experiment import Experiment, shown
-from etcray_bench.experiments.registry import experiments, find
 from etcray_bench.experiments.runner import Request, carry_out
-from etcray_bench.experiments.versus_etcd import LONG_LOADS, VersusEtcd
 from etcray_bench.report import summary
-from etcray_bench.report.tables import Table, print_table
 from etcray_bench.results.reading import parse_source, read_runs, read_source
 from etcray_bench.results.records import Run, Value
 from etcray_bench.systems.spec import ETCD, ETCRAY
+from etcray_bench.tables import Table, print_table
 
 EXIT_SOME_FAILED: Final = 1
 EXIT_INTERRUPTED: Final = 130
@@ -55,15 +55,15 @@ def show_variables() -> None:
     print_table(Table("", ("variable", "of the", "default"), rows, 3))
 
 
-def run(name: str, texts: Sequence[str], wishes: Wishes, address: str) -> None:
+def run(name: str, texts: Sequence[str], options: RunOptions, address: str) -> None:
     """Exits with 1 if points have failed, and with 130 if it was interrupted."""
     experiment = files.load(name) if files.is_file(name) else find(name)
     if experiment.command:
         raise LaboratoryError(f"{name} has a command of its own: etcray experiment {experiment.command}")
-    _run_and_print(experiment, parse_settings(experiment, texts), wishes, address)
+    _run_and_print(experiment, parse_settings(experiment, texts), options, address)
 
 
-def sweep(texts: Sequence[str], name: str, wishes: Wishes, address: str) -> None:
+def sweep(texts: Sequence[str], name: str, options: RunOptions, address: str) -> None:
     """Exits as `run` does."""
     chosen = parse_settings(Experiment(name), texts)
     if len(chosen) < len(texts):
@@ -72,17 +72,17 @@ def sweep(texts: Sequence[str], name: str, wishes: Wishes, address: str) -> None
     listed = " and ".join(filter(None, [", ".join(varied[:-1]), *varied[-1:]]))
     question = f"How do throughput and latency depend on {listed}?" if varied else "How fast is it?"
     experiment = Experiment(name, question, variables=chosen)
-    _run_and_print(experiment, {}, wishes, address)
+    _run_and_print(experiment, {}, options, address)
 
 
 def _run_and_print(
-    experiment: Experiment, chosen: Mapping[str, Sequence[Value]], wishes: Wishes, address: str
+    experiment: Experiment, chosen: Mapping[str, Sequence[Value]], options: RunOptions, address: str
 ) -> None:
-    found = _carry_out(experiment, chosen, Request(**asdict(wishes), address=address))
+    found = _carry_out(experiment, chosen, Request(**asdict(options), address=address))
     if (table := experiment.summary(found.points) or summary.table_of(found)).rows:
         print_table(table, markdown=not sys.stdout.isatty())
     print(summary.text_of(found))
-    print(f"etcray experiment report {wishes.results} writes a report", file=sys.stderr)
+    print(f"etcray experiment report {options.results} writes a report", file=sys.stderr)
     if any(point.error for point in found.points):
         sys.exit(EXIT_SOME_FAILED)
 
@@ -101,7 +101,12 @@ def _carry_out(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], re
 
 
 def versus_etcd(
-    load: str | None, wishes: Wishes, endpoints: Mapping[str, str], *, markdown: bool, transport: str = ""
+    load: str | None,
+    options: RunOptions,
+    endpoints: Mapping[str, str],
+    *,
+    markdown: bool,
+    transport: str = "",
 ) -> None:
     """Sweep, then print the tables. `endpoints` are by system, and empty for one that is to be started. Exits
     with 1 if points have failed."""
@@ -122,7 +127,7 @@ def versus_etcd(
         raise LaboratoryError(str(error)) from error
     if given and (own := [name for name in chosen.get("load", ()) if name in LONG_LOADS]):
         raise LaboratoryError(f"{own[0]} starts its own clusters: omit the endpoints")
-    found = _carry_out(experiment, chosen, Request(**asdict(wishes), given=given))
+    found = _carry_out(experiment, chosen, Request(**asdict(options), given=given))
     for table in versus.tables_of(found):
         print_table(table, markdown=markdown)
     if markdown:

@@ -7,7 +7,8 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 from weakref import WeakSet
 
-from etcray_bench.lab import Experiment, Plot, Trial
+from etcray_bench.experiments.experiment import Experiment, Plot
+from etcray_bench.experiments.trial import Trial
 from etcray_bench.results.records import Value
 from etcray_bench.systems import machines
 from etcray_bench.systems.system import System

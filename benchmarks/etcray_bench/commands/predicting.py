@@ -20,10 +20,10 @@ from etcray_bench.prediction.costs import BUILT_IN, Costs, Model
 from etcray_bench.prediction.observations import fit_model
 from etcray_bench.prediction.predicting import predict, predict_run
 from etcray_bench.report import predictions as comparing
-from etcray_bench.report.tables import Table, print_table
 from etcray_bench.results.predictions import write_predictions
 from etcray_bench.results.reading import parse_source, read_runs, read_source
 from etcray_bench.results.records import Value
+from etcray_bench.tables import Table, print_table
 
 CLIENTS: Final = (64, 1_024, 8_192)
 """If none are given."""

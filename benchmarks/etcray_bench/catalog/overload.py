@@ -6,7 +6,7 @@ import time
 from dataclasses import replace
 from typing import Final
 
-from etcray_bench.experiments import probes
+from etcray_bench.catalog import probes
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
 from etcray_bench.results.records import Sample, Value
 from etcray_bench.systems.system import System

@@ -13,15 +13,15 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
+from etcray_bench.catalog import probes
+from etcray_bench.catalog.start import Foreground, launch_until_ready
 from etcray_bench.etcd import EtcdCluster, free_ports
-from etcray_bench.experiments import probes
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
-from etcray_bench.experiments.start import Foreground, launch_until_ready
 from etcray_bench.processes import private_bytes
-from etcray_bench.report.tables import Table
 from etcray_bench.results.records import Point, Sample
 from etcray_bench.results.store import now
 from etcray_bench.systems.spec import ETCD, ETCRAY
+from etcray_bench.tables import Table
 
 MB: Final = 1_000_000
 MIB: Final = 2**20

@@ -2,7 +2,10 @@
 
 from typing import Final
 
-from etcray_bench.lab import Experiment, LaboratoryError, Plot, Trial, kill, slow_disk, slow_peer
+from etcray_bench.errors import LaboratoryError
+from etcray_bench.experiments.experiment import Experiment, Plot
+from etcray_bench.experiments.schedule import kill, slow_disk, slow_peer
+from etcray_bench.experiments.trial import Trial
 from etcray_bench.results.records import ELECTION, PLACES
 
 MARGIN_SECONDS_MAX: Final = 0.3

@@ -1,0 +1,13 @@
+"""The built-in experiments. Add a new one to a module that `registry` lists.
+
+They use the classes that `etcray_bench.lab` exports. They import those from `etcray_bench.experiments`,
+because `lab` depends on the reports, and the reports look up an experiment's plots here.
+
+    loads, keys, geo     one workload, with a varying cluster, load, store size or network
+    faults, overload     failover, slow members, and recovery from overload
+    start, data_size     start-up time and large stores; probes: their measurements
+    parts                the cost of an fsync, a log append and an apply
+    versus_etcd          comparisons with etcd, with versus_etcd_watch and versus_etcd_history
+    history_costs        lag, rebuild time and query cost of the history; changes: its test data
+    calibration          the measurements behind predictions
+"""
