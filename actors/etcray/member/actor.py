@@ -1,12 +1,11 @@
-"""A member as a Ray actor: the thin shell that gives `Member` its place in the cluster.
+"""The Ray actor that runs a `Member`.
 
 The supervisor controls it. Peers, gateways and the history call `exchange`, `call` and `probe`, unless the
-transport is `direct`. The actor is a *threaded* one (plain methods, max_concurrency above 1): consensus here
-is a mutex and hand-overs between threads, and a call costs half the CPU of one to an asyncio actor. Ray gives
-no order between its calls, and may deliver one whose caller has given up. The layers below allow for that.
+transport is `direct`. It is a threaded actor (plain methods, max_concurrency above 1), because consensus is
+built on a mutex and threads, and a call costs half the CPU of a call to an asyncio actor. Ray does not order
+its calls, and may deliver one whose caller has given up; the layers below allow for that.
 
-The supervisor imports this module, too. So the member itself, with DuckDB and Arrow, is imported only in the
-member's own process.
+The supervisor imports this module too, so `Member`, with DuckDB and Arrow, is imported only in the actor.
 """
 
 from __future__ import annotations
@@ -31,14 +30,13 @@ if TYPE_CHECKING:
     from etcray.member.member import Member
 
 COLLECTOR_THRESHOLDS: Final = (50_000, 20, 100)
-"""In place of Python's 700, 10, 10. Rows and events wait in lists and rings; where their modules are not
-compiled, the collector knows them, and looking through them at every 5,000 is a twentieth of what a member
-spends on a put of 1,024 clients."""
+"""Garbage collector thresholds, instead of Python's 700, 10, 10. Uncompiled, the buffered rows and events are
+tracked objects; scanning them every 5,000 allocations takes 5 % of a member's CPU under 1,024 clients."""
 
 
 def calm_collector() -> None:
-    """What is there by now stays: modules, and the keys, which the collector does not know anyway. Applied
-    rows and events are many, and none is ever part of a cycle."""
+    """Exclude everything loaded so far from garbage collection, and collect rarely from now on. Applied rows
+    and events are many, and never part of a cycle."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(*COLLECTOR_THRESHOLDS)
@@ -53,7 +51,7 @@ class MemberActor:
         gc.set_threshold(*COLLECTOR_THRESHOLDS)  # imports leave no garbage either
         from etcray_storage.engine import configure_arrow
 
-        os.umask(0o077)  # what this process writes is for its owner
+        os.umask(0o077)  # only the owner may read this process's files
         avoid_oom_killer()
         configure_arrow()
         from etcray.member.member import Member
@@ -76,29 +74,29 @@ class MemberActor:
         return self.status()
 
     def set_streams(self, addresses: dict[int, Address]) -> None:
-        """Where all members are; called again whenever one of them was created, or created anew. Members
-        that are not known yet, and ones that were removed, may be among them."""
+        """Set the members' addresses; called again whenever one is created or restarted. They may include
+        members that are not yet known here, or were removed."""
         self._member.connect(addresses)
 
     def fence(self, incarnations: dict[int, int]) -> None:
         """Ignore messages from earlier incarnations of these members."""
         self._member.fence(incarnations)
 
-    # Each of these three has threads of its own: requests that wait for consensus never keep it from running,
-    # nor a gateway from finding the leader.
+    # These three methods have separate thread pools, so that requests which wait for consensus block neither
+    # Raft messages nor a gateway's search for the leader.
 
     @ray.method(concurrency_group="peers")
     def exchange(self, *pieces: bytes) -> bytes | Beginning:
-        """Raft messages."""
+        """Deliver Raft messages."""
         return self._answer(pieces)
 
     @ray.method(concurrency_group="requests")
     def call(self, *pieces: bytes) -> bytes | Beginning:
-        """Any other member method."""
+        """Call any other member method."""
         return self._answer(pieces)
 
     def probe(self, *pieces: bytes) -> bytes | Beginning:
-        """The status, for a gateway."""
+        """Return the status to a gateway."""
         return self._answer(pieces)
 
     def _answer(self, pieces: tuple[bytes, ...]) -> bytes | Beginning:
@@ -110,7 +108,7 @@ class MemberActor:
         return self._large_replies.rest(number, offset)
 
     def configure(self, spec: bytes) -> None:
-        """Take the quotas and compaction of a newer spec."""
+        """Apply the quota and compaction settings of a newer spec."""
         self._member.configure(decode_spec(spec))
 
     def member_died(self, member: int) -> None:
@@ -124,12 +122,12 @@ class MemberActor:
         return api.encode(self._member.transfer_leadership(request))
 
     def status(self, after_seconds: float = 0.0) -> bytes:
-        """A caller that has it wait learns from Ray at once if the process ends meanwhile."""
+        """With `after_seconds` this is a long poll: Ray fails it immediately if the process dies
+        meanwhile."""
         self._large_replies.expire()
         time.sleep(after_seconds)
         return api.encode(self._member.status())
 
     def stop(self) -> None:
-        """Hand over the leadership, write what is applied and close every file. The process is of no use
-        afterwards."""
+        """Transfer the leadership, flush and close all files. The actor cannot be used afterwards."""
         self._member.close()

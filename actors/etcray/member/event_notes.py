@@ -1,6 +1,6 @@
-"""What a member writes into its `events.log`: what took long, and what became of alarms and members.
+"""Writes a member's `events.log`: slow operations, failures, alarms and membership changes.
 
-Who leads, and why, is in its `leader_log`.
+Leader changes go to `leader_log`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE
 from etcray_storage.types import NOBODY, Index, MemberId
 
 SLOW_WRITE_SECONDS: Final = 0.1
-"""For one write of the log with its sync, for which puts wait. A good disk takes 1 to 10 ms."""
+"""The threshold for logging a slow log write, including its sync. A good disk takes 1 to 10 ms."""
 
 Name = Callable[[MemberId], str]
 
@@ -40,7 +40,7 @@ class EventNotes:
         self._log.note("opened", process=os.getpid(), seconds=seconds, output=own_output())
 
     def slow_write(self, seconds: float) -> None:
-        """The log's writer calls this for whatever it takes for slow itself."""
+        """The log writer's own threshold is lower, so this filters again."""
         if seconds > SLOW_WRITE_SECONDS:
             self._log.note("slow_write", seconds=seconds)
 
@@ -59,7 +59,7 @@ class EventNotes:
         self._log.note("request_failed", reason=reason, traceback=traceback[-TEXT_MAX:])
 
     def compare(self, machine: StateMachine) -> None:
-        """To be called with each state that the machine gets. What is applied anew at a start is not news."""
+        """Log the alarm and membership changes since the last call, except those replayed during start-up."""
         alarms, members = machine.alarms, machine.members
         if alarms is self._alarms and members is self._members:
             return
@@ -94,7 +94,7 @@ class EventNotes:
         self._log.note(event, member=member.name or f"{member.id:x}", id=f"{member.id:x}")
 
     def failed(self, error: BaseException, details: Path) -> None:
-        """The last word before the process ends."""
+        """Log a fatal error and write the file, just before the process exits."""
         reason = f"{type(error).__name__}: {error}"
         self._log.note("failed", reason=reason, details=str(details), output=own_output())
         self._log.write()

@@ -1,7 +1,7 @@
-"""One member: recovers from its data directory, takes part in consensus, answers gateways.
+"""`Member`: the methods that a member serves, on any transport and without Ray.
 
-No Ray here: `actor.MemberActor` gives a `Member` its calls and its peers. This is the outside of a
-member, which exists before it is opened and after it is closed; `opened` is the inside.
+A `Member` exists before it is opened and after it is closed. In between, an `OpenMember` holds its files and
+threads.
 """
 
 from __future__ import annotations
@@ -50,12 +50,11 @@ from etcray_storage.progress import Job
 from etcray_storage.types import NOBODY, Incarnation, Index, MemberId, Membership, Term
 
 SWITCH_INTERVAL_SECONDS: Final = 0.0005
-"""How long a thread may keep the interpreter while another waits for it. Python's default of 5 ms is
-longer than a whole round of consensus."""
+"""The GIL's switch interval. Python's default of 5 ms is longer than a whole round of consensus."""
 
 
 class Member:
-    """Everything that one process of the cluster's consensus does."""
+    """One Raft member, and the `link.Service` of its transport. Any thread may call it."""
 
     def __init__(
         self,
@@ -64,21 +63,21 @@ class Member:
         ray_node: str = "",
         measure_free: Callable[[Path], int] = free_bytes,
     ) -> None:
-        """`measure_free`: how many bytes may still be written to a directory's disk."""
+        """`measure_free` returns the free bytes on a directory's disk."""
         self.cluster = cluster
         self.spec = next(member for member in cluster.members if member.name == name)
         self._ray_node = ray_node
         self._measure_free = measure_free
         self._opened: OpenMember | None = None
         self._job: Job | None = None
-        """Of the last `open`."""
+        """The progress of the last `open`."""
         self._server: Listener | None = None
-        """While it is open."""
+        """Set while the member is open."""
         self._opening = threading.Lock()
         self._hashing = threading.Lock()
         self._defragmenting = threading.Lock()
 
-    # --- life ---------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------
 
     def open(self) -> None:
         """Recover from disk and be ready to be connected. Idempotent.
@@ -98,14 +97,13 @@ class Member:
                 self._server = links.carrier.listen(Serving(self, opened))
 
     def configure(self, newer: ClusterSpec) -> None:
-        """Take over its quotas and compaction."""
+        """Apply the quota and compaction settings of a newer spec."""
         opened = self._require_open()
         self.cluster = opened.cluster = msgspec.structs.replace(self.cluster, upkeep=newer.upkeep)
         opened.replica.set_upkeep(newer.upkeep)
 
     def connect(self, addresses: Mapping[int, Address]) -> None:
-        """Learn where other members are, also ones that are not members yet; again whenever one of them
-        was created anew."""
+        """Set the addresses of the peers, including future members. Call again whenever one restarts."""
         opened = self._require_open()
         opened.links.set_addresses(addresses)
         opened.links.carrier.introduced(addresses)
@@ -119,8 +117,8 @@ class Member:
             self._require_open().replica.fence.expect(MemberId(member), Incarnation(incarnation))
 
     def member_died(self, member: MemberId) -> None:
-        """Its process is gone, by whoever watches it: if it led, there is no point in waiting for
-        its next heartbeat. A hint, not a fact: an election still needs a majority."""
+        """A peer's process has ended; if it led, campaign without waiting for the timeout. This is only a
+        hint: an election still needs a quorum."""
         opened = self._opened
         if opened is not None and member != self.spec.id:
             opened.driver.peer_unreachable(member, "its process ended")
@@ -152,14 +150,14 @@ class Member:
             opened.fail(e)
             raise
         except (msgspec.DecodeError, TablesClosedError):
-            raise  # the caller's fault; a snapshot or the member's end came in between
+            raise  # a malformed request, or the tables were replaced or closed meanwhile
         except Exception as e:
             if self._opened is opened:
                 opened.request_failed(e)
             raise
 
     def answer(self, kind: int, request: bytes) -> bytes:
-        """Any call that comes through Ray, on its own thread. Raises MemberUnreachableError."""
+        """Serve a call that arrived through Ray, on the calling thread. Raises MemberUnreachableError."""
         server = self._server
         if not isinstance(server, CallServer):
             raise MemberUnreachableError(f"member {self.spec.name} is not open for calls")
@@ -168,8 +166,8 @@ class Member:
     # --- calls of peers -----------------------------------------------------------------------
 
     def hear(self, envelope: bytes) -> bytes | None:
-        """Take a peer's messages; see `Exchange.take` for what is returned. What comes of them leaves by this
-        member's own links. Call `settle` behind the last of those that came together."""
+        """Handle a peer's envelope; see `Exchange.take` for the result. Responses go out on this member's own
+        links. Call `settle` after the last envelope of a batch."""
         opened = self._opened
         return None if opened is None else opened.replica.exchange.take(envelope)
 
@@ -179,7 +177,7 @@ class Member:
             opened.replica.settle(write_seconds_max)
 
     def _receive(self, envelope: bytes) -> None:
-        """A peer's reply that came back on this member's link."""
+        """Handle a peer's reply that arrived on this member's link."""
         self.hear(envelope)
         self.settle(WRITE_SECONDS_MAX)
 
@@ -194,10 +192,7 @@ class Member:
     # --- calls of gateways --------------------------------------------------------------------
 
     def propose(self, encoded_batch: bytes) -> ProposeReply:
-        """Replicate a batch and return its answers once they are applied here; see `calls`.
-
-        Raises msgspec.DecodeError for bytes that are no batch; nothing has entered the log then.
-        """
+        """Replicate a batch and return its answers once it is applied here; see `Calls.propose`."""
         return run(self._require_open().replica.calls.propose(encoded_batch))
 
     def read_later(self, encoded_request: bytes) -> Steps[ReadReply]:
@@ -216,21 +211,21 @@ class Member:
             return (yield from opened.replica.calls.keep_alive(encoded_request))
 
     def piece(self, encoded_request: bytes) -> api.PieceReply:
-        """Give a piece of a large answer; see `held_answers`."""
+        """Return a piece of a large answer; see `held_answers`."""
         with self._in_use() as opened:
             return opened.replica.calls.piece(encoded_request)
 
     def history(self, encoded_request: bytes) -> HistoryReply:
-        """Read what changed in the past; see `history`."""
+        """Read past events; see `history`."""
         with self._in_use() as opened:
             return opened.watching.history(encoded_request)
 
     def transfer_leadership(self, encoded_request: bytes) -> TransferReply:
-        """Hand the leadership to another voter; answered once it leads, or has not managed to."""
+        """Transfer the leadership to another voter. Returns once it leads, or the transfer has failed."""
         return run(self._require_open().replica.calls.transfer_leadership(encoded_request))
 
     def hash_kv(self, encoded_request: bytes) -> HashKVReply:
-        """Hash this very member's keys at a revision, as stored: about a second a million rows."""
+        """Hash this member's stored keys at a revision. Takes about a second for a million rows."""
         request = decode_hash_kv_request(encoded_request)
         with self._in_use() as opened:
             term, machine = opened.driver.soft_state.term, opened.applier.machine
@@ -250,7 +245,7 @@ class Member:
             return HashKVReply(Outcome.ANSWERED, self.spec.id, term, *about)
 
     def defragment(self, _request: bytes = b"") -> DefragmentReply:
-        """Rewrite the tables without compacted revisions, and drop the old log files. Serves meanwhile."""
+        """Reclaim the space of compacted revisions and old log files. The member keeps serving meanwhile."""
         with self._in_use() as opened:
             outcome, lack_of_room = Outcome.BUSY, ""
             if self._defragmenting.acquire(blocking=False):
@@ -271,13 +266,13 @@ class Member:
             return DefragmentReply(outcome, self.spec.id, term, revision, lack_of_room)
 
     def backup(self, encoded_request: bytes) -> BackupPiece:
-        """Give this member's state as a file of etcd's; see `backups`."""
+        """Return this member's state as an etcd snapshot file; see `backups`."""
         request = decode_backup_request(encoded_request)
         with self._in_use() as opened:
             return opened.backups.answer(request)
 
     def history_rows(self, encoded_request: bytes) -> HistoryRowsReply:
-        """Hand out all revisions to a copy of them; see `row_feed`."""
+        """Return revisions to a copy of the history; see `row_feed`."""
         with self._in_use() as opened:
             return opened.row_feed.rows(encoded_request)
 
@@ -287,7 +282,7 @@ class Member:
             return log_entries(opened.log, opened.applier.machine.revision, encoded_request)
 
     def status(self) -> MemberStatus:
-        """A copy of the state; answered also while the member is not open yet."""
+        """A copy of the member's state. Works before the member is open, too."""
         opened = self._opened
         if opened is None:
             return _closed_status(self)

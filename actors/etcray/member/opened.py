@@ -1,4 +1,4 @@
-"""What exists between `open` and `close` of a member: its replica, and every file and thread it has."""
+"""`OpenMember`: a member's parts and threads, from `open` until `close`."""
 
 from __future__ import annotations
 
@@ -56,8 +56,7 @@ from etcray_storage.types import Index, MemberId
 from etcray_storage.versions import LOG_COLUMNS
 
 APPEND_PATIENCE_SECONDS: Final = {Transport.DIRECT: 0.025, Transport.RAY: 0.075}
-"""For how long an entry may wait for the followers that were sent it first, before all others are sent it,
-too; and for how long these may lack it in any case. After a later answer every entry goes to all followers
+"""`RaftConfig.append_delay_s` for each transport. After a late response, every entry goes to all followers
 for a second. On `ray` that doubles the leader's calls, and a busy follower often takes 25 ms."""
 
 DISK_LOOK_SECONDS: Final = 1.0
@@ -81,7 +80,7 @@ VERIFY_STEP_SECONDS: Final = 10.0
 
 
 CATCH_UP_SECONDS_MAX: Final = 10.0
-"""At a start, for applying what the tables lack. Half a second is usual after a load."""
+"""How long a start waits for unflushed entries to be applied. Half a second is usual after heavy load."""
 
 EXIT_FATAL: Final = 70
 
@@ -173,8 +172,8 @@ class OpenMember:
         self._look_at_disk()
 
     def _catch_up(self) -> None:
-        """Apply what the log knows to be committed, as far as the tables lag behind it: clients who read
-        without consensus shall not find an older state than before the last end of this member."""
+        """Wait until the committed entries that the tables lack are applied, so that serializable reads do
+        not see an older state than before the restart."""
         first = self.tables.applied_index
         self._opening.begin_counted(
             "catches up",
@@ -393,12 +392,11 @@ class OpenMember:
         self._notes.request_failed(error, text)
 
     def fail(self, error: BaseException) -> None:
-        """End the process: a member whose memory and disk may disagree must not say another word.
-        The supervisor starts it again on its data, where recovery decides what is true; a directory
-        in which damage was found is put into quarantine first."""
+        """Exit the process: a member whose memory and disk may disagree must send nothing more. The
+        supervisor restarts it, and it recovers from disk. A damaged directory is quarantined first."""
         text = "".join(traceback.format_exception(error))
         try:
-            self.directory.check_owned()  # or the note would go to somebody else's
+            self.directory.check_owned()  # or the report would go into another member's directory
             if isinstance(error, StorageCorruptError):
                 self.directory.quarantine(str(error))
             details = self.directory.path / "last-failure.txt"
@@ -411,7 +409,7 @@ class OpenMember:
             sys.stderr.flush()
             os._exit(EXIT_FATAL)
 
-    # --- status and end -------------------------------------------------------------------------
+    # --- status and shutdown --------------------------------------------------------------------
 
     def status(self) -> MemberStatus:
         raft = self.driver.status()
@@ -463,12 +461,12 @@ class OpenMember:
         )
 
     def hand_over(self) -> None:
-        """If this member leads, let another one lead, so that nobody has to wait for an election. The
-        member's calls must still be answered meanwhile. Bounded."""
+        """If this member leads, transfer the leadership, so that clients need not wait for an election. Takes
+        a bounded time, during which the member must still serve calls."""
         run(self.replica.calls.hand_over())
 
     def close(self) -> None:
-        """Stop taking part, then write and close; the last flush covers everything applied."""
+        """Leave consensus, flush everything applied, and close all files."""
         self.backups.close()
         self.replica.leases.close()
         self.replica.close()

@@ -1,21 +1,19 @@
-"""From a data directory to a member's state: what is on disk, made whole.
+"""Crash recovery: opens a data directory and reconciles its log and tables.
 
-The log and the tables are written by different threads, so after a crash they end at different
-points. Which combinations are possible, and what each means:
+The two are written by different threads, so after a crash they end at different points:
 
-1. The tables are behind the log. Normal: the entries between are applied again.
-2. The tables end with an entry that the log does not have: it is shorter, or has another one there, of
-   an older term. Only an interrupted snapshot install leaves this: the new tables were committed, the
-   log was not yet reset. The reset is finished here.
-3. The log begins after the tables' applied index. Entries in between are lost: the log is only
-   trimmed behind what the tables have stored, so one of the two was damaged or replaced.
-4. There is no log. Only a member that was never complete may create one: a log that was lost takes
-   with it votes and acks on which others rely (failure mode B7).
+1. The tables are behind the log. This is normal; the entries between are applied again.
+2. The tables end with an entry that the log lacks, or has with an older term. Only an interrupted snapshot
+   install leaves this: the new tables were committed, but the log was not reset. The reset is finished here.
+3. The log begins after the tables' applied index. Entries are lost: the log is only trimmed up to what the
+   tables have stored, so one of the two was damaged or replaced.
+4. There is no log. Only a member that never completed its first start may create one: a lost log held votes
+   and acks that other members rely on (failure mode B7).
 
-What cannot be made whole is put into quarantine, durably: nobody votes from this directory again, not even
-if somebody puts the lost files back. Files that were copied back may be older than what the member last
-promised, and nothing in them would say so. But a file that merely does not open has lost nothing: somebody
-reads it, or a newer DuckDB wrote it (`file_errors`). The member is refused then, and tried again.
+A directory that cannot be recovered is quarantined durably, and never votes again, even if the lost files are
+put back: restored files may be older than the member's last promise, and nothing in them would show it. A
+file that merely fails to open, because it is in use or from a newer DuckDB, has lost nothing (`file_errors`).
+The start fails then, and is retried.
 
 A whole directory may be an outdated copy: a clone, or a restored disk image. It is compared with the minimum
 state in the member's spec, and refused without a quarantine, so that `etcray recover` can still use it.
@@ -42,20 +40,21 @@ from etcray_storage.types import NOBODY, HardState, Index, Membership, Term
 
 
 class RecoveredMember(NamedTuple):
-    """The parts of a member as its disk has them."""
+    """A member's parts as recovered from disk."""
 
     log: Log
     tables: Tables
     machine: StateMachine
     commit_index: Index
-    """What is known to be committed; the member is ready once it has applied this."""
+    """The highest index known to be committed; the member is ready once it has applied it."""
 
 
 def recover(directory: DataDirectory, cluster: ClusterSpec, job: Job | None = None) -> RecoveredMember:
-    """Open everything in `directory`, and tell `job` how far that is.
+    """Open everything in `directory`, reporting the progress to `job`.
 
-    Raises QuarantinedError for damage, and other OperatingErrors for what passes or can be helped; nothing
-    stays open then."""
+    Raises QuarantinedError for damage, and other OperatingErrors for transient or fixable problems. Nothing
+    stays open then.
+    """
     try:
         return _recover(directory, cluster, job or Job())
     except StorageCorruptError as e:
@@ -74,7 +73,7 @@ def _recover(directory: DataDirectory, cluster: ClusterSpec, job: Job) -> Recove
             tables.bootstrap(Membership(voters=tuple(founders)))
         job.begin("reads its log")
         is_synced = cluster.tuning.durability is Durability.SYNCED
-        # The older format, until `OpenMember` sees that the cluster version allows the newer one.
+        # Use the older format until `MemberStorage` sees that the cluster version allows the newer one.
         log = Log.open(directory.path / "log", is_synced=is_synced, segment_format=SEGMENT_FORMAT_BLOB)
         _align(log, tables, directory)
         machine = machine_of(tables, cluster, job)
@@ -102,16 +101,16 @@ def _align(log: Log, tables: Tables, directory: DataDirectory) -> None:
         )
     if log.last_index < applied or log.term(applied) != term:
         known = log.hard_state
-        # The leader's term may have been on its way to the log when its snapshot took effect: what was
-        # promised in it has not left this member.
+        # The leader's term may not have reached the log before its snapshot took effect. No vote in that term
+        # was sent then.
         hard_state = known if known.term >= term else HardState(term, NOBODY, known.commit)
         log.reset(applied, term, hard_state)
 
 
 def open_directory(cluster: ClusterSpec, spec: MemberSpec) -> DataDirectory:
-    """Refuses an outdated incarnation first, as opening counts as another one. Raises OperatingError."""
+    """Checks for an outdated incarnation first, because opening increments it. Raises OperatingError."""
     path = Path(spec.data_directory)
-    with suppress(OSError):  # opening it says what is wrong
+    with suppress(OSError):  # `DataDirectory.open` reports the error
         found = read_identity(path) if spec.minimum.incarnation else None
         if found and found.member_id == f"{spec.id:x}" and found.incarnation < spec.minimum.incarnation:
             raise _outdated(spec, f"it is from start {found.incarnation} of {spec.minimum.incarnation}")
@@ -145,7 +144,7 @@ def _outdated(spec: MemberSpec, why: str) -> QuarantinedError:
 
 
 def founders_of(cluster: ClusterSpec) -> list[ListedMember]:
-    """Its members before the first change."""
+    """The cluster's initial members."""
     return [
         ListedMember(founder.id, founder.name, (peer_url(cluster.name, founder.name),), ())
         for founder in cluster.first_members
@@ -153,5 +152,5 @@ def founders_of(cluster: ClusterSpec) -> list[ListedMember]:
 
 
 def machine_of(tables: Tables, cluster: ClusterSpec, job: Job | None = None) -> StateMachine:
-    """The state machine as the tables have it, in a cluster that began with these members."""
+    """Load the state machine from the tables."""
     return load_machine(tables, founders_of(cluster), job, cluster.cache_bytes)

@@ -1,15 +1,13 @@
-"""A member without its files and threads: the parts that think, put together.
+"""`Replica`: a member's consensus, state machine and leader duties, without files or threads.
 
-Everything here runs on whichever thread calls it, reads only the clocks that it is given, and draws only
-from the generator that it is given. `opened.OpenMember` gives it a disk, threads and Ray; a simulation
-gives it a disk, a network and a clock of its own, and calls
+Everything here runs on the calling thread, and uses only the clocks and the random generator in its
+`Dependencies`. `opened.OpenMember` supplies those and the threads, which call:
 
-    driver.tick()              what the raft timer does when something is due
-    applier.apply_queued()     what the applier does
-    leases.do_round()          what the lease keeper does, four times a second
-    look()                     what the flusher does, ten times a second
-    peers.peer(id).take_now()  what a stream takes along; what comes back on it goes to peers.take_reply()
-    exchange.take(bytes)       what a peer's messages do
+    driver.tick()              the Raft timer, when a timeout is due
+    applier.apply_queued()     the applier
+    leases.do_round()          the lease thread, four times a second
+    poll()                     the flusher, ten times a second
+    exchange.take(bytes)       the transport, for a peer's messages
 """
 
 from __future__ import annotations
@@ -56,36 +54,36 @@ from etcray_storage.types import (
 
 @dataclass(frozen=True, kw_only=True)
 class Surroundings:
-    """What a replica needs of the world."""
+    """The clocks, I/O and callbacks that a replica is given."""
 
     clock: Callable[[], float]
-    """Seconds, monotonic, for everything that takes patience; see `tick_clock`."""
+    """Monotonic seconds, for all timeouts; see `tick_clock`."""
     time_ms: Callable[[], int]
     """The wall clock for new entries, in milliseconds since 1970; must not go back."""
     rng: random.Random
-    """Members that start together must not have the same seed: they would choose the same time-outs."""
+    """Must be seeded differently on each member, or they would draw the same election timeouts."""
     writer: RecordWriter
     on_snapshot_wanted: Callable[[SnapshotWanted], None]
     on_snapshot: Callable[[SnapshotMeta], None]
     """The core accepted a snapshot: install it, then `driver.reset_log`."""
     hold_back: Callable[[list[Message]], AbstractContextManager[list[Message]]]
-    """Of a peer's messages, those that may reach the core: not an install request without its snapshot.
-    The snapshots of those that may are kept while the core looks at them."""
+    """Filters out install requests whose snapshot has not arrived, and keeps the snapshots of the others
+    while the core handles them."""
     on_failure: Callable[[BaseException], None]
     on_leader: Callable[[SoftState, SoftState], None]
-    """The leader is another one, or none: what was before, and what is now. It must not wait."""
+    """Called with the old and new state when the leader changes. Must not block."""
     streams: Streams
-    """To the peers."""
+    """The links to the peers."""
     on_request_failed: Callable[[Exception], None]
     """An unexpected error has failed a request, and the member goes on."""
     on_slow_apply: Callable[[float, int], None] = lambda seconds, size: None
     throttle: Callable[[], None] = lambda: None
     """See `Applier`."""
     on_state: Callable[[StateMachine], None] = lambda machine: None
-    """After each entry and each installed snapshot, under `Applier.state`. It must not wait."""
+    """Called after each entry and each installed snapshot, under `Applier.state`. Must not block."""
     upkeep: Upkeep = NO_UPKEEP
     live_bytes: Callable[[], int] = lambda: 0
-    """What keys take on the member's disk."""
+    """The bytes on disk that count towards the quota."""
 
 
 class Replica:
@@ -102,11 +100,11 @@ class Replica:
         machine: StateMachine,
         surroundings: Surroundings,
     ) -> None:
-        """`membership` and the machine are of the same index: what the tables hold."""
+        """`membership` and `machine` must both be as of the tables' applied index."""
         self.member = config.member
         self._on_state = surroundings.on_state
         self.free_bytes = 0
-        """What may still be written to the member's disk. Measured by whoever has one, before `begin`."""
+        """Free space on the member's disk. `MemberStorage` sets it, first before `begin`."""
         self._writer = surroundings.writer
         self.hashes = StateHashes()
         self.hashes.applied(machine.applied_index, machine.state_hash)
@@ -194,18 +192,18 @@ class Replica:
         )
 
     def settle(self, write_seconds_max: float) -> None:
-        """Write and apply what came of `exchange.take` or `calls.propose`, on this thread: no other one has
-        to wake up first. Once for all that came together, because a synced write costs the same for one
-        record as for many. A disk that takes longer is left to the log's own thread."""
+        """Write and apply the results of `exchange.take` or `calls.propose` on this thread, which saves a
+        wake-up. Call once for a batch of them, since a synced write costs the same for one record as for
+        many. If writes take longer than `write_seconds_max`, they are left to the log's own thread."""
         self._writer.write(write_seconds_max)
         self.applier.apply_here()
 
     def begin(self) -> None:
-        """Begin to take part; no thread is started."""
+        """Start taking part in consensus. Starts no thread."""
         self.driver.begin(self.peers)
 
     def look(self) -> None:
-        """Periodic work, most of it a leader's. To be called often, by one thread."""
+        """Periodic work, mostly the leader's. Call often, from one thread."""
         self.alarms.do_round()
         self.calls.held.expire()
         machine = self.applier.machine
@@ -217,7 +215,7 @@ class Replica:
             self._commands.give("compaction", CommandKind.COMPACT, request)
 
     def set_upkeep(self, upkeep: Upkeep) -> None:
-        """Change quotas and compaction, from any thread. The next `look` acts on them."""
+        """Change the quota and compaction settings, from any thread. The next `poll` acts on them."""
         before, self._upkeep = self._upkeep, upkeep
         self.alarms.quota_bytes = upkeep.quota_bytes
         if (upkeep.keep_seconds, upkeep.keep_revisions) != (before.keep_seconds, before.keep_revisions):
@@ -239,11 +237,11 @@ class Replica:
 
     @property
     def is_removed(self) -> bool:
-        """This member was removed from the cluster, and is of no further use."""
+        """Whether this member was removed from the cluster."""
         return self._told_removed or self.applier.machine.is_removed(self.member)
 
     def adopt(self, machine: StateMachine) -> None:
-        """Go on with the state of an installed snapshot. The caller holds `applier.state`."""
+        """Switch to the state machine of an installed snapshot. The caller holds `applier.state`."""
         self.applier.replace(machine)
         self._on_state(machine)
         self.hashes.applied(machine.applied_index, machine.state_hash)
@@ -254,7 +252,7 @@ class Replica:
         self.driver.close()
         self.peers.close()
 
-    # --- what the parts tell each other ---------------------------------------------------------
+    # --- callbacks between the parts ------------------------------------------------------------
 
     def _is_removed(self, member: MemberId) -> bool:
         return self.applier.machine.is_removed(member)
@@ -268,7 +266,7 @@ class Replica:
         self._on_state(machine)
 
     def _membership_applied(self, index: Index, membership: Membership) -> None:
-        """First the core, which may have a last word for a member that goes; then its peer."""
+        """Tell the core first: it may send a last message to a removed member before its peer is dropped."""
         self.driver.membership_applied(index, membership)
         for member in self.applier.machine.removed_ids:
             self.peers.remove(member)

@@ -1,7 +1,7 @@
-"""What a member has counted since it was opened, for whoever draws curves of it.
+"""A member's counters since it was opened, for metrics.
 
-Each thing is counted by the thread that does it, in plain integers, and copied only for a `MemberStatus`.
-What they are called to the outside is the gateway's matter: see `gateway.metrics`.
+Each is a plain integer, updated by the thread that does the work and copied only for a `MemberStatus`.
+`gateway.metrics` gives them their public names.
 """
 
 from __future__ import annotations
@@ -22,34 +22,34 @@ class Durations(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PeerCounts(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What passed between this member and another one."""
+    """The traffic between this member and one peer."""
 
     member: MemberId
     is_connected: bool
     sent_bytes: int
     received_bytes: int
     failures: int
-    """Messages could not be brought, or the connection broke."""
+    """How often a send failed or the connection broke."""
     round_trips: Durations
     snapshots_sent: int
     snapshots_failed: int
     problem: str = ""
-    """The address at which it cannot be reached, and why."""
+    """If the peer is unreachable: its address and the reason."""
 
 
 class MemberCounts(msgspec.Struct, frozen=True, kw_only=True):
-    """All of it."""
+    """All counters of one member."""
 
     log_writes: Durations
-    """Synced, if the cluster's durability says so."""
+    """Includes the fsync, unless the durability is `written`."""
     log_bytes: int
     table_writes: Durations
     defragmentations: Durations
-    """Those that were asked for."""
+    """Only defragmentations that a client requested."""
     leader_changes: int
-    """How often a leader was seen that was not there before."""
+    """How often this member saw a new leader."""
     failed_proposals: int
-    """Batches that were refused, because too much waits, or lost their leader on the way."""
+    """Batches that were dropped because of overload, or lost their leader."""
     puts: int
     deletes: int
     ranges: int
@@ -57,9 +57,9 @@ class MemberCounts(msgspec.Struct, frozen=True, kw_only=True):
     keys: int
     leases: int
     waiting_rows: int
-    """Applied and in the log, but not in the tables yet."""
+    """Rows that are applied but not yet flushed to the tables."""
     unread_revisions: int
-    """How far the history is behind; 0 also if there is none, or it has not been heard of for long."""
+    """The history's lag; 0 if there is no history or it has long been silent."""
     peers: list[PeerCounts]
     process: ProcessUsage
     cached_bytes: int = 0

@@ -1,9 +1,7 @@
-"""What members send each other: Raft messages in an envelope that says from whom to whom.
+"""The messages between members: Raft messages in an envelope, and snapshot chunks.
 
-Whether anybody listens to it is the matter of `fence`.
-
-The envelope also says how its sender is: up to where it has applied, the state hash there, and how much
-room its disk has. Heartbeats go in envelopes, so the leader hears this of everybody all the time.
+The receiver's `Fence` checks the sender and the recipient. An envelope also reports the sender's applied
+index, state hash and free disk space. Heartbeats travel in envelopes, so the leader always has recent values.
 """
 
 from __future__ import annotations
@@ -17,11 +15,11 @@ from etcray_storage import versions
 from etcray_storage.types import ClusterId, Incarnation, Index, MemberId, SnapshotMeta
 
 NO_HASH: Final = 0
-"""A state hash that is not known: never compared."""
+"""An unknown state hash, which is never compared."""
 
 
 class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Messages of one call, and of its return value."""
+    """The Raft messages of one call, or of its reply."""
 
     cluster: ClusterId
     sender: MemberId
@@ -29,13 +27,13 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     recipient: MemberId
     messages: list[Message]
     applied: Index = Index(0)
-    """The sender has applied everything up to here,"""
+    """The sender's applied index."""
     state_hash: int = NO_HASH
-    """and this is its state hash after that."""
+    """The sender's state hash at `applied`."""
     free_bytes: int = 0
-    """What may still be written to its disk."""
+    """Free space on the sender's disk."""
     removed: bool = False
-    """In a return value: the caller was removed from the cluster, for ever."""
+    """In a reply: the caller was permanently removed from the cluster."""
     version: int = versions.FIRST
     """The newest cluster version that the sender supports."""
 
@@ -49,15 +47,15 @@ class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
     recipient: MemberId
     meta: SnapshotMeta
     sha256: str
-    """Of the whole file: names the snapshot, and is checked once the last piece is there."""
+    """The hash of the whole file. It identifies the snapshot, and is verified after the last chunk."""
     size_bytes: int
-    """Of the whole file."""
+    """The size of the whole file."""
     offset: int
     data: bytes
 
 
 class SnapshotChunkReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Where the recipient wants the sender to go on; `size_bytes` once it has verified everything."""
+    """The offset of the next chunk to send; `size_bytes` once the whole file is verified."""
 
     next_offset: int
 
@@ -70,9 +68,9 @@ class StreamChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sender_incarnation: Incarnation
     recipient: MemberId
     stream: int
-    """Counts the streams of the sender's incarnation."""
+    """The stream's sequence number within the sender's incarnation."""
     number: int
-    """Counts the chunks of the stream, from 0."""
+    """The chunk's position in the stream, from 0."""
     part_kind: int
     ends_part: bool
     checksum: int
@@ -82,9 +80,9 @@ class StreamChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class StreamChunkReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_taken: bool
-    """If not, the stream is over."""
+    """False ends the stream."""
     complete: SnapshotMeta | None = None
-    """After the last chunk: what the recipient is ready to install."""
+    """After the last chunk: the snapshot that the recipient is ready to install."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -1,4 +1,4 @@
-"""The history actor's call `erase`: one bytes object each way."""
+"""The request and the reply of the history actor's `erase` method."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class EraseReply(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
     """Empty if it succeeded."""
     id: int = 0
-    """Of its row in the table `erasures`."""
+    """The ID of its row in the table `erasures`."""
     erased_values: int = 0
     kept_values: int = 0
     """Current values, which are never erased."""
@@ -31,15 +31,15 @@ class EraseReply(msgspec.Struct, frozen=True, kw_only=True):
     revision: int = 0
     """The history's revision. Compacting there drops every erased value from the members' tables."""
     host: str = ""
-    """Where the directories below are."""
+    """The host of the directories below."""
     backup_directory: str = ""
-    """Of the scheduled backups, if there are any."""
+    """The directory of the scheduled backups, if there are any."""
     set_aside: list[str] = []
     """Earlier copies of the history that were set aside, and were not changed."""
     files_in_use: list[str] = []
     """Old files that a running query or backup still reads."""
     other_places: list[str] = []
-    """Where other copies of the history still have the values, and until when."""
+    """Other copies of the history that still have the values, and until when."""
 
 
 class StoredErasure(msgspec.Struct, frozen=True, kw_only=True):

@@ -21,7 +21,7 @@ class GatewayCounters(msgspec.Struct, frozen=True, kw_only=True):
     requests: int = 0
     """Calls and plain HTTP requests, without scrapes and health checks."""
     has_clients: bool = True
-    """A connection is open that serves more than scrapes and health checks. Older gateways do not say."""
+    """Whether a connection is open for more than scrapes and health checks. Older gateways omit it."""
 
 
 class GatewayStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,6 +33,6 @@ class GatewayStatus(msgspec.Struct, frozen=True, kw_only=True):
     process_id: int
     counters: GatewayCounters | None
     unreachable: dict[int, str] = {}
-    """Members that it cannot reach: at which address, and why."""
+    """For each unreachable member: its address and the reason."""
     leader_silence_seconds: float = 0.0
-    """Since a leader last answered it, or since it opened. It asks every few seconds."""
+    """Time since a leader last responded, or since the gateway opened. It probes every few seconds."""

@@ -1,4 +1,4 @@
-"""The calls that the history actor answers, as plain messages: one bytes object each way."""
+"""The requests and replies of the history actor. Each call takes and returns one encoded message."""
 
 from __future__ import annotations
 
@@ -17,80 +17,81 @@ class QueryRequest(msgspec.Struct, frozen=True, kw_only=True):
     """One SQL statement of a user."""
 
     query_id: str
-    """Chosen by the asker, unlike any other: `cancel` names the query by it."""
+    """A unique ID, chosen by the caller, by which `cancel` names the query."""
     sql: str
     parameters: list[Any] | dict[str, Any] = []
     """For ? and $1, or for $name, as `etcray.sql.parameters` describes them."""
     stale: bool = False
-    """Answer from what history holds now, instead of everything that was committed when it was asked."""
+    """Query the history as it is now, without waiting for all revisions committed before the request."""
     timeout_ms: int = 0
-    """Waiting for that included; 0: the default."""
+    """Includes the wait for the history to catch up; 0 selects the default."""
     rows_max: int = 0
-    """0: the default. More rows are an error, not a shorter answer."""
+    """0 selects the default. A larger result is an error, and is not truncated."""
     time_zone: str = "UTC"
-    """In which times without a zone are understood."""
+    """The time zone of timestamps that have none."""
     readable: list[tuple[bytes, bytes]] | None = None
-    """The keys that the user may read: [start, end) each, with an empty end for all that follow. None: every
-    key, and what only users with the role root may see."""
+    """The key ranges that the user may read, each as [start, end); an empty end is unbounded. None allows
+    every key, and also the data that only the role root may see."""
     readable_through: int = 0
-    """The revision of that permission: `readable` says nothing of what is newer, and so that is not shown."""
+    """The revision at which `readable` was checked. Newer revisions are hidden."""
     is_as_last_heard: bool = False
-    """In place of both: no member says what the user may read, so he sees what everybody could read when the
-    history last heard one."""
+    """Replaces the two fields above when no member can check permissions: the user sees the revisions that
+    were readable by all when the history last reached a member."""
     only_columns: bool = False
-    """Do not run it: the result has its columns, and no rows."""
+    """Return only the result's columns, without running the query."""
     postgres: dict[str, str] | None = None
-    """The settings of the PostgreSQL session that it comes from, which also gives it PostgreSQL's catalog."""
+    """The settings of the query's PostgreSQL session. If set, the query also sees PostgreSQL's catalog."""
 
 
 class QueryReply(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer, or why there is none.
+    """A query's result or error.
 
-    Error codes: `invalid` (no SQL, with DuckDB's own words), `refused` (SQL that is not allowed here),
-    `timeout`, `too_many_rows`, `out_of_memory`, `busy`, `cancelled`, `unavailable` (history is not ready),
-    `retention` (the revision is not kept any more)."""
+    Error codes: `invalid` (bad SQL, with DuckDB's message), `refused` (SQL that is not allowed), `timeout`,
+    `too_many_rows`, `out_of_memory`, `busy`, `cancelled`, `unavailable` (the history is not ready),
+    `retention` (the revision is no longer kept).
+    """
 
     error_code: str = ""
-    """Empty: there is an answer."""
+    """Empty if the query succeeded."""
     error_message: str = ""
     revision: int = 0
-    """The answer is the state as of this revision."""
+    """The revision that the result reflects."""
     stale: bool = False
     rows: int = 0
     elapsed_ms: float = 0.0
-    """In the history actor, waiting included."""
+    """Time spent in the history actor, including waits."""
     arrow: bytes = b""
-    """An Arrow IPC stream; `result_types` says what its schema tells."""
+    """An Arrow IPC stream; `result_types` describes its schema's metadata."""
 
 
 class BackupReply(msgspec.Struct, frozen=True, kw_only=True):
-    """A backup that was made, or why there is none."""
+    """The result of a backup request."""
 
     problem: str = ""
-    """Empty: there is one."""
+    """Empty if the backup succeeded."""
     host: str = ""
-    """Where the directory is."""
+    """The host of the backup directory."""
     directory: str = ""
     number: int = 0
     revision: int = 0
     time_ms: int = 0
-    """Everything that was answered before is there."""
+    """The backup has every write that was acknowledged before this time."""
     size_bytes: int = 0
     written_bytes: int = 0
-    """Of these; the rest was there from earlier ones."""
+    """The part of `size_bytes` that was newly written; the rest is shared with earlier backups."""
     gaps: list[tuple[int, int]] = []
     warnings: list[str] = []
     """Damage that was found in the backup directory. The new backup is intact."""
 
 
 class BackupStatus(msgspec.Struct, frozen=True):
-    """Of the scheduled backups."""
+    """The status of the scheduled backups."""
 
     revision: int = 0
-    """Of the newest; 0: there is none."""
+    """The revision of the newest backup; 0 if there is none."""
     time_ms: int = 0
     problem: str = ""
-    """Why there is no newer one."""
+    """Why the last attempt failed; empty if it succeeded."""
     warning: str = ""
     """Damage that the newest backup found in its directory."""
 
@@ -109,12 +110,12 @@ class PruneReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Asked = tuple[int, str, str, str, bytes, bytes, int, int, int, str]
-"""One request as a gateway heard of it: microseconds since 1970, user, address, method, key, end of the
-range, bytes received and sent, microseconds, and the code of the answer."""
+"""One client request: time in microseconds since 1970, user, address, method, key, range end, bytes received,
+bytes sent, duration in microseconds, and status code."""
 
 
 class RequestsNote(msgspec.Struct, frozen=True, array_like=True):
-    """What was asked at a gateway, for the table `requests`."""
+    """A batch of one gateway's client requests, for the table `requests`."""
 
     gateway: str
     asked: list[Asked]
@@ -124,14 +125,14 @@ class CopyStatus(msgspec.Struct, frozen=True, kw_only=True):
     """What the supervisor needs to choose among the copies."""
 
     building: str = ""
-    """What it does before it can follow the members; empty once it does."""
+    """The copy's current step while it is being built; empty once it follows the members."""
     is_erasing: bool = False
     dropped_through: int = 0
     """The end of its first gap, if retention or pruning made it."""
 
 
 class SyncReply(msgspec.Struct, frozen=True, kw_only=True):
-    """Of a copy that was asked to repeat the erasures and prunings of the others."""
+    """The reply of a copy that was asked to repeat the erasures and prunings of the others."""
 
     problem: str = ""
     """Why it has not finished; empty if it has."""
@@ -142,39 +143,39 @@ class SyncReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """What history says of itself."""
+    """The status that the history actor reports."""
 
     process_id: int
     revision: int
     """Complete through this revision."""
     first_revision: int
-    """The oldest revision whose state can be asked for."""
+    """The oldest revision whose state can be queried."""
     lag_revisions: int
-    """How far that was behind the member that was asked last."""
+    """The lag behind the member that was polled last."""
     is_following: bool
     """False while it catches up, or finds no member to follow."""
     source: int
-    """The id of the member that gave the last rows; 0 before the first. Members come and go, and only the
-    supervisor knows all their names."""
+    """The ID of the member that sent the last rows; 0 before the first. Only the supervisor knows the names
+    of all members."""
     rows: int
     parts: int
     size_bytes: int
     queries: int
-    """Under way now."""
+    """The number of running queries."""
     query_count: int
-    """Since it was opened."""
+    """The number of queries since the history was opened."""
     problem: str
-    """What keeps it from following; empty if nothing does."""
+    """Why the history cannot follow the members; empty if it can."""
     damage: list[str]
-    """What was found damaged when the store was opened, and was fetched again."""
+    """Damage that was found when the store was opened, and repaired by fetching the rows again."""
     gaps: list[tuple[int, int]] = []
-    """The first and the last of revisions that it lacks, in order."""
+    """The ranges of missing revisions, inclusive and in order."""
     backup: BackupStatus | None = None
-    """None: there is no schedule."""
+    """None if no backups are scheduled."""
     free_bytes: int | None = None
-    """On its disk; None if that is not known."""
+    """Free space on the history's disk; None if it is unknown."""
     copy: CopyStatus | None = None
-    """None from a version that has no copies."""
+    """None if the history runs a release without copies."""
 
 
 encode = msgspec.msgpack.Encoder().encode

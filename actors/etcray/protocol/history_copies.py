@@ -23,14 +23,14 @@ def copy_number(name: str) -> int | None:
 
 
 def copies_of(cluster: ClusterSpec) -> tuple[HistoryCopy, ...]:
-    """Oldest first."""
+    """The cluster's history copies, oldest first."""
     if cluster.history is None:
         return ()
     return cluster.history_copies or (HistoryCopy(name=HISTORY_NAME, pin=cluster.history.pin),)
 
 
 def copy_directories(cluster_directory: Path) -> list[Path]:
-    """Those on this machine, oldest first."""
+    """The directories of the copies on this machine, oldest first."""
     found = [path for path in cluster_directory.glob(f"{HISTORY_NAME}*") if path.is_dir()]
     numbers = {path: number for path in found if (number := copy_number(path.name)) is not None}
     return sorted(numbers, key=numbers.__getitem__)

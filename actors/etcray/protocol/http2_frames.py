@@ -1,5 +1,5 @@
 # etcray: compiled
-"""The numbers of HTTP/2 (RFC 9113), and the frames that are written in one way only."""
+"""HTTP/2 constants (RFC 9113), and the frame codecs that the gateway and the client share."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from typing import Final
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_HEAD_BYTES: Final = 9
 FRAME_BYTES_MAX: Final = 16_384
-"""Of what follows a frame's head, in both directions: what both ends begin with. We never ask for more, and
-never make use of what a client offers."""
+"""The maximum frame payload, in both directions: the protocol's initial value. etcray never advertises more,
+and never uses a larger limit that the peer offers."""
 WINDOW_BYTES: Final = 65_535
-"""What every window begins with, if nothing else was said."""
+"""The protocol's initial flow-control window."""
 WINDOW_BYTES_MAX: Final = 2**31 - 1
 STREAM_MAX: Final = 2**31 - 1
 
@@ -52,7 +52,7 @@ ENHANCE_YOUR_CALM: Final = 11
 
 
 class Fault(Exception):
-    """A mistake of the client after which nothing that it sends can be trusted."""
+    """An HTTP/2 connection error: nothing further from the peer can be trusted."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -72,7 +72,7 @@ def settings(values: dict[int, int]) -> bytes:
 
 
 def read_settings(payload: bytes) -> list[tuple[int, int]]:
-    """Name and value of each, in order. Raises `Fault` for a value that cannot be."""
+    """The (identifier, value) pairs of a SETTINGS frame, in order. Raises `Fault` for an invalid value."""
     if len(payload) % 6:
         raise Fault(FRAME_SIZE_ERROR, "SETTINGS length is not a multiple of 6")
     found = [(int(name), int(value)) for name, value in struct.iter_unpack(">HI", payload)]
@@ -87,7 +87,7 @@ def read_settings(payload: bytes) -> list[tuple[int, int]]:
 
 
 def number(payload: bytes) -> int:
-    """The only content of some frames, without its highest bit, which means nothing."""
+    """Decode a payload that is one 31-bit integer, ignoring the reserved bit."""
     if len(payload) != 4:
         raise Fault(FRAME_SIZE_ERROR, f"frame length must be 4, not {len(payload)}")
     return int.from_bytes(payload, "big") & 0x7FFF_FFFF

@@ -1,5 +1,4 @@
-"""The calls that a member answers, as plain messages. Each takes one bytes object and returns one; the
-structs below are what those bytes hold."""
+"""The requests and replies of a member. Each call takes and returns one encoded message."""
 
 from __future__ import annotations
 
@@ -17,7 +16,7 @@ from etcray_storage.types import NOBODY, Index, MemberId, Membership, Term
 
 
 class Outcome(IntEnum):
-    """What became of a call as a whole. The answer to a single request may still be an error."""
+    """The outcome of a call as a whole. A single request in it may still have an error."""
 
     ANSWERED = 0
     NOT_LEADER = 1
@@ -28,10 +27,10 @@ class Outcome(IntEnum):
 
 
 Stages = dict[str, float]
-"""Seconds of what a member did for a call, in order, by names for people."""
+"""Seconds spent in each stage of a call, in order, by human-readable name."""
 
 SLOW_CALL_SECONDS: Final = 0.1
-"""A member that took longer tells the stages."""
+"""A call that takes longer reports its stages."""
 
 
 class ProposeReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -39,13 +38,13 @@ class ProposeReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     outcome: Outcome
     leader: MemberId
-    """Whom this member believes to lead; 0 if it knows nobody."""
+    """The leader as far as this member knows; 0 if it knows none."""
     term: Term
     member: MemberId
-    """Who answered: for the response header."""
+    """The responding member, for the response header."""
     answer: BatchAnswer | None
     stages: Stages | None = None
-    """None if it was quick."""
+    """None unless the call was slow."""
     held: dict[int, int] | None = None
     """Bodies that are too large for this reply, and are empty in it: by position, the number under which
     the member holds each for `PieceRequest`s. Only for a batch that `takes_pieces`."""
@@ -58,10 +57,10 @@ class ReadRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """True: the leader confirms its leadership first (ReadIndex). False: any member answers from
     what it has applied so far."""
     kinds: bytes
-    """One `commands.ReadKind` a request."""
+    """One `commands.ReadKind` for each request."""
     requests: list[bytes]
     call: int = 0
-    """Identifies it in `MemberStatus.working_on`."""
+    """The call's ID in `MemberStatus.working_on`."""
     takes_pieces: bool = False
     """The reply may have `held` bodies, and may answer only the first requests, at least one."""
 
@@ -77,7 +76,7 @@ class ReadReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     errors: list[int]
     bodies: list[bytes]
     stages: Stages | None = None
-    """As in `ProposeReply`, and so is `held`."""
+    """This and `held` are as in `ProposeReply`."""
     held: dict[int, int] | None = None
 
 
@@ -97,24 +96,25 @@ class PieceRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Asks for a part of a held body. Asking twice is harmless."""
 
     number: int = 0
-    """0: only `keep` and `drop`."""
+    """The held body's number; 0 if the request only has `keep` and `drop`."""
     offset: int = 0
-    """Below 0: only the size."""
+    """A negative offset asks only for the size."""
     keep: list[int] = []
-    """Held bodies that are still wanted,"""
+    """Held bodies that are still needed."""
     drop: list[int] = []
-    """and those that are not."""
+    """Held bodies that are no longer needed."""
 
 
 class PieceReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """NOT_LEADER: the member does not hold this body any more. BUSY: it waits for memory."""
+    """NOT_LEADER means that the body is no longer held, and BUSY that it waits for memory."""
 
     outcome: Outcome
     size: int = -1
-    """Of the whole body. Below 0: the member has done a step towards knowing it; ask again."""
+    """The size of the whole body. Negative while the member is still computing it: ask again."""
     data: bytes = b""
     revision: int = 0
-    """For the response header, if it is above that of the first reply: the range was read again."""
+    """If this is above the first reply's revision, the range was read again: use it in the response
+    header."""
     error: int = 0
     """With NOT_LEADER: the number of the error with which the read has failed."""
 
@@ -124,9 +124,10 @@ class KeepAliveRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     leases: list[int]
     by: list[By | None] = []
-    """Who renews each of them. Empty: nobody said who."""
+    """The credentials of each renewal; empty if none has any."""
     tokens: dict[bytes, float] = {}
-    """In place of leases, to any member: auth tokens by their ID, and how many seconds each stays valid."""
+    """Auth token IDs, each with its remaining lifetime in seconds. Sent instead of leases, and to
+    any member."""
     call: int = 0
     """As in `ReadRequest`."""
 
@@ -140,17 +141,16 @@ class KeepAliveReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ttls: list[int]
     """Granted TTL in seconds for a renewed lease; 0 for one that does not exist or has ended."""
     errors: list[int] = []
-    """For each lease 0, or the number of the `EtcdError` that keeps its client from renewing it. Empty: all
-    are 0."""
+    """For each lease, 0 or the number of the `EtcdError` that denies its renewal. Empty if all are 0."""
     tokens: dict[bytes, float] = {}
     """Those of the request's tokens that are valid, with their remaining seconds."""
 
 
 class WatchPoll(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A gateway asks for all events after a revision; the call waits until there are some.
+    """A gateway's long poll for all events after a revision.
 
-    One such call per gateway and member is under way at a time; what it brings is fanned out at the
-    gateway."""
+    A gateway has at most one poll in flight to a member, and fans the events out to its watchers.
+    """
 
     after_revision: int
     """Everything up to here has been delivered to this gateway."""
@@ -158,18 +158,18 @@ class WatchPoll(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Some watcher wants prev_kv."""
     bytes_max: int
     wait_seconds: float
-    """Answer empty after this long without an event."""
+    """How long to wait for an event before returning an empty reply."""
 
 
 class WatchEvents(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The reply to a WatchPoll: whole revisions only, in order, no gap after `after_revision`."""
 
     outcome: Outcome
-    """NOT_LEADER stands for a member that cannot serve now (lagging behind `after_revision`, closing)."""
+    """NOT_LEADER means that the member cannot serve the poll: it lags `after_revision`, or is closing."""
     member: MemberId
     term: Term
     revision: int
-    """Everything up to here is in this reply or was before it: the gateway's new position."""
+    """The gateway's new position: all events up to here are in this reply or an earlier one."""
     compact_revision: int
     missed: bool
     """`after_revision` is older than what this member keeps in memory: watchers that are not at
@@ -183,11 +183,11 @@ class WatchEvents(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Serialized mvccpb.KeyValue before the event, empty if there was none; an empty list unless the
     poll asked for them."""
     auth_changes: int = 0
-    """Another number than before after each change of users, roles, or of whether they count."""
+    """Changes whenever users or roles change, or authentication is enabled or disabled."""
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Events of the past, for watchers that start there or fell behind; answered by any member."""
+    """Asks any member for past events, for watchers that start in the past or fell behind."""
 
     key: bytes
     range_end: bytes
@@ -209,7 +209,7 @@ class HistoryReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     member: MemberId
     term: Term
     compact_revision: int
-    """If it is above `from_revision`, the past is gone and there are no events."""
+    """If it is above `from_revision`, the requested events are compacted and the reply has none."""
     through_revision: int
     """The events up to here are complete; ask again from the next one on."""
     revisions: list[int]
@@ -256,14 +256,14 @@ class HashKVRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HashKVReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Any member answers, for itself. NOT_LEADER stands for one that cannot serve now, BUSY for one that
-    is computing another one."""
+    """Any member responds, with its own hash. NOT_LEADER means that it cannot serve now, and BUSY that it is
+    computing another hash."""
 
     outcome: Outcome
     member: MemberId
     term: Term
     revision: int
-    """The member's newest."""
+    """The member's current revision."""
     compact_revision: int
     hash: int
     """Comparable between members if `hash_revision` is equal."""
@@ -273,44 +273,45 @@ class HashKVReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class DefragmentReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The member has given the space back that compaction left, or cannot do it now: because it is at it
-    already, or because its disk has no room to do it (BUSY). Nothing has changed then."""
+    """ANSWERED means that the member has reclaimed the space of compacted revisions. BUSY means that nothing
+    changed, because it is already defragmenting or lacks the disk space to do so."""
 
     outcome: Outcome
     member: MemberId
     term: Term
     revision: int
     lack_of_room: str = ""
-    """In words; empty if that was not the reason."""
+    """The error text if the disk space did not suffice; otherwise empty."""
 
 
 class BackupRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Asks one member for its state as a file of etcd's, piece by piece."""
+    """Asks a member for its state as an etcd snapshot file, piece by piece."""
 
     number: int
-    """0: make a file, and give its first piece."""
+    """The file's number; 0 creates a file and returns its first piece."""
     offset: int
     bytes_max: int
-    """0: the file is not wanted any more."""
+    """0 releases the file."""
 
 
 class BackupPiece(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Any member answers, for itself. BUSY stands for one that makes another file, or holds too many."""
+    """Any member responds, with its own state. BUSY means that it is creating another file, or holds too
+    many."""
 
     outcome: Outcome
     member: MemberId
     term: Term
     number: int
-    """Of the file, for the next request."""
+    """The file's number, for the next request."""
     size_bytes: int
-    """Of the whole file."""
+    """The size of the whole file."""
     piece: bytes
     problem: str = ""
-    """Why there is no file, in words."""
+    """The error text if there is no file."""
 
 
 class PeerView(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a leader knows of another member."""
+    """The leader's view of another member."""
 
     member: MemberId
     match_index: Index
@@ -319,48 +320,48 @@ class PeerView(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HistoryRowsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Whoever keeps a copy of all revisions asks for those behind its own; any member answers."""
+    """A history copy asks any member for the revisions after its position."""
 
     after_revision: int
     bytes_max: int
-    """0: it wants none now, and only says how far it is."""
+    """0 asks for no rows, and only reports the copy's position."""
     wait_seconds: float
-    """Answer empty after this long without a new revision."""
+    """How long to wait for a new revision before returning an empty reply."""
     base_revision: int = 0
-    """Above 0: only the rows of the revisions up to this one. It is the member's `complete_from`, as it said
-    before, so these are what a compaction at it leaves."""
+    """If positive, asks only for rows up to this revision, which the member reported as `complete_from`.
+    These rows are the base: what a compaction at that revision leaves."""
     copy: int = 0
-    """Which copy of the history asks."""
+    """The number of the requesting copy."""
 
 
 class HistoryRowsReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Whole revisions, in order; ends early at the limit."""
 
     outcome: Outcome
-    """NOT_LEADER stands for a member that cannot serve now: it knows no leader, or lags behind."""
+    """NOT_LEADER means that the member cannot serve now: it knows no leader, or lags behind."""
     member: MemberId
     term: Term
     leader: MemberId
-    """Whom this member believes to lead; 0 if it knows nobody."""
+    """The leader as far as this member knows; 0 if it knows none."""
     revision: int
-    """What the member has applied: how far the copy is behind."""
+    """The member's current revision, from which the copy computes its lag."""
     through_revision: int
     """The copy's new position."""
     compact_revision: int
-    """-1: never compacted."""
+    """-1 if there was no compaction."""
     complete_from: int
-    """The member has everything from this revision on. If it is above `after_revision` + 1, then rows in
-    between may be missing, and if no member has them, the copy has to begin with the base of this revision.
-    Another one than a base's revision means that this base is not to be had here any more."""
+    """The member has all rows from this revision on. If it is above `after_revision` + 1, rows in between may
+    be missing; if no member has them, the copy must restart from the base at this revision. If it differs
+    from `base_revision`, this member no longer has that base."""
     rows: bytes
     """An Arrow record batch without its schema, which is `mvcc.tables.schema.REVISIONS_ARROW`; empty if there
     are no rows."""
     is_open: bool = False
-    """Everybody may read everything: users did not count at `revision`."""
+    """Whether authentication was disabled at `revision`, so that every key was readable by all."""
 
 
 QUOTA_ENOUGH_PERCENT: Final = 90
-"""Once keys take no more of their quota than this, puts are taken again."""
+"""Puts are accepted again once the keys use no more than this share of their quota."""
 
 
 class StreamAddress(msgspec.Struct, frozen=True, kw_only=True):
@@ -370,14 +371,14 @@ class StreamAddress(msgspec.Struct, frozen=True, kw_only=True):
 
     hostname: str
     unix_path: str
-    """Of use on that host only."""
+    """Usable only on that host."""
     host: str = ""
     port: int = 0
-    """For other hosts; empty and 0 while nobody is on one."""
+    """The TCP address for other hosts; empty and 0 while the cluster is on one host."""
 
 
 class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A copy of a member's state for people, for Maintenance.Status and for finding the leader."""
+    """A copy of a member's state, for `etcray status`, Maintenance.Status and leader discovery."""
 
     member: MemberId
     name: str
@@ -391,53 +392,52 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     revision: int
     compact_revision: int
     membership: Membership
-    """As applied by this member, as are `members`, `removed_ids` and `alarms`."""
+    """The applied membership. `members`, `removed_ids` and `alarms` are also from the applied state."""
     incarnation: int
     process_id: int
     ray_node: str
     data_directory: str
     size_bytes: int
-    """What the member's tables take on disk."""
+    """The size of the member's tables on disk."""
     size_in_use_bytes: int
-    """The same without what compaction can give back."""
+    """`size_bytes` without the space that a defragmentation would reclaim."""
     quota_bytes: int = 0
-    """What keys may take; 0: there is no quota."""
+    """The storage quota; 0 if there is none."""
     prefix_quotas: tuple[tuple[bytes, int, int], ...] = ()
-    """Prefixes that have one of their own, what the keys below each take, and what they may take."""
+    """(prefix, used bytes, quota) for each prefix that has a quota."""
     ready: bool
     """False until the member has applied everything it knew to be committed when it started."""
     opening: Progress | None = None
-    """How far it is with that, and with everything before."""
+    """The progress of the start-up, until the member is ready."""
     members: tuple[ClusterMember, ...] = ()
     removed_ids: tuple[MemberId, ...] = ()
     alarms: tuple[tuple[MemberId, int], ...] = ()
     """Member and etcd's AlarmType."""
     is_learner: bool = False
     removed: bool = False
-    """This member was removed from the cluster; it takes no part any more, and is not needed any more
-    once another one leads."""
+    """This member was removed from the cluster. It can be stopped once another member leads."""
     corrupt: bool = False
-    """A CORRUPT alarm names this member: its state is not what the log says."""
+    """A CORRUPT alarm names this member: its state has diverged from the log."""
     state_hash: int = 0
-    """After `applied_index`; 0 if it is not known."""
+    """The state hash at `applied_index`; 0 if it is unknown."""
     transfer_target: MemberId = NOBODY
-    """To whom this leader is handing over."""
+    """The target of the leadership transfer in progress, or NOBODY."""
     peers: tuple[PeerView, ...] = ()
-    """Only a leader's."""
+    """Empty unless this member leads."""
     free_bytes: int = 0
-    """Of the disk that the member's directory is on."""
+    """Free space on the disk of the member's directory."""
     low_on_space: bool = False
     stream: StreamAddress | None = None
     """Where it listens, with the transport `direct`."""
     counts: MemberCounts | None = None
     """None before it is open."""
     cluster_version: int = versions.FIRST
-    """As applied by this member; see `versions`."""
+    """The applied cluster version; see `versions`."""
     supported_version: int = versions.FIRST
     disk_use: dict[str, int] = {}
-    """Bytes on its disk by what takes them; empty while the disk has much free space. See `disk_use`."""
+    """Bytes on the member's disk by category; empty unless the disk is nearly full. See `disk_use`."""
     working_on: tuple[int, ...] = ()
-    """Calls of gateways that have arrived and are not answered yet; a gateway does not send these again."""
+    """The IDs of the gateway calls in progress. A gateway does not resend these."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -1,6 +1,6 @@
 # etcray: pure
-"""The kinds of messages that a member takes, on every transport. `member.member.Serving` has their handlers,
-and `member` their requests and replies."""
+"""The kinds of messages that a member accepts, on every transport. `etcray.member.member.Member` has their
+handlers, and `etcray.protocol.member` their requests and replies."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from enum import IntEnum
 
 
 class Kind(IntEnum):
-    """What a call, or a frame of the transport `direct`, is. Numbers are never reused."""
+    """The type of a call, or of a frame on the transport `direct`. Numbers are never reused."""
 
     CHALLENGE = 1
     PROOF = 2
     WELCOME = 3
-    """The three of the handshake, in this order; see `handshake`."""
+    """The three handshake frames, in order; see `handshake`."""
     ANSWER = 8
-    """What a call returned."""
+    """The reply to a call."""
     FAILED = 9
-    """A call raised; the payload says what, for people."""
+    """A call raised an exception; the payload is its text."""
     MESSAGES = 16
-    """An Envelope of a peer. Not a call: nothing comes back, unless its sender was removed."""
+    """A peer's Envelope. It has no reply unless its sender was removed."""
     SNAPSHOT_CHUNK = 17
     PROPOSE = 18
     READ = 19
@@ -34,6 +34,6 @@ class Kind(IntEnum):
     BACKUP = 28
     LOG_ENTRIES = 29
     PIECE = 30
-    """The calls of a member, as `member.api` has them."""
+    """SNAPSHOT_CHUNK to PIECE are member calls; see `Member.calls` and `Member.waiting_calls`."""
     STREAM_CHUNK = 31
-    """Of a snapshot stream; SNAPSHOT_CHUNK is of a snapshot file."""
+    """A chunk of a snapshot stream; SNAPSHOT_CHUNK is a chunk of a snapshot file."""

@@ -15,20 +15,20 @@ from etcray_storage.proto import election_pb2, lock_pb2, rpc_pb2
 
 
 class Rpc(NamedTuple):
-    """One row."""
+    """One RPC of etcd's API."""
 
     method: str
     json: str
-    """Its paths below /v3/, with spaces between them."""
+    """Its JSON paths below /v3/, separated by spaces."""
     stem: str = ""
-    """Of the names of its messages, if it is not the method."""
+    """The prefix of its message names, if that differs from the method."""
     response: str = ""
-    """The stem of the response, if it is another one."""
+    """The prefix of its response's name, if that differs from the request's."""
     client_streams: bool = False
     names_keys: bool = False
     """The request is about keys, which the audit log records."""
     shown_as: str = ""
-    """Its name in the overview of latencies; empty: it is not shown there."""
+    """Its name in the overview of latencies; empty if it is not shown there."""
     sent_as: tuple[CommandKind | ReadKind, ...] = ()
     """For a request with a `key`: the commands or reads that carry it to a member unchanged."""
 
@@ -123,4 +123,4 @@ METHODS: Final[Mapping[str, Method]] = {
     for (service, messages), rpcs in _SERVICES.items()
     for rpc in rpcs
 }
-"""By gRPC path."""
+"""All RPCs by gRPC path."""

@@ -1,15 +1,13 @@
-"""What a person may turn when launching a cluster, to see what it does: durability, and sizes of messages.
+"""The tunable settings of a cluster: durability, and the sizes and windows of batches.
 
-The defaults are what the figures in the README are measured with, and what `limits` says. All of it is
-stored with the cluster, because a member that is created again must run as it did before; a later launch
-may choose anew, each knob by itself.
+The README's figures are measured with the defaults. The settings are stored with the cluster, so that a
+recreated member runs as before; a later launch may change each one separately.
 
-`durability` is the only one that changes a promise. With `synced` an acknowledged write is on the disks of
-a majority. With `written` the log hands it to the operating system and does not wait for the disk: it
-survives the end of any process, and of all of them, but not a power loss. What a machine loses then is
-found, because the log's high-water mark is synced ten times a second all the same: a member whose log is
-shorter than the mark does not vote, and is rebuilt from its peers. What was acknowledged in the last tenth of
-a second may be lost unnoticed.
+Only `durability` changes a guarantee. With `synced`, an acknowledged write is on the disks of a quorum. With
+`written`, the log hands it to the operating system without waiting for the disk: it survives the crash of any
+or all processes, but not a power loss. Such a loss is detected, because the log's high-water mark is still
+synced ten times a second: a member whose log is shorter than the mark does not vote, and is rebuilt from its
+peers. Writes acknowledged in the last tenth of a second may be lost unnoticed.
 """
 
 from __future__ import annotations
@@ -32,17 +30,17 @@ BATCH_BYTES_MAX: Final = 2 * MIB
 """A batch is closed when it reaches this size; one request may be larger alone."""
 
 BATCHES_IN_FLIGHT_MAX: Final = 4
-"""Batches of one gateway that are on their way to the leader at once."""
+"""Batches that one gateway may have in flight to the leader."""
 
 READ_BATCH_REQUESTS_MAX: Final = 2_048
 """Reads in one batch from a gateway."""
 
 READ_BATCHES_IN_FLIGHT_MAX: Final = 4
-"""Batches of reads of one gateway, of each kind, that are on their way at once."""
+"""Read batches of each kind that one gateway may have in flight."""
 
 
 class Durability(StrEnum):
-    """What an acknowledged write has behind it."""
+    """Where a write is when it is acknowledged."""
 
     SYNCED = "synced"
     """It is on the disks of a majority."""
@@ -59,17 +57,16 @@ KNOBS: Final[Mapping[str, tuple[int, int]]] = {
     "appends_in_flight": (1, limits.OUTBOX_MESSAGES_MAX // 2),
     "append_bytes": (1, limits.APPENDS_IN_FLIGHT_BYTES_MAX),
 }
-"""The least and the most of the numbers that may be chosen, by their names in `Tuning`. The bounds are those
-of what would break behind them."""
+"""The minimum and maximum of each numeric field of `Tuning`, derived from the limits that depend on it."""
 
 GATEWAY_PLACES: Final = ("actors", "members")
-"""What `--gateways-in` takes. The first is how it is, whatever is said."""
+"""The values that `--gateways-in` accepts. All of them behave like the first."""
 GONE: Final = ("connections_lent",)
-"""Numbers that are still taken, and have no effect."""
+"""Tuning parameters that are still accepted, but have no effect."""
 
 
 class Tuning(msgspec.Struct, frozen=True, kw_only=True):
-    """How a cluster runs. A file of an older etcray has none of it: the defaults."""
+    """A cluster's tunable settings. A cluster file from an older release gets the defaults."""
 
     durability: Durability = Durability.SYNCED
     gateway_batches_in_flight: int = BATCHES_IN_FLIGHT_MAX
@@ -81,7 +78,7 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     append_bytes: int = limits.APPEND_BYTES_MAX
 
     def __post_init__(self) -> None:
-        """Raises ValueError; so a stored one that makes no sense is refused like any damaged file."""
+        """Raises ValueError, so that an invalid stored value is refused like any damaged file."""
         for name, (least, most) in KNOBS.items():
             value: int = getattr(self, name)
             if not least <= value <= most:
@@ -97,7 +94,7 @@ WRITTEN_WARNING: Final = (
 
 
 def tuned(stored: Tuning, durability: str | None, numbers: Mapping[str, int]) -> Tuning:
-    """`stored` with what was chosen; None, and names that are left out, stay. Raises OptionsError."""
+    """`stored` with the given values; None and omitted names keep the stored value. Raises OptionsError."""
     chosen = {name: value for name, value in numbers.items() if name not in GONE}
     for name in chosen:
         if name not in KNOBS:
@@ -111,8 +108,8 @@ def tuned(stored: Tuning, durability: str | None, numbers: Mapping[str, int]) ->
 
 
 def unused_choices(gateways_in: str | None, numbers: Iterable[str]) -> list[str]:
-    """A line for each choice that is still taken, and changes nothing any more. Raises OptionsError for what
-    never was one."""
+    """A warning for each given option that no longer has an effect. Raises OptionsError for an
+    invalid one."""
     if gateways_in not in (None, *GATEWAY_PLACES):
         raise OptionsError(f"--gateways-in must be {' or '.join(GATEWAY_PLACES)}, not {gateways_in!r}")
     told = []
@@ -127,7 +124,7 @@ def unused_choices(gateways_in: str | None, numbers: Iterable[str]) -> list[str]
 
 
 def parse_numbers(texts: Iterable[str]) -> dict[str, int]:
-    """Each NAME=VALUE. Raises OptionsError for what is not of that form; `tuned` looks at the rest."""
+    """Parse NAME=VALUE texts. Raises OptionsError for another form; `tuned` checks the names and ranges."""
     numbers: dict[str, int] = {}
     for text in texts:
         name, equals, value = text.partition("=")

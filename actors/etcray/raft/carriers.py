@@ -1,18 +1,18 @@
 # etcray: pure, compiled
-"""Who is sent what first: as few peers as a majority needs, not all of them.
+"""Chooses the preferred followers: the few that are sent a new entry first.
 
-An entry counts once a majority has it, and a message costs more than what it carries. So a leader sends a
-new entry, or a round that confirms reads, to just as many voters as it needs beside itself, its carriers.
-The others get it with what comes next, when it is their turn to carry: of three members each follower gets
-every second append, with two entries. Whoever lacks something for `append_patience_s` is sent it then.
+An entry commits once a quorum has it, and a message costs more than its payload. So the leader sends a new
+entry, or a ReadIndex round, only to as many voters as it needs besides itself. The others receive it with the
+next entry, when it is their turn: with three members, each follower gets every second append, with two
+entries. No follower waits longer than `append_delay_s`.
 
-Carriers must be quick, because everybody waits for them. One that was not heard within the same time after
-it was sent something is passed by, until it has been quick for a second; meanwhile it is sent everything at
-once, as all were without this. So a slow, paused or dead follower costs one such wait, not one for each
-entry. Of the quick ones, only the nearest that make a majority carry, and those that are about as near: a
-follower in another region does not slow down a majority in the leader's own.
+Preferred followers must be fast, because every commit waits for them. A follower that does not respond within
+`append_delay_s` is not preferred until it has been fast for a second; meanwhile it is sent everything
+immediately. So a slow, paused or dead follower costs one delay, not one for each entry. Among the fast
+followers, only the nearest quorum and those about as near are preferred, so that a follower in another region
+does not slow down a quorum in the leader's region.
 
-None of this is about safety: Raft allows any message to come late.
+None of this affects safety: Raft allows any message to be delayed.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ from etcray.raft.progress import Progress, ProgressState
 from etcray.raft.state import Leadership, State
 
 BEHIND_MAX: Final = 8
-"""Entries that a peer may lack while it waits for its turn."""
+"""Maximum number of entries that a peer may lack while it waits for its turn."""
 
 DISTRUST_SECONDS: Final = 1.0
-"""After a late answer, before a peer carries again."""
+"""How long a peer is not preferred after a late response."""
 
 NEAR_FACTOR: Final = 2.0
 NEAR_SECONDS: Final = 0.005
-"""A round trip counts as near up to this multiple of what the nearest majority takes, plus this time."""
+"""A peer is near if its round trip is at most NEAR_FACTOR times the nearest quorum's, plus NEAR_SECONDS."""
 
 
 def choose(state: State, leading: Leadership) -> None:
-    """Set `is_next` of every peer: whether it may be sent something now."""
+    """Set each peer's `is_next`, which allows the current flush to send to it."""
     peers = leading.progress.values()
     patience_s = state.config.append_patience_s
     if not patience_s or not state.is_voter or leading.transfer is not None:
@@ -60,7 +60,7 @@ def choose(state: State, leading: Leadership) -> None:
 
 
 def has_all(state: State, leading: Leadership, progress: Progress) -> bool:
-    """It was sent the newest entry, and the newest round of reads if somebody waits for it."""
+    """Whether the peer was sent the newest entry and, if reads are waiting, the newest ReadIndex round."""
     reads = leading.reads
     return progress.next_index > state.log.last_index and (
         reads.is_idle or progress.read_sequence_sent == reads.sequence
@@ -68,13 +68,13 @@ def has_all(state: State, leading: Leadership, progress: Progress) -> bool:
 
 
 def note_wait(state: State, leading: Leadership, progress: Progress) -> None:
-    """After a flush: since when is something held back from it?"""
+    """After a flush, record since when messages have been held back from the peer."""
     is_held_back = not progress.is_next and not has_all(state, leading, progress)
     progress.lacks_since = min(progress.lacks_since, state.now) if is_held_back else inf
 
 
 def _near(quick: list[Progress], needed: int) -> list[Progress]:
-    """At least as many as are needed, if there are so many."""
+    """The nearest `needed` peers and those about as near; all of them if there are too few."""
     if not 0 < needed < len(quick):
         return quick
     limit = sorted([each.round_trip_s for each in quick])[needed - 1] * NEAR_FACTOR + NEAR_SECONDS

@@ -1,5 +1,5 @@
 # etcray: pure
-"""The numbers that a member's consensus runs with."""
+"""The timeouts and size limits of the Raft core."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from etcray_storage.limits import MIB
 from etcray_storage.types import MemberId
 
 APPLY_BYTES_MAX: Final = 4 * MIB
-"""Committed entries handed out for apply in one piece; one larger entry may come alone."""
+"""Maximum size of the committed entries in one `Ready`; a single entry may be larger."""
 
 SNAPSHOT_REPORT_SECONDS_MAX: Final = 60.0
-"""A leader asks for a snapshot again if it hears nothing about the last one for this long."""
+"""The leader requests another snapshot if the result of the last one is not reported within this time."""
 
 UNCOMMITTED_BYTES_MAX: Final = 64 * MIB
-"""Proposals that the leader keeps while they are not committed; above it: too many requests."""
+"""Maximum size of the leader's uncommitted proposals. Beyond it, clients get "too many requests"."""
 
 
 class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """All times are seconds of the clock whose readings the caller passes as `now`."""
+    """All times are in seconds, on the clock that the caller passes as `now`."""
 
     member: MemberId
     election_s: float
@@ -31,8 +31,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     heartbeat_s: float
     """A peer that was sent nothing for this long is sent an empty append."""
     append_patience_s: float = 0.0
-    """Only as many peers as a majority needs are sent an entry at once; how long the others, or that
-    majority, may take before everybody is. 0: every entry goes to everybody at once. See carriers.py."""
+    """How long an entry may be held back from followers that are not preferred, and how long a preferred
+    follower may take to respond. 0 sends every entry to all followers immediately. See preferred.py."""
     append_bytes_max: int = limits.APPEND_BYTES_MAX
     appends_in_flight_max: int = limits.APPENDS_IN_FLIGHT_MAX
     appends_in_flight_bytes_max: int = limits.APPENDS_IN_FLIGHT_BYTES_MAX

@@ -1,12 +1,12 @@
 # etcray: pure, compiled
-"""Elections: pre-vote, vote, and who may get one (paper 5.2, 5.4.1; thesis 4.2.3, 9.6).
+"""Elections: pre-vote and vote (paper 5.2, 5.4.1; thesis 4.2.3, 9.6).
 
-A member whose election timeout runs out first asks whether it *would* be elected. That changes no
-term anywhere, so a member that was cut off cannot depose a leader when it returns. Only with a
-majority of pre-votes does it take the next term and campaign in earnest.
+When its election timeout expires, a member first asks whether it *would* be elected. This pre-vote changes no
+term, so a partitioned member cannot depose the leader when it returns. Only with a quorum of pre-votes does
+it increment its term and become a candidate.
 
-Vote requests leave only after the candidate's vote for itself is durable. So whoever wins with the
-answers has a durable vote of its own, and a candidate that crashes cannot vote again in the term.
+Vote requests are sent only after the candidate's vote for itself is durable. So the winner's own vote is
+always durable, and a candidate that crashes cannot vote twice in a term.
 """
 
 from __future__ import annotations
@@ -21,26 +21,26 @@ from etcray.raft.state import State
 from etcray_storage.types import NOBODY, Index, MemberId, Term
 
 _DOUBLINGS_MAX: Final = 16
-"""Of the wait after a refused vote. By then the election timeout is the shorter one."""
+"""Limits the exponential backoff after a rejected vote. By then the election timeout is shorter anyway."""
 
 
 def tick(state: State) -> None:
-    """Begin an election when the timeout of a follower or of an earlier election has run out."""
+    """Start an election if the election timeout has expired."""
     if state.now < state.election_deadline:
         return
     state.campaign_wanted_at = Index(0)
     if not state.is_voter or state.installing is not None:
         state.draw_election_timeout()
     elif state.newest_committed_change():
-        # Not by the old membership: see membership.py. Applying takes no time worth waiting for.
+        # Do not campaign under the old membership (see membership.py). The change will be applied shortly.
         state.election_deadline = state.now + state.config.heartbeat_s
     else:
         _become_pre_candidate(state)
 
 
 def handle_timeout_now(state: State, message: TimeoutNow) -> None:
-    """The leader wants this member to succeed it: no pre-vote, and voters do not protect the leader.
-    If the log does not end where the leader thinks, this is late: the leader has gone on."""
+    """Campaign at the leader's request: without a pre-vote, and voters do not protect the current leader. The
+    message is stale, and ignored, if this log does not end at its `last_index`."""
     if state.leading is not None or state.leader not in (NOBODY, message.sender):
         return
     if message.last_index == state.log.last_index:
@@ -49,7 +49,7 @@ def handle_timeout_now(state: State, message: TimeoutNow) -> None:
 
 
 def campaign_if_wanted(state: State) -> None:
-    """Follow the leader's wish, now or once the membership that it may depend on is applied."""
+    """Start the election that `TimeoutNow` requested, unless a membership change must be applied first."""
     wanted_at = state.campaign_wanted_at
     if not wanted_at or wanted_at != state.log.last_index or state.installing is not None:
         return
@@ -59,11 +59,13 @@ def campaign_if_wanted(state: State) -> None:
 
 
 def leader_suspected(state: State) -> None:
-    """There are signs that the leader is dead: do not wait for the timeout, and help others who
-    have come to the same conclusion. A sign of life of the leader undoes this.
+    """The leader is probably dead: campaign before the timeout, and grant other members' votes. The next
+    message from the leader cancels this.
 
-    The others are often told at the same moment, so here chance would split votes: they take turns,
-    a heartbeat apart. Whose log is behind wastes its turn only."""
+    Followers often suspect the leader at the same moment, so random delays would split the vote. They
+    campaign in a fixed order instead, one heartbeat apart. A follower with a stale log only wastes its own
+    turn.
+    """
     survivors = [voter for voter in state.membership.voters if voter != state.leader]
     state.leader = NOBODY
     if state.member in survivors:
@@ -108,8 +110,8 @@ def _ask_for_vote(state: State, voter: MemberId, transfer: bool) -> None:
 
 
 def _ask_again(state: State, voter: MemberId) -> None:
-    """A voter that still believed in the leader has said nothing to this member's campaign. That it asks for
-    pre-votes now, in vain, shows that it would answer: otherwise both would wait for their timeouts."""
+    """Repeat a vote or pre-vote request that the voter ignored because it still trusted the leader. Its own
+    pre-vote request shows that it would respond now; otherwise both members would wait for their timeouts."""
     if voter in state.votes or voter not in state.membership.voters:
         return
     if state.role is Role.PRE_CANDIDATE:
@@ -123,16 +125,16 @@ def _other_voters(state: State) -> list[MemberId]:
 
 
 def handle_pre_vote_request(state: State, message: PreVoteRequest) -> None:
-    """Says whether this member would vote in the term after the current one, and promises nothing."""
+    """Tell the sender whether this member would vote for it in the next term. This is not binding."""
     granted = state.log.is_up_to_date(message.last_index, message.last_term)
     if not granted and state.leader == NOBODY and state.role is Role.FOLLOWER:
-        state.election_deadline = min(state.election_deadline, state.now)  # this member may well be elected
+        state.election_deadline = min(state.election_deadline, state.now)  # this member's log is newer
     answer_pre_vote(state, message.sender, granted)
 
 
 def answer_pre_vote(state: State, candidate: MemberId, granted: bool) -> None:
-    """While a snapshot is being installed, the log on disk may be the new one already, without what is
-    committed here: then nothing is said of the commit. Only `_learns_of_change` would make use of it."""
+    """The response includes the commit index, for `_learns_of_change`. It is omitted during a snapshot
+    install, when the log on disk may already be reset and lack the committed entry."""
     if state.installing is not None:
         state.send(PreVoteResponse(state.member, candidate, state.term, granted, Index(0), Term(0)))
         return
@@ -144,8 +146,8 @@ def answer_pre_vote(state: State, candidate: MemberId, granted: bool) -> None:
 
 
 def handle_vote_request(state: State, message: VoteRequest) -> None:
-    """Whether the candidate is a voter as far as this member knows does not matter: one of the two may
-    not know the newest membership yet. The candidate counts by the one that it has applied."""
+    """The candidate need not be a voter in this member's view, as either may lack the newest membership. The
+    candidate counts the votes under the membership that it has applied."""
     granted = (
         state.vote in (NOBODY, message.sender)
         and state.leader == NOBODY
@@ -155,7 +157,8 @@ def handle_vote_request(state: State, message: VoteRequest) -> None:
         state.grant_vote(message.sender)
         state.draw_election_timeout()
     elif state.vote == NOBODY and state.leader == NOBODY:
-        # Its log has grown since the pre-vote. If others elect the candidate, it hears of that in time.
+        # This log has grown since the pre-vote. If the candidate wins anyway, its first append arrives in
+        # time.
         state.election_deadline = min(state.election_deadline, state.now + state.config.heartbeat_s)
     state.send_after_sync(VoteResponse(state.member, message.sender, state.term, granted))
 
@@ -167,13 +170,13 @@ def handle_pre_vote_response(state: State, message: PreVoteResponse) -> None:
 
 
 def _learns_of_change(state: State, message: PreVoteResponse) -> bool:
-    """Whether this election is over because of what else the voter says: a change of membership in
-    this member's log is committed. Nobody but the voter may know:
+    """Abandon the election, and return True, if the response shows that a membership change in this log is
+    committed. The responder may be the only member that knows:
 
-    1. Of two members the leader is removed. The other one has the entry, and has acknowledged it.
-    2. The leader applies it and crashes before anybody hears of the commit. It was removed, so it
-       will not campaign; but its log is longer, so it will not vote for the other one either.
-    3. The other one goes by both, and cannot win. All it lacks is to know what the first one knows.
+    1. The leader of a two-member cluster is removed. The follower has acknowledged the entry.
+    2. The leader applies it and crashes before announcing the commit. Being removed, it will not campaign;
+       having the longer log, it will not vote for the follower.
+    3. The follower still counts two voters, and cannot win until it learns of the commit.
     """
     if all(not state.commit < change <= message.commit for change in state.log.changes):
         return False
@@ -193,8 +196,9 @@ def handle_vote_response(state: State, message: VoteResponse) -> None:
 
 
 def _try_again_soon(state: State) -> None:
-    """The votes may be split, and the dead never answer to settle it. If a rival wins, its first append puts
-    the timeout back. So that a slow one gets the time, the wait doubles with each term that has no entry."""
+    """Retry early: the vote may be split, and dead voters never break the tie. If a rival has won, its first
+    append resets the timeout. To give a slow winner time, the wait doubles with each term that has no entry.
+    """
     doublings = min(state.term - state.log.last_term - 1, _DOUBLINGS_MAX)
     wait = state.config.heartbeat_s * (1.0 + state.rng.random()) * 2.0**doublings
     state.election_deadline = min(state.election_deadline, state.now + wait)

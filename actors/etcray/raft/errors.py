@@ -1,5 +1,5 @@
 # etcray: pure
-"""What can come of a call other than an answer. Nothing was done in either case."""
+"""The errors with which the Raft core rejects a call. A rejected call has no effect."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from etcray_storage.types import MemberId
 
 
 class NotLeaderError(Exception):
-    """Only the leader takes proposals, reads and transfers; not one that was removed and is about to
-    step down. `leader` is whom this member believes to lead."""
+    """Only the leader accepts proposals, reads and transfers, and only until it is removed. `leader` is the
+    leader as far as this member knows."""
 
     def __init__(self, leader: MemberId) -> None:
         super().__init__(f"not the leader; the leader is {leader or 'unknown'}")
@@ -22,13 +22,13 @@ class NotLeaderError(Exception):
 
 class DropReason(StrEnum):
     BYTES = "bytes"
-    """Too many bytes are proposed and not yet committed. Try again after a pause."""
+    """Too many proposed bytes are uncommitted. Retry after a pause."""
     TRANSFER = "transfer"
-    """Leadership is being handed over. It takes one election timeout at most: try again then, or
-    once there is a new leader."""
+    """A leadership transfer is in progress. Retry once there is a new leader, or after one election
+    timeout."""
     MEMBERSHIP = "membership"
-    """An earlier change of membership is not applied yet, or it is not known yet whether there is
-    one. Only changes of membership are dropped for this. Try again after a pause."""
+    """An earlier membership change is, or may be, unapplied. Only membership changes are dropped for this
+    reason. Retry after a pause."""
 
 
 class ProposalDroppedError(Exception):
@@ -43,9 +43,9 @@ class ProposalDroppedError(Exception):
 
 
 class TransferRefusedError(Exception):
-    """Leadership cannot be handed to this member, or not now; the message says why."""
+    """Leadership cannot be transferred to this member, or not now; the message says why."""
 
     def __init__(self, message: str, *, is_passing: bool = False) -> None:
         super().__init__(message)
         self.is_passing = is_passing
-        """Try again after a pause."""
+        """Whether a retry after a pause may succeed."""

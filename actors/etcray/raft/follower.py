@@ -1,8 +1,8 @@
 # etcray: pure, compiled
-"""Taking over a leader's log (paper 5.3, 7). The sender leads the current term: see raft.step.
+"""Log replication on a follower (paper 5.3, 7). `Raft.step` has checked that the sender leads this term.
 
-An acknowledgement says "durable here", so it leaves after the sync of what it speaks of, or at once if
-that is durable already. A rejection promises nothing and leaves at once.
+An acknowledgement promises durability, so it is sent after the sync of the entries that it covers, or
+immediately if they are already durable. A rejection promises nothing and is sent immediately.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from etcray_storage.types import EntryKind, Index, MemberId, SnapshotMeta, Term
 
 def handle_append_request(state: State, message: AppendRequest) -> None:
     if state.installing is not None or message.previous_index < state.commit:
-        # Late, a duplicate, or a heartbeat to somebody who needs a snapshot. What is committed here
-        # is in every leader's log, so that much can be acknowledged whatever the message holds.
+        # A stale or duplicate message, or a heartbeat to a follower that needs a snapshot. Committed entries
+        # are in every leader's log, so they can be acknowledged whatever the message holds.
         _acknowledge(state, message.sender, state.commit, message.read_sequence)
         return
     log = state.log
@@ -23,8 +23,8 @@ def handle_append_request(state: State, message: AppendRequest) -> None:
         _reject(state, message)
         return
     if not message.entries:
-        # What is durable already is acknowledged at once: a read that waits for this answer need
-        # not wait for the disk. The rest was acknowledged with the request that brought it.
+        # Acknowledge only the durable entries, immediately, so that a ReadIndex round does not wait for the
+        # disk. The remaining entries are acknowledged in response to the append that brought them.
         match = min(message.previous_index, log.stable_index)
         _advance_commit(state, message, message.previous_index)
         _acknowledge(state, message.sender, match, message.read_sequence)
@@ -38,15 +38,15 @@ def handle_append_request(state: State, message: AppendRequest) -> None:
 
 
 def _advance_commit(state: State, message: AppendRequest, match: Index) -> None:
-    """What follows the matching entries may differ from the leader's, so it is not committed here."""
+    """Commit no further than `match`: later entries may differ from the leader's."""
     commit = Index(min(message.commit, match))
     if commit > state.commit:
         state.commit_to(commit)
 
 
 def _is_second_change(state: State, message: AppendRequest) -> bool:
-    """Whether the message holds a change of membership while an earlier one, which stays in the log,
-    is not committed as far as the message tells. No correct leader sends that: see membership.py."""
+    """Whether the message holds a membership change while an earlier one in the log is not known to be
+    committed. No correct leader sends that: see membership.py."""
     changes = state.log.changes
     if not changes or all(entry.kind is not EntryKind.MEMBERSHIP for entry in message.entries):
         return False
@@ -54,8 +54,8 @@ def _is_second_change(state: State, message: AppendRequest) -> bool:
 
 
 def _append_new(state: State, message: AppendRequest) -> None:
-    """Append what is not in the log yet. Entries that are there already stay: this request may be
-    older than the one that brought what follows them."""
+    """Append the entries that the log lacks. Matching entries must not truncate the log, because this request
+    may be older than the one that brought their successors."""
     for position, entry in enumerate(message.entries):
         if not state.log.matches(entry.index, entry.term):
             assert entry.index > state.commit, f"entry {entry.index} is committed, commit {state.commit}"
@@ -64,15 +64,15 @@ def _append_new(state: State, message: AppendRequest) -> None:
 
 
 def _reject(state: State, message: AppendRequest) -> None:
-    """Tell the leader where to go on, so that it need not step back entry by entry (end of 5.3).
-    Everything up to the commit index matches every leader, so nothing below it is ever hinted."""
+    """Reject with a hint, so that the leader need not step back one entry at a time (end of 5.3). The hint is
+    always above the commit index, up to which every leader's log matches."""
     log = state.log
     conflict_term = log.term(message.previous_index)
     if conflict_term is None:
         hint_index, hint_term = Index(log.last_index + 1), Term(0)
     else:
         if message.previous_index == state.commit:
-            return  # No correct leader contradicts what is committed.
+            return  # No correct leader contradicts a committed entry.
         hint_index = log.first_index_of_term_at(message.previous_index, Index(state.commit + 1))
         hint_term = conflict_term
     state.send(
@@ -109,8 +109,8 @@ def _acknowledge(state: State, leader: MemberId, match: Index, read_sequence: in
 
 
 def handle_install_snapshot_request(state: State, message: InstallSnapshotRequest) -> None:
-    """Take the snapshot over unless this log has what it holds. A late or repeated one changes
-    nothing; while one is being installed every other is ignored."""
+    """Accept the snapshot unless the log already contains its last entry. A stale or duplicate request
+    changes nothing, and requests are ignored during an install."""
     if state.installing is not None:
         return
     meta = message.meta

@@ -1,8 +1,8 @@
 # etcray: pure, compiled
-"""Leading: replicate, commit, confirm reads, notice its own isolation (paper 5.3, 5.4.2, 8; thesis 6.2, 6.4).
+"""The leader: replication, commit, ReadIndex and check-quorum (paper 5.3, 5.4.2, 8; thesis 6.2, 6.4).
 
-All appends leave in `flush`, which `raft.ready` calls: what arrived since the last one goes out in one
-message a peer. Handlers only update what is known and ask for a flush.
+All appends are sent by `flush`, which `Raft.ready` calls, so the entries proposed since the last flush share
+one message for each peer. Handlers only update the state and request a flush.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from etcray_storage.types import NOBODY, Entry, EntryKind, Index, MemberId, Term
 
 
 def become_leader(state: State) -> None:
-    """Open the term with a no-op: only an entry of its own term tells a leader what is committed."""
+    """Open the term with a no-op: a leader learns the commit index only by committing an entry of
+    its term."""
     assert state.role is Role.CANDIDATE, f"leader without an election, from {state.role}"
     assert state.leading is None, "leads already"
     granted = sum(state.votes.values())
@@ -32,7 +33,7 @@ def become_leader(state: State) -> None:
 
 
 def propose(state: State, leading: Leadership, data: bytes, kind: EntryKind) -> Index:
-    """Append one entry. Whether it is committed shows when it is handed out."""
+    """Append one entry. It is committed once it appears in `Ready.committed`."""
     size = len(data)
     assert size > 0, "an entry without data is a no-op"
     if leading.uncommitted_bytes and leading.uncommitted_bytes + size > state.config.uncommitted_bytes_max:
@@ -69,8 +70,8 @@ def read_index(state: State, leading: Leadership) -> int:
 
 
 def flush(state: State, leading: Leadership) -> None:
-    """Send to each peer whose turn it is what it may be sent now: entries within its window; else an empty
-    append if a heartbeat is due or the newest read round has not been sent to it."""
+    """Send entries to each peer whose turn it is, within its window. Send an empty append if a heartbeat is
+    due, or if the peer has not been sent the newest ReadIndex round."""
     leading.flush_due = False
     reads = leading.reads
     reads.close_round()
@@ -92,7 +93,7 @@ def _send_entries(state: State, leading: Leadership, peer: MemberId, progress: P
         if not leading.voter_progress and log.stable_index < leading.first_index:
             return  # A single voter's term is not durable yet: see `_send_append`.
         if state.now >= progress.heard_at + config.election_s:
-            return  # A snapshot reads all data: not for a peer that does not even answer heartbeats.
+            return  # A snapshot reads all data, so skip a peer that does not even respond to heartbeats.
         progress.become_snapshot(state.now + config.snapshot_report_s)
         state.snapshots_wanted.append(SnapshotWanted(member=peer, term=state.term))
         return
@@ -108,8 +109,8 @@ def _send_entries(state: State, leading: Leadership, peer: MemberId, progress: P
 
 
 def _send_heartbeat(state: State, leading: Leadership, peer: MemberId, progress: Progress) -> None:
-    """It claims what the peer should have by now, so that it also finds out about a lost append. To
-    a peer that needs a snapshot it claims nothing: the entry before the first is in every log."""
+    """The heartbeat names the last entry sent to the peer, so a lost append causes a rejection. For a peer
+    that needs a snapshot it names index 0, which matches every log."""
     previous = Index(progress.next_index - 1)
     previous_term = state.log.term(previous)
     if progress.state is ProgressState.SNAPSHOT or previous_term is None:
@@ -142,22 +143,22 @@ def _send_append(
     progress.heartbeat_due = False
     progress.read_sequence_sent = leading.reads.sequence
     if leading.voter_progress:
-        # Others have voted for this term after it was durable here. The leader's own entries need
-        # not be: they count only once they are (10.2.1 of the thesis).
+        # This term was durable here before others voted for it. The leader's own entries need not be durable
+        # yet: they count towards the quorum only once they are (thesis 10.2.1).
         state.send(message)
     else:
-        # A single voter made itself leader without waiting for its disk. If it crashed now, it could
-        # come back in the same term with other entries: its learners must not see these before.
+        # A single voter becomes leader without waiting for its disk. After a crash it could lead the same
+        # term with different entries, so its learners must not see these until they are durable.
         state.send_after_sync(message)
 
 
-# --- answers ----------------------------------------------------------------------------------
+# --- responses --------------------------------------------------------------------------------
 
 
 def handle_append_response(state: State, leading: Leadership, message: AppendResponse) -> None:
     progress = leading.progress.get(message.sender)
     if progress is None or message.match > state.log.last_index:
-        return  # Not a member, or it claims what this leader has never had.
+        return  # The sender is not a member, or acknowledges an entry that this leader never had.
     progress.heard(state.now, state.config.append_patience_s, carriers.DISTRUST_SECONDS)
     progress.known_commit = max(progress.known_commit, message.commit)
     _note_read_echo(state, leading, progress, message.read_sequence)
@@ -171,7 +172,7 @@ def _handle_acknowledgement(state: State, leading: Leadership, progress: Progres
     is_news = progress.acknowledge(match)
     progress.end_timing(state.now)
     if progress.state is ProgressState.PROBE:
-        # A peer that is installing a snapshot acknowledges less than what is probed.
+        # A peer that is installing a snapshot acknowledges less than the probed index.
         if progress.match_index == progress.next_index - 1:
             progress.become_replicate()
     elif progress.state is ProgressState.SNAPSHOT and progress.match_index >= state.log.base_index:
@@ -182,8 +183,8 @@ def _handle_acknowledgement(state: State, leading: Leadership, progress: Progres
 
 
 def _handle_rejection(state: State, leading: Leadership, progress: Progress, message: AppendResponse) -> None:
-    """Step back to where the logs may agree. The hint is the follower's; it only saves messages, so
-    it is bent into the range that makes sense: above what is acknowledged, below what was refused."""
+    """Step back to where the logs may agree. The follower's hint is only an optimization, so it is clamped
+    between the match index and the rejected index."""
     if not progress.is_rejection_current(message.rejected):
         return
     next_index = message.hint_index
@@ -197,8 +198,8 @@ def _handle_rejection(state: State, leading: Leadership, progress: Progress, mes
 
 
 def maybe_commit(state: State, leading: Leadership) -> None:
-    """Commit what a majority has durably, this leader's own disk included, but by counting only
-    entries of the own term (5.4.2); older ones are committed with them."""
+    """Advance the commit index to the highest entry that is durable on a quorum. Only entries of the current
+    term are committed by counting (5.4.2); older ones are committed with them."""
     matches = [progress.match_index for progress in leading.voter_progress]
     index = state.reached_with_own(matches, state.log.stable_index)
     if index <= state.commit or index < leading.first_index:
@@ -251,7 +252,8 @@ def tick(state: State, leading: Leadership) -> None:
 
 
 def next_deadline(state: State, leading: Leadership) -> float:
-    """Of the next heartbeat, or of stepping down if nobody answers. Infinite for a member alone."""
+    """When the next heartbeat, delayed append, quorum check or transfer timeout is due; infinite without
+    peers."""
     deadline = inf
     for progress in leading.progress.values():
         deadline = min(deadline, progress.sent_at)
@@ -266,12 +268,12 @@ def next_deadline(state: State, leading: Leadership) -> float:
     return deadline
 
 
-# --- what the driver reports ------------------------------------------------------------------
+# --- reports from the driver ------------------------------------------------------------------
 
 
 def membership_adopted(state: State, leading: Leadership, index: Index) -> None:
-    """The change in entry `index` is applied. Whoever has left is told at once, as far as its log
-    reaches; all others soon have it applied as well. A smaller quorum may have been reached already."""
+    """The membership change in entry `index` was applied. Send a last heartbeat to removed members and the
+    commit index to all others, and check whether a smaller quorum has already been reached."""
     before = leading.progress
     leading.adopt(state.membership, state.member, state.log.last_index, state.now)
     for peer, progress in before.items():
@@ -288,7 +290,7 @@ def membership_adopted(state: State, leading: Leadership, index: Index) -> None:
 
 
 def peer_suspected(state: State, leading: Leadership, peer: MemberId) -> None:
-    """What was on the way to it is probably lost: find out where it is when it is back."""
+    """The appends in flight to the peer are probably lost: probe its log when it is back."""
     progress = leading.progress.get(peer)
     if progress is not None and progress.state is ProgressState.REPLICATE:
         progress.become_probe(Index(progress.match_index + 1))
@@ -296,8 +298,8 @@ def peer_suspected(state: State, leading: Leadership, peer: MemberId) -> None:
 
 
 def snapshot_sent(state: State, leading: Leadership, peer: MemberId, meta_index: Index, ok: bool) -> None:
-    """Probe after the snapshot if it has arrived, else from where the peer was; either way with the
-    next heartbeat, to give it time to install or to recover."""
+    """Probe from the snapshot's index if it arrived, else from the match index. The probe waits for the next
+    heartbeat, to give the peer time to install or to recover."""
     assert meta_index <= state.log.last_index, f"snapshot at {meta_index}, log ends {state.log.last_index}"
     progress = leading.progress.get(peer)
     if progress is None or progress.state is not ProgressState.SNAPSHOT:

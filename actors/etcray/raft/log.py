@@ -1,25 +1,25 @@
 # etcray: pure, compiled
-"""The log as the core sees it: the durable log below, its newest entries and its own ends in memory.
+"""The Raft core's view of the log: the durable log, with its bounds and newest entries in memory.
 
-                base                 stable           handed out      last
+                 base                 stable           handed out      last
     ... compacted | durable            |  with the writer  |  new      |
-                           applied <= committed
+                                  applied <= committed
 
-Every entry after `stable_index` is in memory, because the durable log does not have it yet or still
-has another one in its place. Older entries stay in memory while there is room (`log_cache_bytes`);
-what is not there is read from the durable log.
+Every entry after `stable_index` is in memory, because the durable log does not have it yet or still has
+another one in its place. Older entries stay in memory up to `log_cache_bytes`; the rest are read from the
+durable log.
 
-Records become durable in the order in which they were handed out, and each one is reported once. A
-report must not vouch for an entry that replaced what the record held. Comparing terms is not enough:
+Records become durable in the order in which they were handed out, and each one is reported once. A report
+must not vouch for an entry that replaced the record's entry. Comparing terms is not enough:
 
 1. Entry 5 of term 1 is handed to the writer.
 2. A leader of term 2 replaces it with its own entry 5, which is handed out too.
 3. The leader of term 3 has the entry 5 of term 1, and replaces it again: a third record.
-4. The first record becomes durable: "5 of term 1". That is just what the log says, but the second
-   record is next, and a crash after it leaves the entry of term 2 on disk.
+4. The first record becomes durable: "5 of term 1". That is just what the log says, but the second record is
+   next, and a crash after it leaves the entry of term 2 on disk.
 
-So each record remembers how often the log had been rewritten when it was handed out, and its report
-counts only if that has not changed. Nothing is lost: a rewrite is always followed by a newer record.
+So each record remembers how often the log had been rewritten when it was handed out, and its report counts
+only if that has not changed. Nothing is lost: a rewrite is always followed by a newer record.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from typing import Final, Protocol
 from etcray_storage.types import Entry, EntryKind, Index, SnapshotMeta, Term
 
 ENTRY_OVERHEAD_BYTES: Final = 128
-"""What an entry costs in memory besides its data, roughly."""
+"""Approximate memory of an entry besides its data."""
 
 
 class LogReader(Protocol):
-    """The durable log. Read only up to the stable index: what comes after it may be rewritten."""
+    """The durable log. Read only up to the stable index: later entries may be rewritten."""
 
     @property
     def base_index(self) -> Index:
@@ -49,10 +49,10 @@ class LogReader(Protocol):
     def last_index(self) -> Index: ...
 
     def term(self, index: Index) -> Term:
-        """Of an entry from `base_index` to `last_index`, both included."""
+        """The term of an entry from `base_index` to `last_index`, inclusive."""
 
     def entries(self, first: Index, last: Index, bytes_max: int) -> list[Entry]:
-        """From `first`, at least one, at most up to `last` or to `bytes_max` of data."""
+        """The entries from `first` to `last`, up to `bytes_max` of data but at least one."""
 
 
 class RaftLog:
@@ -76,7 +76,7 @@ class RaftLog:
         """MEMBERSHIP entries that are not known to be applied, oldest first: see membership.py."""
 
     def find_changes(self, applied: Index, bytes_max: int) -> None:
-        """Look for MEMBERSHIP entries after `applied` in what a restarted member finds."""
+        """After a restart, find the MEMBERSHIP entries that follow `applied`."""
         index = applied
         while index < self.last_index:
             entries = self.entries(Index(index + 1), self.last_index, bytes_max)
@@ -99,8 +99,8 @@ class RaftLog:
         return self._reader.term(index)
 
     def matches(self, index: Index, term: Term) -> bool:
-        """Whether this log has that very entry. By the Log Matching property (5.3) everything
-        before it is then the same as well."""
+        """Whether the log has an entry with this index and term. By the Log Matching property (5.3), all
+        earlier entries then match as well."""
         return self.term(index) == term
 
     def is_up_to_date(self, last_index: Index, last_term: Term) -> bool:
@@ -108,8 +108,8 @@ class RaftLog:
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def entries(self, first: Index, last: Index, bytes_max: int) -> Sequence[Entry]:
-        """At least one entry from `first`; fewer than asked for if they are too large together, or
-        if some are in memory and some are not."""
+        """The entries from `first`, at least one. Stops before `last` at `bytes_max`, or where the cache
+        begins."""
         assert self.base_index < first <= last <= self.last_index, (
             f"entries {first}..{last} of a log with {self.base_index + 1}..{self.last_index}"
         )
@@ -128,8 +128,8 @@ class RaftLog:
         return self._cache[start:end]
 
     def first_index_of_term_at(self, index: Index, at_least: Index) -> Index:
-        """The first entry with the term of the one at `index`, looking back to `at_least`. Terms
-        never fall along the log, so this is a binary search."""
+        """The first index, not below `at_least`, that has the same term as `index`. Terms never decrease
+        along the log, so this is a binary search."""
         assert self.base_index < at_least <= index <= self.last_index, f"{at_least}..{index}"
         term = self._term_known(index)
         span = range(at_least, index + 1)
@@ -148,11 +148,11 @@ class RaftLog:
         assert term is not None, f"no entry {index} in {self.base_index}..{self.last_index}"
         return term
 
-    # --- growing --------------------------------------------------------------------------
+    # --- appending ------------------------------------------------------------------------
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Put entries at the end, or in the place of all entries from the first one's index on.
-        The caller answers for it that none of those is committed."""
+        """Append entries, replacing any from the first one's index on. The caller guarantees that no replaced
+        entry is committed."""
         first = entries[0].index
         assert self.base_index < first <= self.last_index + 1, (
             f"append at {first} leaves a gap after {self.last_index} or is compacted"
@@ -196,7 +196,7 @@ class RaftLog:
     # --- durability -----------------------------------------------------------------------
 
     def hand_out(self) -> tuple[Entry, ...]:
-        """The entries that nobody has been asked to make durable yet."""
+        """Return the entries that have not been handed to the log writer yet."""
         if self.handed_index == self.last_index:
             return ()
         entries = tuple(self._cache[self.handed_index + 1 - self._cache_first :])
@@ -205,8 +205,8 @@ class RaftLog:
         return entries
 
     def stable_to(self, index: Index, term: Term) -> bool:
-        """The oldest handed out record, which ends with this entry, is durable. Returns whether
-        the stable index moved."""
+        """The oldest record in flight, which ends with this entry, is durable. Returns whether the stable
+        index advanced."""
         assert self._in_flight, f"entry {index} of term {term} was never handed out"
         last_index, last_term, rewrites = self._in_flight.popleft()
         assert (last_index, last_term) == (index, term), (
@@ -220,7 +220,7 @@ class RaftLog:
         self.stable_index = index
         return True
 
-    # --- the prefix -----------------------------------------------------------------------
+    # --- compaction -----------------------------------------------------------------------
 
     def compact_to(self, index: Index) -> None:
         """Forget the entries up to `index`, keeping the term of the last one."""

@@ -1,32 +1,31 @@
 # etcray: pure, compiled
-"""Changes of membership: one member at a time, in effect when they are applied (as etcd).
+"""Membership changes: one member at a time, effective when applied, as in etcd.
 
-A change is an entry of kind MEMBERSHIP. The driver applies it like any other and reports the membership
-that results; from then on this member counts by it. Members apply at different moments, so for a while
-some go by the old membership and some by the new one. That is safe, because they differ by one member,
-so that any majority of one shares a voter with any majority of the other. Two changes at once would
-not be: a member that has missed both could be elected by voters that took no part in what the others
-have committed since. So nobody may ever be two changes behind and decide something:
+A change is an entry of kind MEMBERSHIP. The driver applies it like any other and reports the resulting
+membership, which this member then uses for quorums. Members apply at different moments, so for a while some
+use the old membership and some the new one. That is safe: the two differ by one member, so any two of their
+majorities share a voter. Two changes at once would not be safe: a member that missed both could be elected by
+voters that took no part in the commits since. So no member may decide anything while it is two changes
+behind:
 
-1. A leader proposes a change only when it has applied every earlier one. A new leader does not know
-   what of its log is committed, so it waits until its no-op is applied, and with it all that came
-   before. (Also the cure for the flaw of the thesis's single-server changes, found in 2015.)
-2. So whoever sends the entry of a change knows that every earlier change is committed, and says so in
-   the same message. Whoever stores it stores the commit index with it, in one record: no restart
-   can separate them. **In every log, at most the last change is not known to be committed.**
-3. Nobody campaigns while it knows of a committed change that it has not applied. So whoever has the
-   entry of a change in its log, and is elected, counts by the change before it, or by it.
-4. A candidate that lacks the entry of the second change is refused by all who have it, because their
-   logs are newer; and they are a majority of the membership after the first change, with which its
-   own shares a voter.
+1. A leader proposes a change only after applying all earlier ones. A new leader does not know which of its
+   entries are committed, so it waits until its no-op is applied. (This also fixes the bug in the thesis's
+   single-server changes that was found in 2015.)
+2. So the sender of a change knows that all earlier changes are committed, and the same message says so. The
+   receiver stores the entry and the commit index in one record, which no restart can separate. **In every
+   log, at most the last change is not known to be committed.**
+3. No member campaigns while it knows of a committed change that it has not applied. So a candidate with a
+   change in its log counts votes under that change or the one before.
+4. A candidate that lacks the second change is rejected by all members that have it, because their logs are
+   newer. They are a majority of the membership after the first change, which overlaps the candidate's.
 
-Nobody asks whether a candidate or a leader is a member as far as the receiver knows: a member that
-joins knows none of them, and one that is behind knows the wrong ones. Removed members cannot use that:
-their log is older than that of those who removed them, and who hears a leader does not answer them.
+A receiver does not check that a candidate or leader is in its membership: a joining member knows no members,
+and a lagging one knows the wrong ones. Removed members cannot exploit this: their logs are older than those
+of the members that removed them, and a member with a live leader ignores vote requests.
 
-When a change becomes known as committed, the commit index is saved by a record of its own, before that
-is acknowledged. Otherwise, all could forget it in a crash, and elect by a membership some of whose members
-are gone for good: the one that remains of two would wait for ever for the vote of the other.
+When a change becomes known as committed, the commit index is saved in a record of its own before it is
+acknowledged. Otherwise all members could forget the commit in a crash, and hold elections under a membership
+that includes members which are gone: the remaining one of two would wait for ever for the other's vote.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ def check_proposal(state: State, leading: Leadership) -> None:
 
 
 def applied(state: State, index: Index, membership: Membership) -> None:
-    """The oldest change that was handed out is applied. `membership` is the old one if it was refused."""
+    """The oldest pending change was applied. `membership` is unchanged if the state machine refused it."""
     changes = state.log.changes
     if index <= state.log.base_index:
         return  # A snapshot that covers it was installed meanwhile.

@@ -1,12 +1,12 @@
 # etcray: pure
-"""What members say to each other: one struct a kind, in the Raft paper's words.
+"""The messages between members, named as in the Raft paper.
 
-`term` is always the sender's current term, in every kind; a pre-vote asks about the term after it.
-There is no separate heartbeat: it is an `AppendRequest` without entries. There is no separate answer
-to a snapshot: it is an `AppendResponse`, because what the leader wants to know is the same.
+`term` is always the sender's current term; a pre-vote asks about the term after it. A heartbeat is an
+`AppendRequest` without entries. A snapshot is acknowledged by an `AppendResponse`, because the leader needs
+the same information.
 
-Anything here may arrive late, twice, in another order, or not at all. It may also come from a peer
-with a bug: `is_well_formed` refuses what no correct member can have sent, before it is looked at.
+Any message may be delayed, duplicated, reordered or lost. It may also come from a buggy peer, so
+`is_well_formed` first rejects messages that no correct member can have sent.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class _Header(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PreVoteRequest(_Header, frozen=True, array_like=True, gc=False, tag="prevote?"):
-    """Would you vote for me in term + 1? Changes nothing at the receiver (thesis 9.6)."""
+    """Asks whether the receiver would vote for the sender in term + 1. Changes no state (thesis 9.6)."""
 
     last_index: Index
     last_term: Term
@@ -38,16 +38,16 @@ class PreVoteResponse(_Header, frozen=True, array_like=True, gc=False, tag="prev
     granted: bool
     commit: Index
     commit_term: Term
-    """The newest entry that the sender knows to be committed: a fact, whoever tells it."""
+    """The newest entry that the sender knows to be committed. This holds even if the sender is no leader."""
 
 
 class VoteRequest(_Header, frozen=True, array_like=True, gc=False, tag="vote?"):
-    """Vote for me in this term (5.2). Leaves only after the candidate's own vote is durable."""
+    """Asks for a vote in this term (5.2). Sent only after the candidate's own vote is durable."""
 
     last_index: Index
     last_term: Term
     transfer: bool = False
-    """The leader asked for this election by `TimeoutNow`: it is not to be protected (thesis 4.2.3)."""
+    """The leader requested this election by `TimeoutNow`, so voters do not protect it (thesis 4.2.3)."""
 
 
 class VoteResponse(_Header, frozen=True, array_like=True, gc=False, tag="vote!"):
@@ -62,7 +62,7 @@ class AppendRequest(_Header, frozen=True, array_like=True, gc=False, tag="append
     commit: Index
     """The leader's commit index; it may be beyond these entries."""
     read_sequence: int
-    """The newest read round of this leader when the request was made (thesis 6.4)."""
+    """The leader's newest ReadIndex round when the request was made (thesis 6.4)."""
     entries: tuple[Entry, ...]
 
 
@@ -76,24 +76,24 @@ class AppendResponse(_Header, frozen=True, array_like=True, gc=False, tag="appen
     rejected: Index
     """The `previous_index` that does not match."""
     hint_index: Index
-    """Of a rejection: the first index that the leader should send again, as far as the sender can
-    tell: the first entry of the conflicting term, or the end of a log that is too short."""
+    """In a rejection, the first index that the leader should resend: the first entry of the conflicting term,
+    or the end of a log that is too short."""
     hint_term: Term
-    """Of a rejection: the term of the conflicting entry; 0 if the log is too short."""
+    """In a rejection, the term of the conflicting entry; 0 if the log is too short."""
     read_sequence: int
     """Echoed from the request."""
 
 
 class InstallSnapshotRequest(_Header, frozen=True, array_like=True, gc=False, tag="snapshot?"):
-    """The snapshot with this meta data has arrived and is verified: take it over (section 7).
-    How its content travels is the matter of the drivers."""
+    """Asks the receiver to install a snapshot that it has received and verified (section 7). The drivers
+    transfer the content."""
 
     meta: SnapshotMeta
 
 
 class TimeoutNow(_Header, frozen=True, array_like=True, gc=False, tag="now!"):
-    """Campaign at once, without a pre-vote (thesis 3.10): the leader hands over, or has been removed.
-    A copy that comes too late changes nothing: the term is over, or the log has grown."""
+    """Tells the receiver to campaign now, without a pre-vote (thesis 3.10), because the leader transfers its
+    leadership or was removed. A stale copy has no effect: the term is over, or the log has grown."""
 
     last_index: Index
     """The end of the leader's log, and of the recipient's as far as the leader knows."""

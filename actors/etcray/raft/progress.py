@@ -1,11 +1,11 @@
 # etcray: pure, compiled
-"""What a leader knows about one peer's log, and how fast it may send to it.
+"""The leader's view of one peer's log, and the flow control of appends to it.
 
-PROBE      It is not known where the peer's log ends: one message at a time, at most one a heartbeat
-           interval unless the peer answers.
-REPLICATE  It is known: appends are sent without waiting, up to a window of messages and bytes.
-SNAPSHOT   The entries that the peer needs are compacted: nothing but heartbeats until a snapshot has
-           arrived, failed, or taken too long.
+    PROBE      The end of the peer's log is unknown: one message at a time, and at most one in each
+               heartbeat interval unless the peer responds.
+    REPLICATE  The end is known: appends are pipelined, up to a window of messages and bytes.
+    SNAPSHOT   The entries that the peer needs are compacted: only heartbeats are sent until the snapshot
+               has arrived, failed or timed out.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Final
 from etcray_storage.types import Index
 
 ROUND_TRIP_GAIN: Final = 0.25
-"""The share of the difference by which one slower answer raises a peer's round trip."""
+"""The weight of one slower response in a peer's smoothed round-trip time."""
 
 
 class ProgressState(StrEnum):
@@ -55,28 +55,29 @@ class Progress:
     def __init__(self, last_index: Index, now: float) -> None:
         self.state = ProgressState.PROBE
         self.match_index = Index(0)
-        """Durable at the peer and equal to this leader's log up to here. Never falls, and never
-        comes from anything but the peer's own acknowledgement."""
+        """The peer's log is durable and equal to the leader's up to here. Never decreases, and only the
+        peer's own acknowledgements raise it."""
         self.next_index = Index(last_index + 1)
         """The next entry to send; > match_index."""
         self.known_commit = Index(0)
         """The peer knows that everything up to here is committed."""
         self.sent_at = now
         self.heard_at = now
-        """A new leader gives every peer one election timeout to answer."""
+        """When the peer last responded. A new leader gives every peer one election timeout to respond."""
         self.heartbeat_due = False
         self.is_next = True
-        """Of the flush that is under way: see carriers.py, as for the next four."""
+        """Whether the current flush may send to the peer. See preferred.py, also for the next four fields."""
         self.asked_at = inf
-        """When it was sent something for the first time since it was heard."""
+        """When the oldest unanswered message was sent."""
         self.slow_until = 0.0
-        """It answered late: others do not wait for it before this."""
+        """The peer responded late, and is not preferred until this time."""
         self.lacks_since = inf
-        """Since when something has been held back from it."""
+        """Since when messages have been held back from the peer."""
         self.round_trip_s = 0.0
-        """How long its answers take at best, lately: a quicker one sets it, slower ones raise it in steps."""
+        """The recent minimum round-trip time: a faster response sets it, and slower ones raise it
+        gradually."""
         self._timed_at = inf
-        """When the one message left whose answer is being timed, and the index and read sequence in it."""
+        """When the message being timed was sent. The next two fields hold its index and read sequence."""
         self._timed_index = 0
         self._timed_sequence = 0
         self.probe_sent = False
@@ -87,24 +88,25 @@ class Progress:
         self._in_flight_bytes = 0
 
     def asked(self, now: float) -> None:
-        """Something was sent to it that it will answer."""
+        """Record that a request was sent to the peer."""
         self.sent_at = now
         self.asked_at = min(self.asked_at, now)
 
     def heard(self, now: float, patience_s: float, distrust_s: float) -> None:
-        """It answered something."""
+        """Record a response from the peer."""
         if now > self.asked_at + patience_s:
             self.slow_until = now + distrust_s
         self.heard_at = now
         self.asked_at = inf
 
     def start_timing(self, now: float, index: int, read_sequence: int) -> None:
-        """For a message with new entries or a new read round. Only these can be told from earlier ones."""
+        """Time a message with new entries or a new read round: only its response can be told from earlier
+        ones."""
         if self._timed_at == inf and self.state is ProgressState.REPLICATE:
             self._timed_at, self._timed_index, self._timed_sequence = now, index, read_sequence
 
     def end_timing(self, now: float) -> None:
-        """After an acknowledgement."""
+        """Update the round-trip time if the last acknowledgement covers the timed message."""
         is_answered = (
             self.match_index >= self._timed_index and self.read_sequence_echoed >= self._timed_sequence
         )
@@ -115,14 +117,14 @@ class Progress:
             )
 
     def is_paused(self, messages_max: int, bytes_max: int) -> bool:
-        """Whether no entries may be sent now."""
+        """Whether flow control forbids sending entries now."""
         if self.state is ProgressState.REPLICATE:
             return len(self._in_flight) >= messages_max or self._in_flight_bytes >= bytes_max
         return self.state is ProgressState.SNAPSHOT or self.probe_sent
 
     def needs_snapshot(self, base_index: Index) -> bool:
-        """Whether what comes next for the peer is compacted. That a full window waits for answers
-        is no reason to wait: what was sent may be lost, and no answer can make up for the rest."""
+        """Whether the peer's next entry is compacted. A full window does not delay the snapshot: the appends
+        in flight may be lost, and even their acknowledgements would not close the gap."""
         if self.next_index > base_index:
             return False
         return self.state is ProgressState.REPLICATE or (
@@ -130,7 +132,7 @@ class Progress:
         )
 
     def sent(self, last_index: Index, size: int) -> None:
-        """An append with entries up to `last_index` has left."""
+        """Record that an append with entries up to `last_index` was sent."""
         assert self.next_index <= last_index, f"sent {last_index}, next was {self.next_index}"
         if self.state is ProgressState.REPLICATE:
             self.next_index = Index(last_index + 1)
@@ -141,7 +143,7 @@ class Progress:
             self.probe_sent = True
 
     def acknowledge(self, match: Index) -> bool:
-        """The peer has everything up to `match`. Returns whether that is news."""
+        """The peer has all entries up to `match`. Returns whether the match index advanced."""
         is_news = match > self.match_index
         if is_news:
             self.match_index = match
@@ -153,8 +155,8 @@ class Progress:
         return is_news
 
     def is_rejection_current(self, rejected: Index) -> bool:
-        """Whether a rejection tells something: a probe is answered by a rejection of just the
-        index that is probed; anything else is late or a duplicate."""
+        """False for a stale or duplicate rejection. While probing, only a rejection of the probed index is
+        current."""
         if self.state is ProgressState.REPLICATE:
             return rejected > self.match_index
         return self.state is ProgressState.PROBE and rejected == self.next_index - 1

@@ -1,5 +1,5 @@
 # etcray: pure, compiled
-"""Majorities. Nothing here knows what is counted."""
+"""Quorum arithmetic, for votes, indexes and timestamps alike."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ class VoteResult(Enum):
 
 
 def majority(voters: int) -> int:
-    """The smallest number of voters such that two such sets always share one."""
+    """The smallest number of voters such that any two such sets overlap."""
     assert voters >= 1, f"no majority of {voters} voters"
     return voters // 2 + 1
 
 
 def reached_by_majority(values: Iterable[Number]) -> Number:
-    """The largest number that a majority of the values has reached. One value a voter."""
+    """The largest number that a majority of the values has reached. Takes one value for each voter."""
     ascending = sorted(values)
     return ascending[(len(ascending) - 1) // 2]
 
 
 def count_votes(voters: Sequence[MemberId], votes: Mapping[MemberId, bool]) -> VoteResult:
-    """Votes of others than the voters do not count; a missing vote may still come."""
+    """Votes from non-voters are ignored; a missing vote may still arrive."""
     granted = sum(1 for voter in voters if votes.get(voter) is True)
     refused = sum(1 for voter in voters if votes.get(voter) is False)
     needed = majority(len(voters))

@@ -1,5 +1,5 @@
 # etcray: pure, compiled
-"""The face of the core: what a driver calls. Decisions are made in election, follower and leader."""
+"""The interface of the Raft core to its driver. The logic is in election.py, follower.py and leader.py."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from etcray_storage.types import (
 )
 
 _FROM_MEMBERS: Final = (AppendResponse, PreVoteResponse, VoteResponse)
-"""What counts only if a member says it."""
+"""Responses, which are accepted only from current members."""
 
 
 class Raft:
@@ -56,9 +56,9 @@ class Raft:
         rng: random.Random,
         now: float,
     ) -> None:
-        """`applied` is what the tables hold durably; entries after it are handed out again.
-        `membership` is that of the tables too; a member that joins is not in it yet. Give each
-        member a generator with a seed of its own, or elections may collide for ever."""
+        """`applied` and `membership` are those stored in the tables; later entries are handed out again. A
+        joining member is not in `membership` yet. Seed each member's `rng` differently, or elections may
+        collide for ever."""
         self.state = State(config, log, hard_state, membership, applied, rng, now)
         self._first_term = hard_state.term
         self._handed_soft_state = self._soft_state()
@@ -66,8 +66,8 @@ class Raft:
     # --- inputs ---------------------------------------------------------------------------
 
     def step(self, message: Message, now: float) -> None:
-        """Take one message of a peer. Never raises for what a peer may send. Requests may come from
-        anybody, see membership.py; that the sender is who it says is the driver's matter."""
+        """Handle one message from a peer. No message makes it raise. Requests are accepted from non-members
+        too (see membership.py); the driver authenticates the sender."""
         state = self.state
         state.advance_clock(now)
         if message.recipient != state.member or message.sender == state.member or not is_well_formed(message):
@@ -75,9 +75,9 @@ class Raft:
         if isinstance(message, PreVoteRequest | VoteRequest):
             wanted_by_leader = isinstance(message, VoteRequest) and message.transfer
             if not wanted_by_leader and state.protects_leader():
-                return  # Not even its term counts: a leader is alive (section 6).
+                return  # The leader is alive, so ignore even the request's term (section 6).
         elif isinstance(message, _FROM_MEMBERS) and message.sender not in state.members:
-            return  # It may be a removed member: its answers do not count, and its term must not.
+            return  # The sender may have been removed: ignore its response and its term.
         if message.term < state.term:
             self._refuse(message)
             return
@@ -88,7 +88,7 @@ class Raft:
         self._dispatch(message)
 
     def _dispatch(self, message: Message) -> None:
-        """The message is of the current term."""
+        """Handle a message of the current term."""
         state = self.state
         if isinstance(message, AppendResponse):
             if state.leading is not None:
@@ -111,8 +111,8 @@ class Raft:
             election.handle_vote_response(state, message)
 
     def _accept_leader(self, sender: MemberId) -> bool:
-        """Whoever sends appends leads the term; there is never a second one (5.2). If there seems
-        to be, the peer is at fault and is not listened to."""
+        """Accept the sender of an append as this term's leader. A term has only one (5.2), so a second
+        claimant is faulty and is ignored."""
         state = self.state
         if state.leading is not None or state.leader not in (NOBODY, sender):
             return False
@@ -122,9 +122,8 @@ class Raft:
         return True
 
     def _refuse(self, message: Message) -> None:
-        """A request of an older term is refused (5.1), and what only a leader can do. The refusal tells the
-        sender the newer term: a deposed leader steps down, and a candidate that fell behind can catch
-        up."""
+        """Reject a request of an older term (5.1). The rejection carries the newer term, so a deposed leader
+        steps down and a lagging candidate catches up."""
         state = self.state
         if isinstance(message, AppendRequest):
             state.send(
@@ -161,10 +160,11 @@ class Raft:
         return self.state.election_deadline
 
     def propose(self, data: bytes, now: float, kind: EntryKind = EntryKind.COMMANDS) -> Index:
-        """Append one entry and return its index. It is committed when a `Ready.committed` brings an
-        entry with this index and the term of this leadership; another term there means it is lost.
+        """Append one entry and return its index. It is committed when `Ready.committed` has an entry with
+        this index and the current term; another term at that index means that it was lost.
 
-        Raises NotLeaderError, or ProposalDroppedError, which says what to wait for."""
+        Raises NotLeaderError or ProposalDroppedError.
+        """
         leading = self._leading(now)
         if leading.transfer is not None:
             message = f"leadership transfer to {leading.transfer.target} is in progress"
@@ -179,15 +179,17 @@ class Raft:
         return leader.read_index(self.state, self._leading(now))
 
     def transfer_leadership(self, to: MemberId, now: float) -> None:
-        """Begin to hand over to another voter (thesis 3.10). It has worked when the soft state shows
-        another leader. It has failed when this member still leads and the status has no transfer
-        target any more, after one election timeout. Until then proposals are dropped, reads are not.
+        """Start a leadership transfer to another voter (thesis 3.10). It has succeeded when the soft state
+        shows another leader. It has failed if, after one election timeout, this member still leads and the
+        status has no transfer target. Meanwhile proposals are dropped, but reads are served.
 
-        Raises NotLeaderError or TransferRefusedError. To ask again for the same changes nothing."""
+        Raises NotLeaderError or TransferRefusedError. Repeating the call with the same target changes
+        nothing.
+        """
         transfer.begin(self.state, self._leading(now), to)
 
     def _leading(self, now: float) -> Leadership:
-        """The leadership that takes new work. Raises NotLeaderError."""
+        """The leader state, if this member accepts new work. Raises NotLeaderError."""
         state = self.state
         state.advance_clock(now)
         if state.leading is None:
@@ -197,8 +199,8 @@ class Raft:
         return state.leading
 
     def leader_suspected(self, member: MemberId, why: str, now: float) -> None:
-        """There are signs that `member` is gone, and `why` says which. As a follower of it: stop
-        protecting it and campaign after a short random delay. As the leader: probe it."""
+        """`member` is probably down, for the reason `why`. Its followers stop protecting it and campaign
+        after a short delay; a leader probes it."""
         state = self.state
         state.advance_clock(now)
         if state.leading is not None:
@@ -208,8 +210,8 @@ class Raft:
             election.leader_suspected(state)
 
     def peers_found(self, now: float) -> None:
-        """Others can be reached who could not before. A member that has heard of no leader and no election
-        since its start does not wait for its timeout: if there is a leader, the pre-vote comes to nothing."""
+        """New peers have become reachable. A member that has seen no leader and no election since it started
+        campaigns without waiting for its timeout. If there is a leader, the pre-vote fails harmlessly."""
         state = self.state
         state.advance_clock(now)
         if state.leader == NOBODY and state.term == self._first_term:
@@ -218,8 +220,8 @@ class Raft:
     # --- reports --------------------------------------------------------------------------
 
     def stable_to(self, index: Index, term: Term) -> None:
-        """A record that ends with this entry is durable. Once for each record that had entries, in
-        their order, even if the entries were replaced since (then it changes nothing)."""
+        """The record that ends with this entry is durable. Call once for each record with entries, in order,
+        even if its entries have since been replaced."""
         state = self.state
         if not state.log.stable_to(index, term):
             return
@@ -227,36 +229,35 @@ class Raft:
             leader.maybe_commit(state, state.leading)
 
     def membership_applied(self, index: Index, membership_now: Membership, now: float) -> None:
-        """The MEMBERSHIP entry `index` of a `Ready.committed` is applied, and this is the membership that
-        results; the same as before if the state machine refused the change. Once for each such
-        entry, in their order, before the log is compacted to it. Nothing happens if a snapshot that
-        covers the entry was installed meanwhile."""
+        """Report the membership after applying the MEMBERSHIP entry `index`; it is unchanged if the state
+        machine refused the change. Call once for each such entry, in order, before the log is compacted to
+        it. Ignored if a snapshot that covers the entry was installed meanwhile."""
         self.state.advance_clock(now)
         membership.applied(self.state, index, membership_now)
 
     def snapshot_installed(self, meta: SnapshotMeta, now: float) -> None:
-        """`Ready.snapshot` has replaced log and state, durably; `meta.membership` counts from now on.
-        If it cannot be installed, the member must stop: it has accepted it."""
+        """`Ready.snapshot` has durably replaced the log and the state; `meta.membership` now applies. An
+        accepted snapshot cannot be declined: if it cannot be installed, the member must stop."""
         self.state.advance_clock(now)
         follower.snapshot_installed(self.state, meta)
 
     def snapshot_sent(self, member: MemberId, meta_index: Index, ok: bool, now: float) -> None:
-        """How the transfer asked for in `Ready.snapshots_wanted` ended. May come late."""
+        """Report the result of a transfer from `Ready.snapshots_wanted`. The report may be late."""
         state = self.state
         state.advance_clock(now)
         if state.leading is not None:
             leader.snapshot_sent(state, state.leading, member, meta_index, ok)
 
     def log_compacted_to(self, index: Index) -> None:
-        """The durable log drops (or, under the same lock, has just dropped) everything up to
-        `index`, which is applied and durable; the log still answers for the term at `index`."""
+        """The durable log is dropping all entries up to `index`, which must be applied and durable. It keeps
+        the term of `index`."""
         assert index <= self.state.applied, f"compaction to {index}, applied {self.state.applied}"
         self.state.log.compact_to(index)
 
     # --- outputs --------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """True may still come to an empty `ready()`; False never hides anything."""
+        """Whether `ready()` may have effects. False positives are possible, false negatives are not."""
         state = self.state
         return bool(
             (state.leading is not None and state.leading.flush_due)
@@ -273,7 +274,7 @@ class Raft:
         )
 
     def ready(self) -> Ready:
-        """Hand out everything there is to do. It is not handed out again."""
+        """Return all pending effects. Each is returned only once."""
         state = self.state
         if state.leading is not None and state.leading.flush_due:
             leader.flush(state, state.leading)
@@ -304,8 +305,8 @@ class Raft:
         return ready
 
     def _take_record(self, entries: tuple[Entry, ...], with_snapshot: bool) -> ReadyRecord | None:
-        """A changed commit index alone is not worth a write: it is not needed for safety, and goes
-        along with the next record. Unless it covers a change of membership: see membership.py."""
+        """A new commit index alone causes no write: safety does not need it, and it is stored with the next
+        record. The exception is a commit index that covers a membership change: see membership.py."""
         state = self.state
         if not entries and not with_snapshot and not self._is_hard_state_due():
             return None
@@ -333,9 +334,9 @@ class Raft:
         return tuple(entries)
 
     def _applicable_index(self) -> Index:
-        """Only what is also durable here is applied: otherwise a single member could answer for a
-        write that it loses in a crash, and the tables could be ahead of the log. Nothing while a
-        snapshot is being installed, which holds all of it."""
+        """The last index that may be applied: committed and also durable here. Otherwise a single member
+        could acknowledge a write and lose it in a crash, and the tables could be ahead of the log. Nothing is
+        applied during a snapshot install, since the snapshot covers it all."""
         if self.state.installing is not None:
             return self.state.applied
         return min(self.state.commit, self.state.log.stable_index)

@@ -1,17 +1,17 @@
 # etcray: pure
-"""Linearizable reads without a log entry (thesis 6.4).
+"""ReadIndex: linearizable reads without a log entry (thesis 6.4).
 
-A read may be answered from a state that has applied everything committed when the read began, if
-this member was still the leader then. A leader knows its commit index, but only
+A read may be served from a state that has applied everything that was committed when the read began. The
+leader's commit index is that point only
 
-1. after it has committed an entry of its own term: before that, entries that an earlier leader had
-   committed may still look uncommitted here; and
-2. after a majority has confirmed, by answering a request that left *after* the read began, that
-   nobody else has been elected in the meantime.
+1. after it has committed an entry of its own term: until then, entries that an earlier leader committed may
+   look uncommitted here; and
+2. after a quorum has confirmed, by responding to a request sent *after* the read began, that no other leader
+   has been elected.
 
-Rounds are numbered. Every append carries the number of the newest round, its answer echoes it. Reads
-that begin before the round's first request has left share that round; later ones begin a new one. So
-an old, duplicated or reordered answer can never confirm a read that began after it.
+Confirmation rounds are numbered. Every append carries the number of the newest round, and its response echoes
+it. Reads that begin before a round's first request is sent share that round; later reads start a new one. So
+a stale, duplicated or reordered response can never confirm a read that began after it.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ class ReadState(msgspec.Struct, frozen=True):
 
 
 class ReadRounds:
-    """The reads of one leadership. It dies with the leadership: see `unanswered`."""
+    """The pending reads of one leadership. They are lost when it ends: see `unanswered`."""
 
     def __init__(self) -> None:
         self.sequence = 0
-        """The newest round; 0 before the first. Never falls within a term."""
+        """The newest round; 0 before the first. Never decreases within a term."""
         self._sequence_is_open = False
-        """No request with `sequence` has left yet: a new read may still join the round."""
+        """No request with `sequence` has been sent yet, so a new read may still join the round."""
         self._early: list[int] = []
         """Tokens of reads that began before an entry of the term was committed."""
         self._waiting: deque[tuple[int, int, Index]] = deque()
-        """(sequence, token, index) of reads that a round is to confirm, oldest first."""
+        """(sequence, token, index) of the reads that await confirmation, oldest first."""
 
     def begin(self, token: int, index: Index) -> None:
         if not self._sequence_is_open:
@@ -61,11 +61,11 @@ class ReadRounds:
         return bool(held)
 
     def close_round(self) -> None:
-        """Requests with the newest sequence are about to leave."""
+        """Admit no more reads to the newest round, whose requests are about to be sent."""
         self._sequence_is_open = False
 
     def confirm(self, sequence: int) -> list[ReadState]:
-        """A majority has echoed `sequence`: the reads that this answers, in their order."""
+        """A quorum has echoed `sequence`. Returns the reads that this confirms, in order."""
         assert sequence <= self.sequence, f"round {sequence} confirmed, newest is {self.sequence}"
         confirmed: list[ReadState] = []
         while self._waiting and self._waiting[0][0] <= sequence:
@@ -74,7 +74,7 @@ class ReadRounds:
         return confirmed
 
     def unanswered(self) -> list[int]:
-        """Tokens of all reads that nothing will confirm any more once leadership is lost."""
+        """The tokens of all unconfirmed reads, which fail when the leadership is lost."""
         return [token for _, token, _ in self._waiting] + self._early
 
     @property

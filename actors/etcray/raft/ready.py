@@ -1,8 +1,8 @@
 # etcray: pure
-"""What the core wants done. Each field says when it may be acted on.
+"""The effects that the Raft core asks its driver to perform. Each field says when it may be acted on.
 
-Readies are handed out in order and may overlap: the next one may be taken while the records of
-earlier ones are still on their way to the disk. Records become durable in the order of the readies.
+Readies are handed out in order and may overlap: the next one may be taken while the records of earlier ones
+are still being written. Records become durable in the order of the readies.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ class Role(StrEnum):
 
 
 class ReadyRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """To be made durable as one: all of it or nothing."""
+    """A log record, which must be made durable atomically."""
 
     hard_state: HardState | None
-    """None: as in the record before."""
+    """None if it is unchanged since the previous record."""
     entries: tuple[Entry, ...]
-    """Without gaps. The first may replace an entry that is already in the log: it and everything
-    after it is then gone. If there are any, report `stable_to(last.index, last.term)` once durable."""
+    """Consecutive entries. If the first has an index that is already in the log, the log is truncated there.
+    If there are any, report `stable_to(last.index, last.term)` once they are durable."""
 
 
 class Cause(NamedTuple):
-    """Why a leader was lost, or is one: for people."""
+    """The human-readable reason for a leader change."""
 
     what: str
     member: MemberId = NOBODY
-    """Whose name completes the sentence, if it is not complete."""
+    """If set, this member's name is appended to `what`."""
 
     def described(self, name: Callable[[MemberId], str] = str) -> str:
         return f"{self.what} {name(self.member)}" if self.member != NOBODY else self.what
@@ -51,19 +51,19 @@ UNSAID: Final = Cause("")
 
 
 class SoftState(msgspec.Struct, frozen=True, kw_only=True):
-    """What is lost in a crash, and matters to who waits for an answer."""
+    """The volatile state that waiting callers depend on."""
 
     role: Role
     leader: MemberId
     term: Term
     cause: Cause = UNSAID
-    """Of the change that this state is the result of, if it was one of the leader."""
+    """The reason, if this state results from a leader change."""
 
 
 class SnapshotWanted(msgspec.Struct, frozen=True, kw_only=True):
-    """Send the newest snapshot to `member`, then an `InstallSnapshotRequest` with this very `term`
-    (even if the member that sends it is no longer the leader by then: the receiver sorts it out),
-    and report `snapshot_sent`."""
+    """Asks the driver to send the newest snapshot to `member`, then an `InstallSnapshotRequest` with this
+    `term`, and to report `snapshot_sent`. The term stays even if the leadership is lost meanwhile: the
+    receiver checks it."""
 
     member: MemberId
     term: Term
@@ -71,27 +71,26 @@ class SnapshotWanted(msgspec.Struct, frozen=True, kw_only=True):
 
 class Ready(msgspec.Struct, frozen=True, kw_only=True):
     snapshot: SnapshotMeta | None
-    """Before anything else: when all earlier records are durable, replace the log and the state by
-    this snapshot, which has arrived and is verified, in one atomic step; then call
-    `snapshot_installed`. The record then has a hard state, of before the snapshot, and no entries: it
-    may be written with the snapshot or before it, never after."""
+    """A received and verified snapshot. Handle it first: once all earlier records are durable, atomically
+    replace the log and the state with it, then call `snapshot_installed`. `record` then has no entries and a
+    hard state from before the snapshot; write it with or before the snapshot, never after."""
     record: ReadyRecord | None
     messages: tuple[Message, ...]
-    """May leave at once."""
+    """May be sent immediately."""
     messages_after_sync: tuple[Message, ...]
-    """May leave once this ready's record, if any, and those of all earlier readies are durable."""
+    """May be sent once this ready's record, if any, and all earlier records are durable."""
     committed: tuple[Entry, ...]
-    """Apply in this order, after those of earlier readies. They are committed and durable here. One
-    bounded piece: there is another ready at once if there are more, so apply before asking for it.
-    Report each entry of kind MEMBERSHIP by `membership_applied` when it is applied."""
+    """Entries that are committed and durable here. Apply them in order, after those of earlier readies. Their
+    size is bounded; if there are more, another ready follows immediately, so apply before asking for it.
+    Report each MEMBERSHIP entry with `membership_applied` once it is applied."""
     read_states: tuple[ReadState, ...]
-    """Confirmed: answer each once its index is applied. Valid even if leadership is lost by now."""
+    """Confirmed reads: serve each once its index is applied, even if the leadership has been lost since."""
     reads_lost: tuple[int, ...]
     """Tokens of reads that will never be confirmed."""
     snapshots_wanted: tuple[SnapshotWanted, ...]
     soft_state: SoftState | None
-    """None: as in the ready before. After a change of term or role, a proposal that waits may or may
-    not be committed by somebody else."""
+    """None if it is unchanged. After a change of term or role, a waiting proposal may or may not be committed
+    by another leader."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -104,7 +103,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
-    """A copy: it does not change when the core does."""
+    """A copy of the core's state at one moment."""
 
     member: MemberId
     role: Role
@@ -118,8 +117,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     last_index: Index
     stable_index: Index
     membership: Membership
-    """What this member goes by: that of the last MEMBERSHIP entry reported as applied, or snapshot."""
+    """The membership in effect: that of the last applied MEMBERSHIP entry or installed snapshot."""
     transfer_target: MemberId
-    """To whom this leader is handing over; NOBODY if it is not, or has given up."""
+    """The target of the leadership transfer in progress, or NOBODY."""
     peers: tuple[PeerStatus, ...]
     """Empty unless this member leads; sorted by member."""

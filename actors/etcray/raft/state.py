@@ -1,9 +1,9 @@
 # etcray: pure, compiled
-"""What a member remembers, and the few changes that every part of the core needs.
+"""A member's Raft state, and the transitions that all parts of the core share.
 
-Rules for this file: terms and votes change only here; leadership ends only in `become_follower`. The
-handlers decide; they call each other only downwards:
-membership -> election -> leader -> transfer -> state, and follower -> state.
+Terms and votes change only in this module, and a leadership ends only in `become_follower`. The handlers make
+the decisions, and call each other in one direction only: membership -> election -> leader -> transfer ->
+state, and follower -> state.
 """
 
 from __future__ import annotations
@@ -24,42 +24,43 @@ from etcray_storage.types import NOBODY, HardState, Index, MemberId, Membership,
 
 
 class Transfer:
-    """Leadership on its way to another member (thesis 3.10)."""
+    """A leadership transfer in progress (thesis 3.10)."""
 
     __slots__ = ("deadline", "is_told", "target")
 
     def __init__(self, target: MemberId, deadline: float) -> None:
         self.target = target
-        """A voter. NOBODY: any voter, because this leader was removed."""
+        """A voter; or NOBODY for any voter, if this leader was removed."""
         self.deadline = deadline
         self.is_told = False
-        """`TimeoutNow` has left; it is repeated with each heartbeat."""
+        """Reset with each heartbeat, so that `TimeoutNow` is repeated."""
 
 
 class Leadership:
-    """What exists only while this member leads, and ends with its leadership."""
+    """The state that exists only while this member is the leader."""
 
     def __init__(self, membership: Membership, member: MemberId, last_index: Index, now: float) -> None:
         self.progress: dict[MemberId, Progress] = {}
-        """Of every other member, voter or not, sorted."""
+        """The progress of every other member, voter or learner, sorted by ID."""
         self.voter_progress: tuple[Progress, ...] = ()
-        """Of those that count. The leader counts besides them while it is a voter itself."""
+        """The progress of the other voters. The leader also counts towards a quorum while it is a voter."""
         self.adopt(membership, member, last_index, now)
         self.first_index = Index(last_index + 1)
         """The no-op that opened the term: this and every later entry is of the leader's term."""
         self.reads = ReadRounds()
         self.uncommitted: deque[tuple[Index, int]] = deque()
-        """Index and size of own proposals that are not committed."""
+        """The index and size of this leader's uncommitted proposals."""
         self.uncommitted_bytes = 0
         self.transfer: Transfer | None = None
-        """Not None: no proposals are taken."""
+        """While it is set, proposals are dropped."""
         self.removed_at = Index(0)
-        """The entry that made this leader no voter. It leads on until the others know: transfer.py."""
+        """The entry that removed this leader, or 0. It leads until the others know of the commit: see
+        transfer.py."""
         self.flush_due = True
-        """There may be something to send to somebody."""
+        """Some peer may have a message to be sent."""
 
     def adopt(self, membership: Membership, member: MemberId, last_index: Index, now: float) -> None:
-        """Keep what is known of members that stay; whoever is new gets an election timeout to answer."""
+        """Keep the progress of remaining members. A new member gets one election timeout to respond."""
         peers = sorted({*membership.voters, *membership.learners} - {member})
         known = self.progress
         self.progress = {peer: known.get(peer) or Progress(last_index, now) for peer in peers}
@@ -81,7 +82,7 @@ class State:
         self.member = config.member
         self.rng = rng
         self.now = now
-        """The latest reading that the caller passed; never goes back."""
+        """The latest time that the caller passed; never decreases."""
         self.log = RaftLog(log, config.log_cache_bytes)
         self.log.find_changes(applied, config.apply_bytes_max)
         assert self.log.base_index <= applied <= self.log.last_index, (
@@ -94,23 +95,24 @@ class State:
         self.term = hard_state.term
         self.vote = hard_state.vote
         self.commit = Index(max(min(hard_state.commit, self.log.last_index), applied))
-        """Known to be committed up to here. Never falls, except that a crash may forget some."""
+        """The highest index known to be committed. Decreases only if a crash loses the newest value."""
         self.applied = applied
         """Handed out for apply up to here; <= commit and <= the log's stable index."""
         self.role = Role.FOLLOWER
         self.leader = NOBODY
         self.cause = UNSAID
-        """Of a change of leader that is not handed out yet. Whoever changes it says why."""
+        """The reason for a leader change that is not handed out yet. Set by the code that changes
+        the leader."""
         self.leader_heard_at = now
         self.votes: dict[MemberId, bool] = {}
-        """Answers to this member's running pre-vote or vote."""
+        """The responses to this member's current pre-vote or vote."""
         self.leading: Leadership | None = None
-        """Not None just while the role is LEADER."""
+        """Set exactly while the role is LEADER."""
         self.installing: SnapshotMeta | None = None
-        """Accepted, not installed yet. Meanwhile the log does not grow and no election is begun."""
+        """A snapshot that is accepted but not yet installed. Meanwhile the log does not grow and no election
+        starts."""
         self.campaign_wanted_at = Index(0)
-        """The leader told this member to campaign when its log ended here, but it must first apply a
-        change of membership. 0: nothing of the kind."""
+        """The last index of a `TimeoutNow` that waits for a membership change to be applied; otherwise 0."""
         self.last_read_token = 0
 
         self.handed_hard_state = hard_state
@@ -129,13 +131,13 @@ class State:
     # --- membership -----------------------------------------------------------------------
 
     def adopt(self, membership: Membership) -> None:
-        """Go by this membership from now on: it is that of the applied state."""
+        """Use this membership, which is that of the applied state, from now on."""
         assert membership.voters, "a membership without voters can never decide anything"
         self.membership = membership
         self.members = frozenset(membership.voters) | frozenset(membership.learners)
         self.is_voter = self.member in membership.voters
         if membership.voters == (self.member,) and self.leading is None:
-            self.election_deadline = self.now  # There is nobody to wait for.
+            self.election_deadline = self.now  # A single voter campaigns immediately.
 
     def newest_committed_change(self) -> Index:
         """The newest MEMBERSHIP entry that is known to be committed and not known to be applied; 0 if
@@ -148,7 +150,7 @@ class State:
         return found
 
     def is_change_unsaved(self) -> bool:
-        """Whether a MEMBERSHIP entry is committed and no record says so yet: one more must."""
+        """Whether a MEMBERSHIP entry is committed, but no record stores a commit index that covers it."""
         return bool(self.log.changes) and self.handed_hard_state.commit < self.newest_committed_change()
 
     # --- time -----------------------------------------------------------------------------
@@ -158,32 +160,32 @@ class State:
             self.now = now
 
     def draw_election_timeout(self) -> None:
-        """A new random timeout, beginning now (5.2: so that votes are rarely split)."""
+        """Restart the election timer with a new random timeout, so that split votes are rare (5.2)."""
         self.election_timeout = self.config.election_s * (1.0 + self.rng.random())
         self.election_deadline = self.now + self.election_timeout
 
     def heard_leader(self, leader: MemberId) -> None:
-        """A message of the current term's leader: nobody needs another one for a while."""
+        """Record a message from the current term's leader, and restart the election timer."""
         self.leader = leader
         self.leader_heard_at = self.now
         self.election_deadline = self.now + self.election_timeout
 
     def protects_leader(self) -> bool:
-        """Whether there is a leader that must not be disturbed by a candidate (section 6, last
-        part; thesis 4.2.3). A leader protects itself as long as it hears a majority."""
+        """Whether to ignore vote requests because a leader is alive (end of section 6; thesis 4.2.3). A
+        leader ignores them as long as a quorum responds to it."""
         if self.leading is not None:
             return self.now < self.quorum_heard_at() + self.config.election_s
         return self.leader != NOBODY and self.now < self.leader_heard_at + self.config.election_s
 
     def quorum_heard_at(self) -> float:
-        """The last moment by which a majority, this leader included, had been heard."""
+        """The latest time since which a quorum, this leader included, has responded."""
         assert self.leading is not None, "only a leader counts whom it hears"
         heard = [progress.heard_at for progress in self.leading.voter_progress]
         return self.reached_with_own(heard, self.now)
 
     def reached_with_own(self, values: Sequence[Number], own: Number) -> Number:
-        """The largest number that a majority has reached. One value of each other voter; the own one
-        counts if this leader is a voter itself."""
+        """The largest number that a quorum has reached. `values` has one for each other voter; `own` counts
+        if this leader is a voter."""
         counted: list[Number] = list(values)
         if self.is_voter:
             counted.append(own)
@@ -192,7 +194,7 @@ class State:
     # --- role, term and vote --------------------------------------------------------------
 
     def become_follower(self, term: Term, leader: MemberId) -> None:
-        """Adopt a term that is at least the own one, and give up whatever role this member had."""
+        """Become a follower in `term`, which must not be below the current term."""
         assert term >= self.term, f"term would fall from {self.term} to {term}"
         if term > self.term:
             self.term = term
@@ -219,9 +221,9 @@ class State:
         self.commit = index
 
     def send(self, message: Message) -> None:
-        """For what promises nothing about this member's disk."""
+        """Send a message that promises nothing about this member's disk."""
         self.messages.append(message)
 
     def send_after_sync(self, message: Message) -> None:
-        """For votes and acknowledgements: they hold only once they are durable."""
+        """Send a vote or an acknowledgement, which is valid only once it is durable."""
         self.messages_after_sync.append(message)

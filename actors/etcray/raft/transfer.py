@@ -1,19 +1,19 @@
 # etcray: pure, compiled
-"""Handing leadership over: to a member that was named, or to any, by a leader that was removed.
+"""Leadership transfer: to a named member, or to any voter if the leader was removed.
 
-A leader that hands over takes no proposals, so that its successor's log can catch up with it. Once
-the successor has it all, it is told to campaign (thesis 3.10). If it is not elected within an election
-timeout, the leader goes on as if nothing had happened.
+During a transfer the leader accepts no proposals, so that the successor's log can catch up. Once it has, the
+successor is told to campaign (thesis 3.10). If it is not elected within an election timeout, the leader
+resumes.
 
-A leader that has applied its own removal still leads for a while, but does not count itself (thesis
-4.2.2): the others must learn that the removal is committed, or the old membership may be what they
-elect by, and that may need the vote of a member that nobody runs any more. So it goes on
+A leader that has applied its own removal keeps leading for a while, without counting itself (thesis 4.2.2).
+The others must learn that the removal is committed; otherwise they may hold elections under the old
+membership, and need the vote of a member that no longer runs. So it leads
 
-1. until a majority of the voters that remain knows it, which takes one round trip: then it hands over to one
-   of them that has its whole log;
-2. or until an election timeout has passed.
+1. until a quorum of the remaining voters knows of the commit, which takes one round trip, and then transfers
+   to one of them that has its whole log; or
+2. until an election timeout has passed.
 
-Then it is a follower that never campaigns.
+Afterwards it is a follower that never campaigns.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from etcray_storage.types import NOBODY, Index, MemberId
 
 
 def begin(state: State, leading: Leadership, to: MemberId) -> None:
-    """Raises TransferRefusedError. Asking for the same again changes nothing."""
+    """Raises TransferRefusedError. Repeating the call with the same target changes nothing."""
     if to == state.member:
         raise TransferRefusedError(f"{to} is already the leader")
     if to not in state.membership.voters:
@@ -92,7 +92,8 @@ def _tell(state: State, successor: MemberId) -> None:
 
 
 def is_over(state: State, leading: Leadership) -> bool:
-    """Give up what takes too long. Returns whether that was the end of this leadership."""
+    """Abort a transfer that has timed out. Returns True if that ended the leadership, as for a removed
+    leader."""
     if leading.transfer is None or state.now < leading.transfer.deadline:
         return False
     leading.transfer = None

@@ -1,5 +1,5 @@
 # etcray: pure, compiled
-"""What no correct member sends is told by the message alone, and passed over."""
+"""Stateless validation of Raft messages. Malformed messages are ignored."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from etcray_storage.types import NOBODY, EntryKind, Index
 
 
 def is_well_formed(message: Message) -> bool:
-    """False for what no correct member sends, however old or misdirected the message is."""
+    """False for a message that no correct member sends, even a stale or misdirected one."""
     if not 0 <= message.term < NUMBER_MAX:
         return False
     if message.term == 0 and not isinstance(message, PreVoteRequest | PreVoteResponse):
@@ -53,8 +53,8 @@ def is_well_formed(message: Message) -> bool:
 
 
 def _is_append_well_formed(message: AppendRequest) -> bool:
-    """Entries without gaps, their terms never falling and never above the leader's own. Before a
-    second change of membership was proposed, the first one was committed: see membership.py."""
+    """Entries must be consecutive, with non-decreasing terms up to the leader's. Of two membership changes,
+    the first must be committed: see membership.py."""
     index, term = message.previous_index, message.previous_term
     if not (0 <= index < NUMBER_MAX and 0 <= term <= message.term and message.commit >= 0):
         return False

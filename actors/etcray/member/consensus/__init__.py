@@ -1,1 +1,16 @@
-"""The path of a write: `calls` proposes it, `driver` logs and replicates it, `applier` applies it."""
+"""The path of a put through a member, and the Raft plumbing around it.
+
+A gateway's batch is one log entry, so consensus costs the same for one request as for a thousand.
+
+1. `calls.Calls.propose` checks the batch, registers for its answers, and calls the driver.
+2. `driver.Driver.propose` has the Raft core append an entry. It queues a record for the log writer, and
+   appends in the followers' outboxes (`peers`).
+3. Releasing the driver's mutex sends the appends (`peer_links`), while the leader writes and syncs its log.
+4. On a follower, `exchange` passes the envelope through `fence` to `Driver.step`. `Driver._synced` sends the
+   ack once the record is durable.
+5. The ack reaches the leader's `Driver.step` the same way. With a quorum, the core commits the entry.
+6. `applier.Applier` applies it to the state machine and wakes the call of step 1, which replies.
+
+`reconfiguration` checks membership changes, and `cluster_version` holds back commands that some member does
+not know. `internal_commands` proposes the leader's own commands, and `leader_log` records leader changes.
+"""

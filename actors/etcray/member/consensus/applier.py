@@ -1,19 +1,18 @@
 # etcray: compiled
-"""Applies committed entries in order, and wakes whoever waits for what they did.
+"""Applies committed entries in order, and wakes the calls that wait for them.
 
-Applying is the only work of a member that grows with the number of client requests, so it has a
-thread of its own: a follower's ack must not wait for it, and neither must the leader's next Append. But where
-it is little and somebody waits for it, the thread that learned of the commit does it itself (`apply_here`): a
-client waits for one thread less to wake up.
+Applying is the only work of a member that grows with the number of client requests, so it has its own thread:
+neither a follower's ack nor the leader's next append waits for it. If there is little to apply and a caller
+is waiting, the thread that learned of the commit applies it inline (`apply_here`), which saves one thread
+wake-up.
 
-Where nobody waits for an entry, as on a follower, it is applied a little later, with those that come
-meanwhile: that costs less than to begin for each of them anew, and an ack does not compete with it for the
-interpreter. Whoever begins to wait has everything applied at once. So has a follower that has gathered
-enough, when it has sent an ack: the next entry goes to another one (`raft.carriers`), so no ack waits then.
+Entries that no caller waits for, as on a follower, are applied in batches after a short pause. That costs
+less, and keeps the GIL free for the ack. The pause ends when a caller starts waiting, or when enough has been
+queued by the time an ack is sent: the next entry goes to another follower (`raft.preferred`), so applying
+delays no ack then.
 
-Two kinds of callers wait here. A proposal waits for the answers to its batch. A linearizable read
-waits until the index that ReadIndex gave it is applied, then reads under the lock under which entries
-are applied, so that it sees whole entries only.
+Two kinds of callers wait here. A proposal waits for the answers to its batch. A linearizable read waits until
+its read index is applied, then reads under the state lock, so that it sees only whole entries.
 
 Values that an entry needs and the cache lacks are read before the lock is taken, and only by the applier's
 own thread. On the leader they are usually cached by then (`Values.fetch_ahead`).
@@ -40,20 +39,19 @@ from etcray_storage.types import Entry, EntryKind, Index, Membership
 
 UNAWAITED_PAUSE_SECONDS: Final = 0.01
 UNAWAITED_BYTES: Final = 8 * 1024
-"""For how long entries gather for which nobody waits, and up to which size."""
+"""Entries that no caller waits for are batched for this time, or up to this size."""
 
 EVENTS_FIRST_MAX: Final = 4
-"""Of an entry with so few changes, watchers hear before its writers, as in etcd. Many writers are answered
-first: their next entry is on its way while the events are handed out."""
+"""For an entry with at most this many changes, watchers are notified before writers, as in etcd. Otherwise
+the writers come first, so that their next entry is under way while the events are delivered."""
 
 HERE_BYTES_MAX: Final = 32 * 1024
-"""More than this is left to the applier's thread: whoever learned of the commit has the next messages of a
-peer to look after."""
+"""The most that is applied inline: the calling thread also has a peer's next messages to handle."""
 
 _SMALL_CHANGES_BYTES_MAX: Final = 16 * HERE_BYTES_MAX
 
 SLOW_APPLY_SECONDS: Final = 0.1
-"""For one entry, with the wait for those who read; as etcd's."""
+"""The threshold for logging a slow entry, as in etcd. It includes the wait for readers."""
 
 BatchId = tuple[int, int]
 """(session, sequence)"""
@@ -67,7 +65,7 @@ class BatchWaiter(Waiter[BatchAnswer]):
     def __init__(self) -> None:
         super().__init__()
         self.committed_at = 0.0
-        """When this member learned that a majority has it, by `time.monotonic`. Set with the answers."""
+        """When this member learned of the commit, by `time.monotonic`. Set with the answers."""
 
 
 @final
@@ -81,7 +79,7 @@ class _Committed:
 
 
 class Applier:
-    """Owns the state machine. `state` is the lock under which everything on it happens."""
+    """Owns the state machine. Every access to it takes the lock `state`."""
 
     def __init__(
         self,
@@ -92,38 +90,38 @@ class Applier:
         on_slow: Callable[[float, int], None] = lambda seconds, size: None,
         throttle: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_slow` hears of entries that took longer than SLOW_APPLY_SECONDS: how long, and their bytes.
-        The applier's own thread calls `throttle` before each large entry, and after one that changed much.
-        It holds no lock then, and may block."""
+        """`on_slow` gets the duration and size of each entry that exceeds SLOW_APPLY_SECONDS. The applier's
+        own thread calls `throttle` before a large entry and after one that changed much; it holds no lock
+        then, and may block."""
         self.machine = machine
         self.settled_index = machine.applied_index
-        """Up to here entries are applied, and their changes of members reported: the log may forget them."""
+        """Entries up to here are applied and their membership changes reported, so the log may drop them."""
         self._on_applied = on_applied
-        """Called after each entry, under `state`, before anybody learns of its answers."""
+        """Called after each entry, under `state`, before its answers are delivered."""
         self._on_membership = on_membership
-        """Called after each entry of kind MEMBERSHIP, without any lock but the turn, before anybody learns of
-        its answers; see the story in `driver`."""
+        """Called after each MEMBERSHIP entry, holding only `_turn`, before its answers are delivered; see
+        `driver`."""
         self.events = EventRing(machine.revision, machine.compact_revision)
-        """What watching gateways wait at; fed under `state`, so that it never lags behind the machine."""
+        """The events for watching gateways. Appended under `state`, so they never lag the machine."""
         self._on_failure = on_failure
         self._on_slow = on_slow
         self._throttle = throttle
         self.state = threading.Lock()
         self.values = Values(lambda: self.machine, self.state, on_failure)
         self._changing = threading.Lock()
-        """Guards the queue and whoever waits."""
+        """Guards the queue and the waiters."""
         self._wakeup = threading.Condition(self._changing)
         self._queue: deque[_Committed] = deque()
-        """Committed, durable, not yet applied. Bounded by what the core hands out: it stops at
-        UNCOMMITTED_BYTES_MAX on the leader, and a follower is sent no more than its window."""
+        """Entries that are committed and durable, but not yet applied. The core bounds them: by
+        UNCOMMITTED_BYTES_MAX on the leader, and by the append window on a follower."""
         self._queued_bytes = 0
         self._answers: dict[BatchId, list[BatchWaiter]] = {}
         self._applied_waiters: list[tuple[Index, int, Waiter[bool]]] = []
         self._waiter_number = 0
         self._turn = threading.Lock()
-        """Whoever holds it takes entries from the queue and applies them."""
+        """Held by the one thread that takes entries from the queue and applies them."""
         self._is_pausing = False
-        """The thread lets entries gather. Woken only by somebody who waits for one, or when they are many."""
+        """The thread is batching entries, and is woken only by a waiter or a large queue."""
         self._closed = False
         self._runner = threading.Thread(target=self._run, name="applier", daemon=True)
 
@@ -135,8 +133,8 @@ class Applier:
         return self.machine.applied_index
 
     def enqueue(self, entries: Sequence[Entry]) -> None:
-        """Committed entries, each exactly once and in order. Called under the driver's lock. They wait for
-        the next `wake` or `apply_here`."""
+        """Queue committed entries, each exactly once and in order, until the next `wake` or `apply_here`.
+        Called under the driver's mutex."""
         committed = _Committed(entries, time.monotonic())
         with self._changing:
             self._queued_bytes += committed.bytes
@@ -150,8 +148,8 @@ class Applier:
                     self._wakeup.notify()
 
     def apply_here(self) -> None:
-        """Apply what is queued on this thread, if somebody waits for it and it is little. Otherwise, or if
-        another thread is at it, have the applier's own do it. Not under the driver's lock."""
+        """Apply the queue on this thread if it is small, a caller is waiting and no other thread is applying.
+        Otherwise wake the applier's thread. Must not be called under the driver's mutex."""
         if not self._queue:
             return
         is_awaited = self._answers or self._applied_waiters
@@ -171,7 +169,7 @@ class Applier:
         return waiter
 
     def forget(self, batch: BatchId, waiter: BatchWaiter) -> None:
-        """The caller gave up; without this a batch that never comes would stay in the table."""
+        """Unregister a waiter that gave up, since its batch may never be applied."""
         with self._changing:
             waiting = self._answers.get(batch)
             if waiting is not None and waiter in waiting:
@@ -236,14 +234,14 @@ class Applier:
     def read_keys(
         self, requests: Sequence[bytes], references: bool = False
     ) -> tuple[int, list[bytes]] | None:
-        """As `StateMachine.read_keys`, with the revision of which all of them are."""
+        """As `StateMachine.read_keys`, with the revision at which all keys were read."""
         with self.state:
             bodies = self.machine.read_keys(requests, references)
             return None if bodies is None else (self.machine.revision, bodies)
 
     def replace(self, machine: StateMachine) -> None:
-        """Go on with the state of a snapshot. The caller holds `state`. Nothing that was handed over
-        before can be missing in it: the snapshot is newer than everything committed here."""
+        """Switch to the state machine of a snapshot; the caller holds `state`. The queue can be dropped,
+        because the snapshot is newer than everything committed here."""
         assert machine.applied_index > self.machine.applied_index, "a snapshot that is not newer"
         self.machine = machine
         self.settled_index = machine.applied_index
@@ -263,13 +261,12 @@ class Applier:
         if self._runner.is_alive():
             self._runner.join()
         with self._turn:
-            pass  # another thread may be at it
+            pass  # wait for a thread that is applying inline
         self.give_up_all()
 
     def apply_queued(self, may_read: bool = True) -> bool:
-        """Apply the next piece that was handed over, on the calling thread, which must be the only one
-        that does: it has the turn, or there are no others. False if there was none, or if it stopped at an
-        entry that may have to wait for the disk, and `may_read` is not set."""
+        """Apply the next queued group of entries on this thread, which must hold `_turn` unless it is the
+        only one. False if the queue was empty, or if `may_read` is off and an entry may need the disk."""
         with self._changing:
             if not self._queue:
                 return False
@@ -302,8 +299,7 @@ class Applier:
             self._queue.appendleft(committed)
 
     def _run(self) -> None:
-        """After a pause that brought entries comes another one: while they keep coming, nobody who brings
-        some has to wake this thread."""
+        """A pause that brought entries is followed by another, so a steady stream needs no wake-ups."""
         is_busy = False
         try:
             while True:
@@ -324,8 +320,8 @@ class Applier:
             raise
 
     def _apply_all(self, may_read: bool = True) -> bool:
-        """The caller has the turn. False if there was nothing. Behind an entry that failed nobody applies
-        another one: its state may be half done."""
+        """Apply the whole queue; the caller holds `_turn`. False if it was empty. After a failed entry
+        nothing more is applied, because the state may be half updated."""
         is_anything = False
         try:
             while not self._closed and self.apply_queued(may_read):
@@ -336,7 +332,7 @@ class Applier:
         return is_anything
 
     def _end_pause(self) -> None:
-        """Somebody waits now."""
+        """End the batching pause, because a caller is waiting."""
         if self._is_pausing:
             self._wakeup.notify()
 
@@ -344,7 +340,7 @@ class Applier:
         begun = time.monotonic()
         with self.state:
             if entry.index <= self.machine.applied_index:
-                return  # a snapshot that was installed in between holds it
+                return  # a snapshot installed meanwhile covers it
             machine = self.machine
             if fetched:
                 machine.keep(fetched, for_next_entry=True)
@@ -366,8 +362,8 @@ class Applier:
             while self._applied_waiters and self._applied_waiters[0][0] <= entry.index:
                 applied.append(heapq.heappop(self._applied_waiters)[2])
         if entry.kind is EntryKind.MEMBERSHIP:
-            # The waiters are out of the table by now: a leader that removes itself gives up its
-            # leadership in here, and whoever asked for that shall get the answer all the same.
+            # The waiters are already unregistered: a leader that removes itself steps down in this call, and
+            # the client that asked for it must still get its answer.
             self._on_membership(entry.index, membership)
         self.settled_index = max(self.settled_index, entry.index)
         if changes <= EVENTS_FIRST_MAX:

@@ -1,19 +1,18 @@
 # etcray: compiled
-"""The calls of gateways: proposals, reads, lease renewals and leadership transfers.
+"""The calls from gateways that need consensus: proposals, reads, lease renewals and leadership transfers.
 
-Each call is a generator, which yields what it waits for: see `waiters`. While it runs, its id is in
+Each call is a generator that yields what it waits for: see `waiters`. While it runs, its ID is in
 `Calls.working`, which the member's status reports.
 
-How a change of members is proposed, and why in this order:
+A membership change is proposed in four steps:
 
-1. A read index: everything that was committed before the call is applied here, and this member leads.
-2. Was this very batch applied before, and only its answer got lost? Then it is proposed as it is, and the
-   state machine gives the remembered answer. Without this step a removal that had succeeded would be asked
-   of the rules again, and be refused because the member is gone.
-3. The leader's rules (`reconfiguration`). A refusal is an answer, though it is nowhere remembered: asked
-   again, the rules may say something else.
-4. The proposal, as an entry of kind MEMBERSHIP. Consensus takes one only if no other is under way.
-   Between 3 and 4 another change may have been applied; the state machine then has the last word.
+1. ReadIndex confirms that this member leads and has applied everything committed before the call.
+2. If this batch was already applied, and only its answer was lost, it is proposed unchanged and the state
+   machine returns the remembered answer. Otherwise a retry of a successful removal would be refused, because
+   the member is gone.
+3. The leader checks its rules (`reconfiguration`). A refusal is not remembered, so a retry may succeed.
+4. It is proposed as a MEMBERSHIP entry, which Raft accepts only if no other is pending. If another change was
+   applied between steps 3 and 4, the state machine decides.
 """
 
 from __future__ import annotations
@@ -66,18 +65,18 @@ from etcray_storage.commands import (
 from etcray_storage.types import NOBODY, EntryKind, MemberId
 
 TRANSFER_BEFORE_STOP_SECONDS: Final = 1.0
-"""How long a leader that is stopped waits until another member leads."""
+"""How long a stopping leader waits for a successor."""
 
 MEMBERS_HEALTHY_ELECTION_TIMEOUTS: Final = 2.0
-"""A member counts as connected if the leader has heard it within so many election timeouts."""
+"""A member counts as connected if it has responded to the leader within this many election timeouts."""
 
 
 ANSWER_TIMEOUT_SECONDS: Final = 10.0
-"""Longer than a gateway waits (7 s): the call ends in any case, so abandoned calls do not pile up."""
+"""Longer than a gateway waits (7 s). It ends abandoned calls, so that they do not pile up."""
 
 
 BRIEF_READS_MAX: Final = 512
-"""So many keys are read by whoever is at hand. More, and everything but single keys, is worth a thread."""
+"""Up to this many single-key reads run inline. Larger batches and range reads move to a worker thread."""
 
 
 _KEYS: Final = bytes([ReadKind.KEY, ReadKind.KEY_AS_USER])
@@ -85,7 +84,7 @@ _MAY: Final = bytes([ReadKind.MAY])
 
 
 def _is_brief(request: ReadRequest) -> bool:
-    """Single keys; or one question of permission, as those share who create watchers together."""
+    """Whether the request has only single-key reads, or one permission check, as for creating watchers."""
     kinds = request.kinds
     if len(kinds) <= BRIEF_READS_MAX and not kinds.strip(_KEYS):
         return True
@@ -119,15 +118,15 @@ class Calls:
         self.working: set[int] = set()
         """See `MemberStatus.working_on`. Single operations on a set are atomic."""
         self.failed_proposals = 0
-        """Those that were refused for their number, and those that lost their leader."""
+        """Proposals that were dropped because of overload, or lost their leader."""
 
     # --- proposals ----------------------------------------------------------------------------
 
     def propose(self, encoded_batch: bytes, settles: bool = False) -> Steps[ProposeReply]:
-        """Replicate a batch and return its answers once they are applied here. A caller that `settles` calls
-        `Replica.settle` behind the first step.
+        """Replicate a batch and return its answers once it is applied here. With `settles`, the caller calls
+        `Replica.settle` after the first step.
 
-        Raises msgspec.DecodeError for bytes that are no batch; nothing has entered the log then.
+        Raises msgspec.DecodeError for a malformed batch, which does not enter the log.
         """
         batch = decode_batch(encoded_batch)
         batch_id, takes_pieces = (batch.session, batch.sequence), batch.takes_pieces
@@ -144,7 +143,7 @@ class Calls:
                 return (yield from self._propose(batch_id, encoded_batch, EntryKind.MEMBERSHIP, False))
             if (yield from self._answers.fetch_ahead(batch)):
                 settles = False
-            del batch  # while its requests are in the processor's cache
+            del batch  # freeing it is cheapest while its requests are in the CPU cache
             return (
                 yield from self._propose(batch_id, encoded_batch, EntryKind.COMMANDS, settles, takes_pieces)
             )
@@ -152,7 +151,7 @@ class Calls:
             self.working.discard(call)
 
     def _propose_without(self, batch: Batch, refused: list[int], settles: bool) -> Steps[ProposeReply]:
-        """Commands that not every member knows never enter the log."""
+        """Propose the batch without the commands that the cluster version does not allow yet."""
         encoded = encode_batch(cluster_version.without(batch, refused))
         batch_id = (batch.session, batch.sequence)
         reply = yield from self._propose(batch_id, encoded, EntryKind.COMMANDS, settles)
@@ -201,7 +200,7 @@ class Calls:
         return self._propose_reply(Outcome.ANSWERED, answer=answer, stages=stages, held=columns.held or None)
 
     def _examine(self, batch: Batch) -> Steps[ProposeReply | None]:
-        """What is answered to a change of members instead of proposing it; None: propose it."""
+        """Check a membership change. Returns the reply that refuses it, or None to propose it."""
         try:
             waiter = self._driver.read_index()
         except NotLeaderError as e:
@@ -215,7 +214,7 @@ class Calls:
             if wish is None or machine.remembers(batch.session, batch.sequence):
                 return None
             if machine.read(ReadKind.AS_USER, wish.may).error:
-                return None  # the state machine says so
+                return None  # the state machine will deny it
             members, revision = machine.members, machine.revision
         status = self._driver.status()
         lately = self._clock() - MEMBERS_HEALTHY_ELECTION_TIMEOUTS * self._election_seconds
@@ -263,7 +262,7 @@ class Calls:
                 if waiter.value is None:
                     return self._no_reads(self._driver.soft_state.leader)
             if self._applier.state.locked() if is_brief else not request.linearizable:
-                elsewhere = ReadWaiter()  # whoever is here now has other messages to look after
+                elsewhere = ReadWaiter()  # move to a worker: this thread has other messages to handle
                 elsewhere.resolve(True)
                 yield Wait(elsewhere, ANSWER_TIMEOUT_SECONDS)
             confirmed = time.monotonic()
@@ -358,7 +357,7 @@ class Calls:
     # --- leadership ---------------------------------------------------------------------------
 
     def transfer_leadership(self, encoded_request: bytes) -> Steps[TransferReply]:
-        """Hand the leadership to another voter; answered once this member has seen another leader."""
+        """Transfer the leadership to another voter. Returns once this member has seen another leader."""
         target = decode_transfer_request(encoded_request).target
         return (yield from self._hand_to(target, 2 * self._election_seconds))
 
@@ -387,7 +386,7 @@ class Calls:
         return self._transfer_reply(Outcome.ANSWERED, error=errors.TIMEOUT.number)
 
     def hand_over(self) -> Steps[bool]:
-        """If this member leads: hand the leadership to whoever is best prepared, before it stops."""
+        """Before stopping, transfer any leadership to the connected voter with the longest log."""
         status = self._driver.status()
         lately = self._clock() - self._election_seconds
         ready = [
@@ -397,7 +396,7 @@ class Calls:
         ]
         if status.role is not Role.LEADER or not ready:
             return False
-        # Consensus gives it up after an election timeout: if all members stop at once, nobody takes it.
+        # Raft aborts a transfer after one election timeout. If all members stop at once, none takes over.
         seconds = min(TRANSFER_BEFORE_STOP_SECONDS, self._election_seconds)
         reply = yield from self._hand_to(max(ready)[1], seconds)
         return reply.outcome is Outcome.ANSWERED and reply.error == 0

@@ -1,5 +1,5 @@
 # etcray: pure
-"""What a leader does about the cluster version (`etcray_storage.versions`): when to raise it, and which
+"""The leader's handling of the cluster version (`etcray_storage.versions`): when to raise it, and which
 commands to keep out of the log until then."""
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from etcray_storage.errors import MALFORMED_REQUEST, NOT_CAPABLE
 from etcray_storage.types import MemberId
 
 REPORT_SECONDS: Final = 2.0
-"""For how long a member's report of its version counts: a silent one may have been rolled back since."""
+"""How long a member's reported version stays valid: a silent member may have been downgraded."""
 
 NO_COMMAND: Final = 0
 """A kind that every release answers as malformed, without any effect."""
@@ -37,14 +37,14 @@ class PeerVersions:
         self._reports.pop(member, None)
 
     def supported(self, peers: Iterable[MemberId], now: float) -> int:
-        """The highest that this member and all of these support, learners included."""
+        """The highest version that this member and all these peers, including learners, support."""
         reports = [self._reports.get(peer, (-math.inf, 0)) for peer in peers]
         known = [version if now <= at + REPORT_SECONDS else versions.FIRST for at, version in reports]
         return min([versions.NEWEST, *known])
 
 
 def too_new(batch: Batch, version: int) -> list[int]:
-    """The places of commands that not every member knows. A newer gateway may send ones unknown even here."""
+    """The positions of the commands that `version` does not allow, including kinds unknown to this member."""
     known = versions.commands_of(version)
     if not batch.kinds.translate(None, known) and batch.kinds.translate(None, _WRAPPERS) == batch.kinds:
         return []
@@ -58,12 +58,12 @@ def _inner(kind: int, request: bytes) -> int:
     try:
         inner = decode_by_user(request).kind
     except msgspec.DecodeError:
-        return kind  # every release says that it is malformed
+        return kind  # every release rejects it as malformed
     return inner if 0 <= inner <= 0xFF else kind
 
 
 def without(batch: Batch, places: list[int]) -> Batch:
-    """The other commands keep their places, and the batch its sequence: it is still applied once."""
+    """The batch with these commands blanked. Positions and sequence stay, so it is still applied once."""
     kinds, requests = bytearray(batch.kinds), list(batch.requests)
     for place in places:
         kinds[place], requests[place] = NO_COMMAND, b""
@@ -71,7 +71,7 @@ def without(batch: Batch, places: list[int]) -> Batch:
 
 
 def refusing(answer: BatchAnswer, places: list[int]) -> BatchAnswer:
-    """The answer to a batch `without` these commands, with the true reason."""
+    """Correct the answer to a batch from `without`: the blanked commands fail with NOT_CAPABLE."""
     errors = [
         NOT_CAPABLE.number if error == MALFORMED_REQUEST.number and place in places else error
         for place, error in enumerate(answer.errors)

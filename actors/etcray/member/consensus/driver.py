@@ -1,41 +1,36 @@
 # etcray: compiled
-"""Performs what the consensus core asks for: the shell around `raft.Raft`.
+"""The driver of `raft.Raft`: passes events to the core and performs its effects.
 
-One mutex guards the core. Whoever brings news takes it, tells the core, and performs the effects that
-come out before letting go: no effect of the core waits in a second place, so there is no order to get
-wrong. All effects are cheap hand-overs: to the log writer, to an outbox, to the applier. Nothing
-that blocks happens under the mutex.
+One mutex guards the core. A thread with an event takes it, calls the core, and performs the resulting effects
+before releasing it, so effects cannot be reordered. Every effect only queues work: for the log writer, an
+outbox or the applier. Nothing blocks under the mutex.
 
-    who brings news                          what it tells the core
-    whoever hears a peer                     step(message)
-    whoever cannot reach one                 leader_suspected(peer, why)
-    whoever wrote the log, after a sync      stable_to(index, term)
-    the applier, after a change of members   membership_applied(index, membership)
-    a gateway's call                         propose(data), read_index(), transfer_leadership(member)
-    the timer thread                         tick(now)
+    thread                                   call into the core
+    receives a peer's messages               step(message)
+    fails to reach a peer                    leader_suspected(peer, why)
+    has synced the log                       stable_to(index, term)
+    has applied a membership change          membership_applied(index, membership)
+    serves a gateway's call                  propose(data), read_index(), transfer_leadership(member)
+    the timer                                tick(now)
 
-Writing the log and applying do block, and come after the mutex. Whoever brings a peer's messages, or a
-batch, may do both itself (`settles`); otherwise the log writer and the applier are woken.
+Writing the log and applying do block, so they run after the mutex is released. A thread that delivers
+messages or a batch may do both inline (`settles`); otherwise the log writer and the applier are woken.
 
-Durability before promises: a vote or an ack (`Ready.messages_after_sync`) leaves in the log writer's
-callback for the record that covers it, never earlier. The writer calls back in the order of
-submission, so a record's callback also means that every earlier record is durable.
+A vote or an ack (`Ready.messages_after_sync`) is sent from the log writer's callback for the record that
+covers it, never earlier. Callbacks come in order of submission, so all earlier records are durable too.
 
-The applier's report, as a story, because two locks meet here. A change of members takes effect when its
-entry is applied, and the applier holds the state's lock while it applies:
+A membership change takes effect when it is applied, and the applier holds the state lock while it applies.
+The two locks are never held together:
 
-1. The applier applies the entry under the state's lock, and lets go of it.
-2. It reports the resulting membership here, under the mutex. Between 1 and 2 the core still works with
-   the members of before, which is what it would do if the entry were applied a moment later.
-3. A snapshot may be installed between 1 and 2, and brings the membership of a later index. The report is
-   then old, and is passed over by its index.
-4. Only now are the callers answered who wait for the entry: the next change that they ask for finds this
-   one done.
+1. The applier applies the entry under the state lock, and releases it.
+2. It reports the resulting membership under the mutex. Until then the core uses the old membership, as it
+   would if the entry were applied a moment later.
+3. A snapshot installed between 1 and 2 brings the membership of a later index. The stale report is then
+   recognized by its index and ignored.
+4. Only then are the entry's callers answered, so their next change finds this one complete.
 
-So neither lock is ever taken while the other is held.
-
-Nothing in here needs a thread: `begin` and `tick` are enough to run a core under a clock of one's own;
-`start_timer` adds the thread that calls `tick` in time.
+The driver needs no thread: `begin` and `tick` run it under any clock. `start_timer` adds a thread that calls
+`tick` on time.
 """
 
 from __future__ import annotations
@@ -67,16 +62,16 @@ from etcray_storage.types import (
 )
 
 TIMER_STEP_SECONDS: Final = 0.001
-"""The timer never looks sooner than this after it has looked."""
+"""The timer's shortest sleep."""
 
 TIMER_BUSY_SECONDS: Final = 0.02
-"""Once somebody had to wake it, it looks again after so long: on a busy leader a peer is soon owed
-something at any time, and each append would wake it."""
+"""The timer's longest sleep after it was woken. On a busy leader a deadline is always near, and every append
+would otherwise wake it."""
 
 
 class RecordWriter(Protocol):
-    """What the driver needs of `log.LogWriter`: records become durable in this order, and are called
-    back for in this order, on another thread or inside of `write`, never inside of the other calls."""
+    """The driver's interface to `log.LogWriter`. Records become durable, and their callbacks run, in order of
+    submission: on another thread or inside `write`, never inside the other methods."""
 
     def submit(self, record: Record, on_durable: Callable[[], None]) -> None: ...
 
@@ -85,10 +80,11 @@ class RecordWriter(Protocol):
     ) -> None: ...
 
     def wake(self) -> None:
-        """Have another thread write what was submitted."""
+        """Wake the writer's thread to write the submitted records."""
 
     def write(self, seconds_max: float) -> None:
-        """Write it on this thread, if that has been so quick. Not under the mutex, which callbacks take."""
+        """Write on this thread if recent writes took less than `seconds_max`. Must not be called under the
+        mutex, which the callbacks take."""
 
 
 class Driver:
@@ -107,7 +103,7 @@ class Driver:
         on_leader: Callable[[SoftState, SoftState], None],
         mutex: AbstractContextManager[bool],
     ) -> None:
-        """`on_leader` hears, under the mutex, of each change of the leader: what was, and what is now."""
+        """`on_leader` is called under the mutex with the old and new state, whenever the leader changes."""
         self._raft = raft
         self._writer = writer
         self._hard_state = hard_state
@@ -120,40 +116,41 @@ class Driver:
         self._peers: Peers | None = None
         self._mutex = mutex
         self._unsynced: deque[list[Message]] = deque()
-        """For each record on its way to the disk, oldest first, what may leave once it is durable."""
+        """For each record being written, oldest first, the messages to send once it is durable."""
         self._reads: dict[int, ReadWaiter] = {}
         """Reads by their ReadIndex token, until the core confirms or loses them."""
         self.soft_state = SoftState(role=Role.FOLLOWER, leader=NOBODY, term=hard_state.term)
         """Replaced as a whole, so it may be read without the mutex."""
         self.leader_changes = 0
-        """How often there was a leader who was not known before."""
+        """How often this member saw a new leader."""
         self._transitions: list[Waiter[bool]] = []
-        """Who waits for the next change of leader, term or role."""
+        """Waiters for the next change of leader, term or role."""
         self._membership_index = Index(0)
-        """The core knows the membership as of here: what is reported of an earlier entry is old."""
+        """The index of the core's membership. A report about an earlier entry is stale."""
         self._retired = False
         self._closed = False
         self._timer = threading.Thread(target=self._run_timer, name="raft-timer", daemon=True)
         self._timer_pause_max = math.inf
         self._timer_due = -math.inf
-        """When the timer will look again if nobody wakes it; without one, nobody has to."""
+        """When the timer wakes up next; minus infinity if there is no timer to wake."""
         self._wake_timer = threading.Event()
         """Set when a deadline has moved to before `_timer_due`."""
 
     def begin(self, peers: Peers) -> None:
-        """Begin to take part. What the core already knows to be committed is applied first."""
+        """Start taking part in consensus. Entries that are already known to be committed are
+        applied first."""
         self._peers = peers
         with self._mutex:
             self._perform()
 
     def start_timer(self, pause_max: float) -> None:
-        """The timer reads the clock at least once in so many seconds, whatever there is to do."""
+        """Start the timer thread, which reads the clock at least every `pause_max` seconds."""
         self._timer_pause_max = pause_max
         self._timer.start()
 
     def retire(self) -> None:
-        """This member is none any more, and may not have applied the entry that says so: say nothing
-        more. What is applied can still be read."""
+        """Stop taking part because this member was removed, even if it has not applied that entry. Its
+        applied state stays readable."""
         with self._mutex:
             self._retired = True
             before = self.soft_state
@@ -168,7 +165,7 @@ class Driver:
 
     @property
     def is_retired(self) -> bool:
-        """It takes no part any more, and nothing will change. May be asked without the mutex."""
+        """Whether this member has stopped taking part for good. Needs no mutex."""
         return self._retired
 
     def close(self) -> None:
@@ -183,11 +180,11 @@ class Driver:
         for waiter in (*reads.values(), *transitions):
             waiter.resolve(None)
 
-    # --- news ---------------------------------------------------------------------------------
+    # --- events -------------------------------------------------------------------------------
 
     def step(self, messages: list[Message], *, settles: bool = False) -> None:
-        """Take messages of a peer. A caller that `settles` calls `LogWriter.write` and `Applier.apply_here`
-        next; otherwise their threads are woken."""
+        """Handle a peer's messages. With `settles`, the caller calls `LogWriter.write` and
+        `Applier.apply_here` next; otherwise their threads are woken."""
         with self._mutex:
             if self._retired:
                 return
@@ -216,8 +213,8 @@ class Driver:
         *,
         settles: bool = False,
     ) -> None:
-        """Append one entry, in `term` or in whichever term this member leads. Raises NotLeaderError, which
-        names the leader, or ProposalDroppedError; nothing was done then. `settles`: see `step`."""
+        """Append one entry; if `term` is given, only in that term. Raises NotLeaderError or
+        ProposalDroppedError, without any effect. For `settles`, see `step`."""
         with self._mutex:
             if self._retired or (term is not None and term != self.soft_state.term):
                 raise NotLeaderError(self.soft_state.leader)
@@ -237,8 +234,8 @@ class Driver:
         return waiter
 
     def transfer_leadership(self, to: MemberId) -> Waiter[bool]:
-        """Begin to hand the leadership over; the waiter is resolved at the next change of leader, term
-        or role, whatever it is. Raises NotLeaderError or TransferRefusedError."""
+        """Start a leadership transfer. The waiter is resolved at the next change of leader, term or role.
+        Raises NotLeaderError or TransferRefusedError."""
         waiter: Waiter[bool] = Waiter()
         with self._mutex:
             if self._retired:
@@ -249,8 +246,8 @@ class Driver:
         return waiter
 
     def next_transition(self, since: SoftState) -> Waiter[bool]:
-        """Resolved as soon as leader, term or role are not those of `since` any more; with None if this
-        member takes no part any more."""
+        """A waiter that is resolved once leader, term or role differ from `since`; with None if the member
+        retires."""
         waiter: Waiter[bool] = Waiter()
         with self._mutex:
             if self.soft_state == since and not self._retired:
@@ -266,7 +263,7 @@ class Driver:
                 self._transitions.remove(waiter)
 
     def membership_applied(self, index: Index, membership: Membership) -> None:
-        """An entry of kind MEMBERSHIP was applied, and this came of it. For every such entry, in order."""
+        """Report the membership that results from a MEMBERSHIP entry. Call for every such entry, in order."""
         with self._mutex:
             if self._retired or index <= self._membership_index:
                 return
@@ -280,8 +277,8 @@ class Driver:
             self._perform()
 
     def reset_log(self, meta: SnapshotMeta) -> None:
-        """The state of the accepted snapshot is in place: begin the log anew behind it, in order
-        with the records around, so that no later vote is lost and no earlier record comes after."""
+        """Reset the log to an installed snapshot. The reset is queued among the other records, so that it
+        neither erases a later vote nor is followed by an earlier record."""
         with self._mutex:
             self._hard_state = HardState(self._hard_state.term, self._hard_state.vote, meta.index)
             self._unsynced.append([])
@@ -304,7 +301,7 @@ class Driver:
 
     @property
     def applied_index(self) -> Index:
-        """Up to here the core has handed out what is committed, or has been reset to a snapshot."""
+        """The last index that the core has handed to the applier, or has been reset to by a snapshot."""
         return self.status().applied
 
     def status(self) -> Status:
@@ -312,8 +309,7 @@ class Driver:
             return self._raft.status()
 
     def tick(self) -> float:
-        """Do what is due, and return in how many seconds the next thing will be; infinite if nothing
-        will before somebody brings news."""
+        """Run the due timeouts. Returns the seconds until the next one; infinite if there is none."""
         with self._mutex:
             return self._tick()
 
@@ -327,10 +323,9 @@ class Driver:
         return self._raft.next_deadline() - now
 
     def _run_timer(self) -> None:
-        """Sleeps until the next deadline, which mostly moves away meanwhile: with each message of the
-        leader, with each append of an own. It may also come closer: the leader is suspected, this member
-        begins to lead. Then `_perform` wakes it. It never sleeps for long, because it is also what reads the
-        clock often enough: see `tick_clock`."""
+        """Sleep until the next deadline. Messages usually postpone it; if it moves closer, as when the leader
+        is suspected or this member is elected, `_perform` wakes the timer. Sleeps are short, because this
+        thread also keeps `tick_clock` running."""
         was_woken = False
         try:
             while not self._closed:
@@ -339,7 +334,7 @@ class Driver:
                     pause = min(max(self._tick(), TIMER_STEP_SECONDS), pause_max)
                     self._timer_due = self._clock() + pause
                 was_woken = self._wake_timer.wait(pause)
-                self._wake_timer.clear()  # before the look: what is set from here on is seen by the next wait
+                self._wake_timer.clear()  # before the tick, so that no wake-up is lost
         except BaseException as e:
             self._on_failure(e)
             raise
@@ -347,7 +342,7 @@ class Driver:
     # --- effects, all under the mutex ---------------------------------------------------------
 
     def _perform(self, *, settles: bool = False) -> None:
-        """`settles`: see `step`."""
+        """Perform all pending effects. For `settles`, see `step`."""
         while self._raft.has_ready():
             self._perform_one(self._raft.ready())
         if not settles:
@@ -380,7 +375,8 @@ class Driver:
             self._notice(ready.soft_state)
 
     def _persist(self, record: ReadyRecord | None, promises: tuple[Message, ...]) -> None:
-        """Hand the record to the log writer; promises without a record join the newest one."""
+        """Submit the record to the log writer. Without a record, `promises` wait for the newest one in
+        flight."""
         if record is None:
             if self._unsynced:
                 self._unsynced[-1].extend(promises)
@@ -388,7 +384,7 @@ class Driver:
                 self._send_all(promises)
             return
         if record.hard_state is not None:
-            # While the log's reset to a snapshot is on its way to the disk, the core has an older commit.
+            # While the log's reset to a snapshot is being written, the core still has an older commit index.
             commit = max(record.hard_state.commit, self._hard_state.commit)
             self._hard_state = HardState(record.hard_state.term, record.hard_state.vote, commit)
         self._unsynced.append(list(promises))
@@ -399,7 +395,7 @@ class Driver:
         )
 
     def _synced(self, stable: tuple[Index, Term] | None) -> None:
-        """A record is durable: its promises may leave. Called by the log writer, in order."""
+        """Send the messages that waited for a record. The log writer calls this for each record, in order."""
         with self._mutex:
             messages = self._unsynced.popleft()
             if self._retired:
@@ -415,8 +411,8 @@ class Driver:
             self._peers.send(message)
 
     def _notice(self, soft_state: SoftState) -> None:
-        """What was proposed to another leader, or as one, may be replaced in the log, so nobody here can
-        promise an answer to it."""
+        """Publish a new soft state. A change of leader or term fails all waiting proposals, since their
+        entries may be overwritten."""
         before, self.soft_state = self.soft_state, soft_state
         transitions, self._transitions = self._transitions, []
         for waiter in transitions:

@@ -1,5 +1,5 @@
 # etcray: compiled
-"""What a peer says goes to the core; what the core answers goes into the peer's outbox."""
+"""Receives the peers' envelopes, and passes their Raft messages to the driver."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from etcray_storage.types import MemberId
 
 
 class Exchange:
-    """Takes the messages of all peers."""
+    """Receives the messages of all peers."""
 
     def __init__(
         self,
@@ -27,14 +27,13 @@ class Exchange:
         self._driver = driver
         self._on_heard = on_heard
         self._hold_back = hold_back
-        """Leaves out install requests that must not reach the core yet."""
+        """Filters out install requests whose snapshot is not ready."""
         self.received_bytes: dict[MemberId, int] = {}
-        """From each peer that is listened to."""
+        """Bytes received from each admitted peer."""
 
     def take(self, payload: bytes) -> bytes | None:
-        """Hand a peer's messages to the core. The caller writes and applies what comes of it, see
-        `Replica.settle`. What is returned is to be sent back: that the sender was removed. Raises
-        msgspec.DecodeError for bytes that are no envelope."""
+        """Pass a peer's messages to the core; the caller then calls `Replica.settle`. If the sender was
+        removed, returns an envelope that tells it so. Raises msgspec.DecodeError for a malformed envelope."""
         envelope = decode_envelope(payload)
         if self._fence.admits(envelope):
             received = self.received_bytes

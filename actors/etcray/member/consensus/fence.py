@@ -1,10 +1,10 @@
 # etcray: compiled
-"""Whom a member still listens to.
+"""Fencing: drops messages from stale incarnations and removed members.
 
-A message counts only if it was meant for this cluster, this member, and did not come from an incarnation of
-the sender that a later one has replaced, nor from a member that was removed. So a process that was thought
-dead, whose data directory has been opened again elsewhere, or in whose place another member was put, is not
-heard any more; and a removed one is told so, in case it missed the entry of its removal.
+A message is admitted only if it is addressed to this cluster and member, and its sender has been neither
+removed nor succeeded by a later incarnation. This silences a process that was presumed dead, after its data
+directory was reopened elsewhere or its member was replaced. A removed member is told of its removal, in case
+it missed that entry.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from etcray_storage.types import ClusterId, Incarnation, Index, MemberId
 
 
 class SelfReport(NamedTuple):
-    """What a member says about itself in every envelope."""
+    """The state that a member reports in every envelope."""
 
     applied: Index
     state_hash: int
@@ -27,12 +27,12 @@ class SelfReport(NamedTuple):
 
 
 class Fence:
-    """Decides whom this member still listens to.
+    """Decides which senders this member accepts.
 
-    Invariants: for each peer, the highest incarnation ever heard only grows. It is kept in memory: a
-    restarted member learns it again from the first message, and a stale peer that speaks first is
-    harmless, because what it says was durable in the directory that its successor opened. Who was removed
-    is part of the replicated state, and never forgotten.
+    The highest incarnation seen of each peer only grows. It is kept in memory: a restarted member relearns it
+    from the first message. A stale peer that gets in first is harmless, because its promises were durable in
+    the directory that its successor opened. The removed members are replicated state, and are never
+    forgotten.
     """
 
     def __init__(
@@ -49,11 +49,11 @@ class Fence:
         self.is_removed = is_removed
         self._self_report = self_report
         self._heard: dict[MemberId, Incarnation] = {}
-        """Grows with the members that ever were; ids that never were are not entered, because only the
-        members' own processes know this cluster's id."""
+        """One item for each member that ever existed. No other IDs appear, because only the members' own
+        processes know this cluster's ID."""
 
     def admits(self, letter: Envelope | SnapshotChunk | StreamChunk) -> bool:
-        """True if the letter is for this member and its sender is not fenced off."""
+        """Whether the message is addressed to this member, and its sender is not fenced off."""
         if letter.cluster != self.cluster or letter.recipient != self.member:
             return False
         heard = self._heard.get(letter.sender, Incarnation(0))

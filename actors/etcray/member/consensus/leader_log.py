@@ -1,12 +1,12 @@
-"""The changes of the leader that a member saw, and why: a small file in its directory, for people.
+"""A human-readable log of the leader changes that a member saw, with their reasons.
 
     2026-12-20T10:15:01.123Z member2 leaderless term=7 before=member1 reason="its process ended"
     2026-12-20T10:15:01.140Z member2 leads term=8 reason="elected with 2 of 3 votes"
     2026-12-20T10:15:01.141Z member3 follows term=8 leader=member2 reason="higher term of member2"
 
-Each line begins with the time, in UTC, and the member, so the files of all members can be sorted into one.
-Consensus only notes what happened; a thread that may wait for the disk writes it. What cannot be written is
-left out: nobody depends on it.
+Each line begins with the UTC time and the member, so the files of all members can be merged by sorting. The
+driver only queues a change; the flusher writes it. A line that cannot be written is dropped, since nothing
+depends on the file.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from etcray_storage.types import NOBODY, MemberId
 FILE_NAME: Final = "leader.log"
 
 BYTES_MAX: Final = 256 * 1024
-"""Then it becomes `leader.log.1`, in place of the one before: some thousand changes are kept."""
+"""At this size the file is rotated to `leader.log.1`, which keeps a few thousand changes."""
 
 NOTES_MAX: Final = 1_000
-"""That are not written yet; above it the oldest are forgotten."""
+"""The most unwritten changes; beyond it the oldest are dropped."""
 
 
 class LeaderLog:
@@ -38,11 +38,11 @@ class LeaderLog:
         self._file = EventFile(directory / FILE_NAME, member, BYTES_MAX)
 
     def note(self, before: SoftState, now: SoftState) -> None:
-        """The leader is another one, or none. Never waits."""
+        """Queue a leader change. Never blocks."""
         self._notes.append((time.time(), before, now))
 
     def write(self, name: Callable[[MemberId], str]) -> None:
-        """Write what was noted. `name` says how a member is called."""
+        """Write the queued changes. `name` maps a member ID to its name."""
         while self._notes:
             at, before, now = self._notes.popleft()
             self._file.write(at, describe_change(before, now, name))
@@ -52,7 +52,7 @@ class LeaderLog:
 
 
 def describe_change(before: SoftState, now: SoftState, name: Callable[[MemberId], str]) -> str:
-    """An event, and its fields."""
+    """The event's name and its fields, as one line."""
     fields: dict[str, Value] = {"term": now.term}
     if now.role is Role.LEADER:
         event = "leads"

@@ -1,6 +1,6 @@
-"""Commands that a leader gives by itself: alarms, compactions.
+"""Commands that the leader proposes on its own, such as alarms and compactions.
 
-Nobody waits for them. One that is lost is given again at a later look, because its effect is not there then.
+No caller waits for them. A lost one is proposed again by a later poll, which finds its effect missing.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from etcray_storage.commands import (
 )
 
 REPEAT_SECONDS: Final = 2.0
-"""A command whose effect is not seen yet is not given again for so long."""
+"""The minimum interval before a command whose effect is missing is proposed again."""
 
 
 class OwnCommands:
-    """Used by the thread that looks regularly, and by others at once when a state differs."""
+    """Used by the flusher, and by any thread that finds a differing state hash."""
 
     def __init__(
         self,
@@ -39,18 +39,18 @@ class OwnCommands:
         self._time_ms = time_ms
         self._sequences = sequences
         self._given_at: dict[Hashable, float] = {}
-        """When each was given last. Bounded by what can be commanded of each member."""
+        """When each command was last proposed. There are only a few keys for each member."""
 
     @property
     def leads(self) -> bool:
-        """Whether this member may command anything."""
+        """Whether this member is the leader, and so may propose."""
         if self._driver.soft_state.role is Role.LEADER:
             return True
         self._given_at.clear()
         return False
 
     def give(self, what: Hashable, kind: CommandKind, request: bytes) -> None:
-        """`what` tells it from others."""
+        """Propose a command, unless one with the same `what` was proposed within `REPEAT_SECONDS`."""
         now = self._clock()
         last = self._given_at.get(what)
         if last is not None and now < last + REPEAT_SECONDS:

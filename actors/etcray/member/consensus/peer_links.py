@@ -1,19 +1,19 @@
-"""Moves messages from the peers' outboxes to their links, whatever the transport.
+"""Moves messages from the peers' outboxes to their links, on any transport.
 
 Messages are put into outboxes under the driver's mutex (`peers`). The thread that releases the mutex sends
-them, so no other thread has to wake up: an append leaves on the thread that proposed, and an ack on the one
+them, so no other thread has to wake up: an append is sent by the thread that proposed, and an ack by the one
 that has just synced.
 
-Several threads may come at once. For each peer one of them sends, and takes along what the others put into
-the outbox meanwhile; they do not wait for it. So envelopes to one peer leave in order:
+If several threads flush at once, one sends for each peer and includes the others' messages; they do not wait
+for it. So envelopes to one peer are sent in order:
 
-1. A puts m1 into the outbox, takes `_sending` and sends m1. 2. B puts m2 into the outbox, finds `_sending`
-taken, and leaves. 3. A releases `_sending`, looks at the outbox again, and finds m2.
+1. A puts m1 into the outbox, takes `_sending` and sends m1.
+2. B puts m2 into the outbox, finds `_sending` taken, and returns.
+3. A releases `_sending`, checks the outbox again, and finds m2.
 
-If B looks between A's last look and A's release, then B's m2 was in the outbox before A's next look, because
-A always looks after the release.
+No message is left behind, because A always checks after the release.
 
-While a link is not ready, messages gather in the outbox, which drops the oldest.
+While a link is not ready, messages accumulate in the outbox, which drops the oldest when it is full.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _REQUESTS: Final = (AppendRequest, PreVoteRequest, VoteRequest)
 
 
 class DriverMutex:
-    """The driver's mutex: when it is released, messages leave. Not re-entrant."""
+    """The driver's mutex. Releasing it sends the queued messages. Not re-entrant."""
 
     def __init__(self, flush: Callable[[], None]) -> None:
         self._lock = threading.Lock()
@@ -66,7 +66,7 @@ class PeerLinks:
         """Replaced as a whole, so it may be read without the lock."""
 
     def set_addresses(self, addresses: Mapping[int, Address]) -> None:
-        """Before `start` for these members, and again whenever one of them has restarted."""
+        """Call before `start` for these members, and again whenever one of them has restarted."""
         with self._changing:
             self._addresses |= {MemberId(member): address for member, address in addresses.items()}
             self._senders = {member: one for member, one in self._senders.items() if not one.is_over}
@@ -80,7 +80,7 @@ class PeerLinks:
         return sender
 
     def flush(self) -> None:
-        """Send what waits for any peer. Never blocks."""
+        """Send the queued messages of all peers. Never blocks."""
         for sender in self._senders.values():
             if sender.peer.has_messages:
                 sender.flush()
@@ -114,18 +114,20 @@ class PeerSender:
         self._receive = links.receive
         self._sending = threading.Lock()
         self._holds: list[None] = []
-        """One for each call of this peer that will return its messages. Append and pop are atomic."""
+        """One item for each call of this peer whose reply will carry its messages. Append and pop
+        are atomic."""
         self._is_linked = False
         self.link = links.carrier.link(peer.member, address, self)
-        self._is_linked = True  # the link's thread may come before
+        self._is_linked = True  # the link's thread may call `flush` before `link` is set
 
     def close(self) -> None:
         self.link.close()
 
     def flush(self) -> None:
-        """Send what the outbox holds, unless another thread is at it."""
+        """Send the outbox, unless another thread is already sending."""
         while self.peer.has_messages and self._is_linked:
-            # Checked outside of `_sending`: whoever makes the link ready must not find it taken for nothing.
+            # Check readiness before taking `_sending`: the thread that makes the link ready must not find the
+            # lock held by one that will send nothing.
             if self._holds or not self.link.is_ready or not self._sending.acquire(blocking=False):
                 return
             try:
@@ -157,7 +159,7 @@ class PeerSender:
         self.flush()
         return self._peers.envelope(self.peer, messages) if messages else b""
 
-    # --- what the link reports ------------------------------------------------------------------
+    # --- link.Observer --------------------------------------------------------------------------
 
     @property
     def is_over(self) -> bool:

@@ -1,15 +1,14 @@
 # etcray: compiled
-"""The way to the other members: an outbox for each, and what carries it.
+"""The other members, each with an outbox.
 
-Consensus puts messages into a peer's outbox, under the driver's mutex, and `peer_links` sends what has
-gathered there.
+The driver puts messages into a peer's outbox under its mutex, and `peer_links` sends them.
 
 Raft tolerates loss, duplicates and reordering, so nothing here retries: a broken link is reported to the
-driver, and consensus decides what to send again.
+driver, and the core decides what to resend.
 
-Peers come and go with the cluster's members. One begins to exist when somebody tells of it; answers to
-whom nobody has told of are dropped, and it asks again. One ends when its removal is applied, after
-what was queued for it has left: the last message tells it that the removal is committed.
+A peer is created when the supervisor announces its address. Responses to an unknown peer are dropped, and it
+asks again. A peer ends when its removal is applied and its outbox is empty: the last message tells it that
+the removal is committed.
 """
 
 from __future__ import annotations
@@ -28,31 +27,31 @@ from etcray_storage.limits import OUTBOX_MESSAGES_MAX
 from etcray_storage.types import MemberId
 
 PEERS_MAX: Final = 64
-"""Other members that one member keeps an outbox for, those that it only heard of included."""
+"""The most peers with an outbox, including announced ones that are not members yet."""
 
 
 class Peer:
-    """One other member and its outbox. Thread-safe, and no thread."""
+    """Another member and its outbox. Thread-safe."""
 
     def __init__(self, member: MemberId) -> None:
         self.member = member
         self._outbox: deque[Message] = deque(maxlen=OUTBOX_MESSAGES_MAX)
-        """Full, it drops its oldest message: the peer has been silent for long, and Raft sends anew."""
+        """Drops its oldest message when full: the peer has long been silent, and Raft resends."""
         self._changing = threading.Lock()
         self._closed = False
         self._retired = False
         self.is_reached = False
-        """By whoever brings it messages."""
+        """Set by the peer's link."""
         self.sent_bytes = 0
         self.failures = 0
-        """How often it could not be reached although there was something to say, or was lost."""
+        """How often a send to this peer failed or its connection was lost."""
         self.round_trips = Histogram(0.0001, 16)
-        """How long it took to hear from it when it was asked something."""
+        """The response times of this peer."""
         self.snapshots_sent = 0
         self.snapshots_failed = 0
 
     def send(self, message: Message) -> None:
-        """Into the outbox."""
+        """Queue a message in the outbox."""
         with self._changing:
             self._outbox.append(message)
 
@@ -65,16 +64,16 @@ class Peer:
 
     @property
     def has_messages(self) -> bool:
-        """Whether `take_now` would give something. Without a lock: it may have changed since."""
+        """Whether the outbox has messages. Read without the lock, so it may be stale."""
         return bool(self._outbox)
 
     @property
     def is_over(self) -> bool:
-        """It is closed; or its member was removed, and what was queued for it has left."""
+        """Whether the peer is closed, or was removed and its outbox is empty."""
         return self._closed or (self._retired and not self._outbox)
 
     def retire(self) -> None:
-        """Its member was removed: only what is queued is still for it."""
+        """Mark the member as removed. Messages that are already queued are still sent."""
         self._retired = True
 
     def close(self) -> None:
@@ -82,16 +81,16 @@ class Peer:
 
 
 class Sender(Protocol):
-    """What brings one peer whatever is in its outbox. It ends when the peer is closed."""
+    """Sends one peer's outbox, until the peer is closed."""
 
     def close(self) -> None: ...
 
 
 class Streams(Protocol):
-    """What brings all peers their messages; see `peer_links.PeerLinks`."""
+    """Creates the peers' senders; see `peer_links.PeerLinks`."""
 
     mutex: AbstractContextManager[bool]
-    """Guards the core. When it is let go of, messages leave."""
+    """Guards the core. Releasing it sends the queued messages."""
 
     def start(self, peers: Peers, peer: Peer) -> Sender: ...
 
@@ -114,12 +113,12 @@ class Peers:
         self._streams = streams
         self._changing = threading.Lock()
         self._peers: dict[MemberId, Peer] = {}
-        """Replaced as a whole under `_changing`, so that it may be read without."""
+        """Replaced as a whole under `_changing`, so it may be read without the lock."""
         self._senders: dict[MemberId, Sender] = {}
         self._closed = False
 
     def connect(self, member: MemberId) -> None:
-        """There is such a member. Idempotent; one that was removed is not called any more."""
+        """Create the member's peer, unless it exists or the member was removed."""
         with self._changing:
             if (
                 self._closed
@@ -141,8 +140,8 @@ class Peers:
         return self._peers.get(member)
 
     def send(self, message: Message) -> None:
-        """Dropped if nobody knows the recipient: consensus sends again until the supervisor has
-        introduced it."""
+        """Queue a message. It is dropped if the recipient is unknown; Raft resends until the supervisor has
+        announced it."""
         peer = self._peers.get(message.recipient)
         if peer is not None:
             peer.send(message)
@@ -154,18 +153,18 @@ class Peers:
         return envelope
 
     def unreachable(self, peer: Peer) -> None:
-        """The way to it broke, or could not be made."""
+        """Report that the peer's link broke or could not be established."""
         peer.failures += 1
         self._on_unreachable(peer.member)
 
     def take_reply(self, reply: bytes) -> None:
-        """What a peer has said without being asked."""
+        """Handle an envelope that a peer returned unasked, such as the notice of this member's removal."""
         answer = decode_envelope(reply)
         if self._fence.admits(answer):
             self._on_reply(answer)
 
     def remove(self, member: MemberId) -> None:
-        """The member was removed from the cluster: let what is queued leave, then end."""
+        """Drop a removed member's peer, once its queued messages are sent."""
         with self._changing:
             peer = self._peers.get(member)
             if peer is not None:

@@ -1,24 +1,21 @@
 # etcray: pure
-"""May this change of members go into the log now? etcd's rules, which need the leader's view.
+"""The leader's checks of a membership change before it is proposed: etcd's strict-reconfig-check.
 
-What can be decided from the replicated state (an unknown member, a URL that is taken, one learner too
-many) the state machine decides when it applies the entry. What is left are rules that protect the quorum,
-and nobody but the leader knows who is alive and how far a learner is:
+The state machine checks what follows from the replicated state (an unknown member, a URL in use, too many
+learners) when it applies the entry. The rules here protect the quorum, and need the leader's view of liveness
+and replication progress:
 
-- A voter may be added, or a learner promoted, if the members that have started would still be a quorum
-  afterwards. (Exception: to one started member a second may be added, or no cluster could ever grow.)
-- A voter may be added if all voters are connected; one that is down already costs a fault that the
-  cluster was built to tolerate, and a larger quorum would make that worse.
-- A voter may be removed if the rest that has started is a quorum; and if the rest that is connected is one,
-  unless the voter that goes is itself not connected: then it takes nothing away.
-- A learner may be promoted if it holds nearly all of the leader's log: a voter that lags far behind would
-  stall the cluster as soon as its vote is needed.
+- A voter may be added, or a learner promoted, if the started members are still a quorum afterwards. As an
+  exception, a second member may be added to a single one, or no cluster could grow.
+- A voter may be added only if all voters are connected: a larger quorum would make an outage worse.
+- A voter may be removed if the remaining started members are a quorum. So must the remaining connected ones
+  be, unless the removed voter is itself disconnected.
+- A learner may be promoted if it has nearly all of the leader's log: a voter that lags far behind would stall
+  the cluster as soon as it is needed for a quorum.
 
-Learners come and go freely. `etcd` calls the first three strict-reconfig-check, which is on by default
-and cannot be turned off here. Where etcd asks for five seconds of connection, here the leader must have
-heard the member within two election timeouts: that is what decides whether it would lose its quorum.
-
-Pure: no clock, no I/O.
+Learners may be added and removed freely. Unlike in etcd, the checks cannot be turned off. Where etcd requires
+five seconds of connection, a member here must have responded within two election timeouts, which is what
+decides whether the leader keeps its quorum.
 """
 
 from __future__ import annotations
@@ -53,7 +50,7 @@ PROMOTE_MATCH_PERCENT: Final = 90
 
 
 class LeaderView(NamedTuple):
-    """What a leader knows when it is asked for a change of members."""
+    """The leader's view of the cluster when a membership change is requested."""
 
     leader: MemberId
     members: Sequence[ListedMember]
@@ -61,23 +58,24 @@ class LeaderView(NamedTuple):
     match_index: Mapping[MemberId, Index]
     """How much of the leader's log each other member is known to hold."""
     connected: frozenset[MemberId]
-    """Who was heard lately; the leader itself included."""
+    """The members that responded recently, and the leader itself."""
 
     def voters(self) -> list[ListedMember]:
         return [member for member in self.members if not member.is_learner]
 
 
 class Wish(NamedTuple):
-    """A change of members, and whoever wants it."""
+    """A requested membership change."""
 
     kind: int
     request: bytes
     may: bytes
-    """The AS_USER that tells whether he may: what the leader knows is not for everybody."""
+    """An AS_USER read that checks the sender's permission first, since a refusal reveals the
+    leader's view."""
 
 
 def unwrap(batch: Batch) -> Wish | None:
-    """None for bytes that are no request: the state machine answers them."""
+    """None for a malformed request, which the state machine rejects."""
     by = ByUser(OWN if batch.session == INTERNAL_SESSION else "", 0, 0, 0, batch.kinds[0], batch.requests[0])
     if by.kind == CommandKind.RECONFIGURE_AS_USER:
         try:
@@ -90,8 +88,8 @@ def unwrap(batch: Batch) -> Wish | None:
 
 
 def objection(kind: int, request: bytes, view: LeaderView) -> EtcdError | None:
-    """Why the change must not be proposed; None if there is no reason against it. Bytes that are no
-    request are let through: the state machine answers them."""
+    """The error that refuses the change, or None. A malformed request passes; the state machine
+    rejects it."""
     check = _CHECKS.get(kind)
     if check is None:
         return None

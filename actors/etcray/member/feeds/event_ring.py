@@ -1,16 +1,14 @@
 # etcray: compiled
-"""The newest events in memory, where gateways wait for the next ones.
+"""A ring buffer of the newest events, at which gateways wait for more.
 
-What a ring holds is one stretch of history without a hole: every event above `floor`, up to and
-including `revision`. The applier appends what an entry changed, under the lock under which it applied
-it; so an event is here only once its entry is committed, durable on a majority and applied. Old events
-fall off in pieces of a log entry. A gateway whose position is below the floor is told that it missed
-something, and reads the tables instead.
+The ring holds every event above `floor`, up to and including `revision`. The applier appends an entry's
+changes under the state lock, so an event appears only once it is committed and applied. Old events are
+dropped one log entry at a time. A gateway whose position is below the floor is told that it missed events,
+and reads the tables instead.
 
-Compaction takes nothing away here. Events that a gateway has not seen yet are still true, and a live
-watcher must not lose them to a compaction that somebody else asked for.
+Compaction removes nothing here: a live watcher must not lose events to another client's compaction.
 
-Memory: the store remembers the very same `Changes`, for reads of what was replaced lately.
+The store keeps the same `Changes` objects for reads of recently replaced values, so they share their memory.
 """
 
 from __future__ import annotations
@@ -31,9 +29,9 @@ from etcray_storage.mvcc.memory.change import Change, Changes
 
 EVENT_RING_BYTES: Final = 32 * MIB
 EVENT_RING_REVISIONS: Final = 50_000
-"""Newest events that a member keeps in memory; a gateway that is further behind reads the tables."""
+"""The ring's limits. A gateway that is further behind reads the tables."""
 POLLED_REVISION_BYTES_MAX: Final = 16 * MIB
-"""A larger revision is reported as missed: from the tables it comes in pieces, and only for its watchers."""
+"""A larger revision is reported as missed, and read from the tables in pieces, only for its watchers."""
 
 
 class Columns(NamedTuple):
@@ -49,17 +47,17 @@ NO_EVENTS: Final = Columns([], [], [], [])
 
 
 class RingAnswer(NamedTuple):
-    """What a poll gets."""
+    """The result of a poll."""
 
     revision: int
-    """The asker's new position."""
+    """The gateway's new position."""
     compact_revision: int
     missed: bool
     changes: list[Change]
 
 
 def columns_of(changes: Sequence[Change], with_previous: bool) -> Columns:
-    """Encode for the way to a gateway."""
+    """Encode changes for a gateway."""
     return Columns(
         [change.main for change in changes],
         [change.key for change in changes],
@@ -72,7 +70,7 @@ def columns_of(changes: Sequence[Change], with_previous: bool) -> Columns:
 
 
 class EventRing:
-    """One member's newest events. Thread-safe; its lock is the innermost and is held for moments."""
+    """One member's newest events. Thread-safe; its lock is the innermost and is held only briefly."""
 
     def __init__(
         self,
@@ -91,11 +89,12 @@ class EventRing:
         self._revision = revision
         self._compact_revision = compact_revision
         self._waiting: dict[Waiter[bool], int] = {}
-        """Who waits for something above which revision."""
+        """For each waiter, the revision after which it wants events."""
         self._closed = False
 
     def append(self, changes: Changes, revision: int, compact_revision: int) -> None:
-        """What one log entry changed, and where the store is after it. Nobody is woken before `tell`."""
+        """Add one log entry's changes, with the store's revisions after it. Waiters are not woken until
+        `notify`."""
         with self._changing:
             self._compact_revision = compact_revision
             if not len(changes):
@@ -112,7 +111,7 @@ class EventRing:
                 self._floor = dropped.last()
 
     def reset(self, revision: int, compact_revision: int) -> None:
-        """Go on from an installed snapshot: what it skipped is not here."""
+        """Empty the ring and continue from the revision of an installed snapshot."""
         with self._changing:
             self._pieces.clear()
             self._bytes = 0
@@ -121,13 +120,13 @@ class EventRing:
         self.tell()
 
     def close(self) -> None:
-        """Send all waiting polls home."""
+        """End all waiting polls."""
         with self._changing:
             self._closed = True
         self.tell()
 
     def tell(self) -> None:
-        """Wake who waits for what is here now. What a poll does then, it may do on this thread."""
+        """Wake the polls that now have events. They may continue on this thread."""
         if not self._waiting:
             return
         with self._changing:
@@ -143,11 +142,10 @@ class EventRing:
     def wait_for(
         self, after: int, bytes_max: int, wait_seconds: float, with_previous: bool = True
     ) -> Steps[RingAnswer | None]:
-        """The events above `after`, whole revisions up to about `bytes_max`; at once if there are some
-        or if some are missed, else as soon as the first is there.
+        """Wait for the events above `after`, and return whole revisions up to about `bytes_max`.
 
-        An empty answer after `wait_seconds`. None if this member cannot serve the position: it is
-        closing, or has not applied as far as the asker has seen.
+        The answer is empty after `wait_seconds`. None means that this member cannot serve the position: it is
+        closing, or has not applied up to `after`.
         """
         yield from self.wait_beyond(after, wait_seconds)
         with self._changing:
@@ -162,7 +160,7 @@ class EventRing:
         return RingAnswer(through, compact_revision, through > after and not changes, changes)
 
     def wait_beyond(self, after: int, wait_seconds: float) -> Steps[None]:
-        """Return as soon as there is something above `after`, after `wait_seconds`, or at the end."""
+        """Return once the revision is above `after`, `wait_seconds` have passed, or the ring is closed."""
         waiter: Waiter[bool] = Waiter()
         with self._changing:
             if wait_seconds <= 0 or self._is_beyond(after):
@@ -176,8 +174,8 @@ class EventRing:
 def _cut(
     pieces: Sequence[Changes], after: i64, bytes_max: i64, with_previous: bool
 ) -> tuple[list[Change], int]:
-    """Whole revisions above `after`; at least one, then until the limit is passed. If the first one is too
-    large: no changes, and that revision."""
+    """Whole revisions above `after`, at least one, until `bytes_max` is passed, and the last one taken. If
+    the first revision is too large: no changes, and that revision."""
     taken: list[Change] = []
     size: i64 = 0
     main = after

@@ -1,18 +1,17 @@
-"""Events of the past, for watchers that start there or fell behind.
+"""Reads past events from the tables, for watchers that start in the past or fell behind.
 
-The rows come from the tables, without the state lock: a scan may take a hundred milliseconds, and
-nothing may be applied meanwhile if it held the lock. That is safe for these reasons:
+The scan runs without the state lock, since it may take 100 ms and would block applying. That is safe:
 
-1. Under the state lock, everything applied is staged with the tables, so that they hold all revisions
-   up to the machine's; and the compact revision is compared with the request.
-2. The rows are read. A compaction may be applied meanwhile, and the tables be rewritten without them.
-3. Under the state lock again, the compact revision is compared once more. Tables are only ever
-   rewritten up to a compact revision that was applied before, so if `from_revision` is still readable
-   now, no row that was asked for was gone in step 2. Otherwise the answer is that the past is gone.
+1. Under the state lock, all applied changes are staged, so that the tables hold every revision up to the
+   machine's; and the request is checked against the compact revision.
+2. The rows are read. Meanwhile a compaction may be applied, and a rewrite may drop them.
+3. Under the state lock, the compact revision is checked again. A rewrite only drops rows below a compact
+   revision that is already applied, so if `from_revision` is still readable, step 2 missed no row. Otherwise
+   the reply says that the revision is compacted.
 
-Previous pairs go the same way: the key index names the rows, the tables give them, and the comparison
-comes last. Their sizes are read first. If one revision is too large for a reply, they stay references, and
-the member holds the events for the gateway to fetch in pieces.
+Previous pairs work the same way: the key index names their rows, the tables return them, and the check comes
+last. Their sizes are read first. If one revision is too large for a reply, they stay references, and the
+member holds the events for the gateway to fetch in pieces.
 """
 
 from __future__ import annotations
@@ -35,14 +34,14 @@ from etcray_storage.mvcc.rows import Point, RevisionRow, TablesClosedError
 from etcray_storage.mvcc.tables.events import EventRows
 
 HELD_EVENTS_BYTES: Final = 4 * MIB
-"""Events of more bytes are held, and fetched in pieces."""
+"""Larger results are held, and fetched in pieces."""
 
 ATTEMPTS = 4
-"""How often a read is begun anew because a compaction took a previous pair, or a snapshot the tables."""
+"""How often a read is tried if a compaction drops a previous pair, or a snapshot replaces the tables."""
 
 
 class HistoryTables(Protocol):
-    """What history needs of the tables; `mvcc.tables.tables.Tables` has it."""
+    """The methods of `Tables` that a history read uses."""
 
     def stage(self, flush: Flush) -> None: ...
 
@@ -56,7 +55,7 @@ class HistoryTables(Protocol):
 
 
 class HistoryState(Protocol):
-    """The applied state and its lock; `applier.Applier` has them."""
+    """The state machine and its lock, as in `Applier`."""
 
     machine: StateMachine
     state: threading.Lock
@@ -77,7 +76,7 @@ class HistoryOwner(Protocol[StateT]):
 
 
 class History(NamedTuple):
-    """A piece of the past, or word that it is gone: then `compact_revision` is above what was asked."""
+    """Past events. If `compact_revision` is above the requested revision, they are compacted and missing."""
 
     compact_revision: int
     through: int
@@ -87,8 +86,8 @@ class History(NamedTuple):
 def read_history(
     owner: HistoryOwner[HistoryState], request: HistoryRequest, may_hold: bool = False
 ) -> History | None:
-    """None if this member has not applied as far as `to_revision`, or is being replaced. With `may_hold`, the
-    previous pairs of more than `HELD_EVENTS_BYTES` of events may be references."""
+    """None if this member has not applied `to_revision`, or is installing a snapshot. With `may_hold`, the
+    previous pairs may be references if the events exceed `HELD_EVENTS_BYTES`."""
     for _ in range(ATTEMPTS):
         with owner.applier.state:
             machine, tables = owner.applier.machine, owner.tables

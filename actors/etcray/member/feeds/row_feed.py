@@ -1,15 +1,15 @@
-"""All revisions, for the copies of them that the history actors keep.
+"""Serves all revisions to the copies of the history.
 
-A copy that is far behind gets pieces from the tables; one that is close gets what is staged for them, from
-memory, and waits here for the next revision. No queue is kept for a copy: its position comes with each
-request, it asks for the next piece when it has stored the last one, and so it cannot be overrun. What a
-put costs hardly changes: the tables are given the very same Arrow rows.
+A copy that is far behind gets rows from the tables. One that is close gets the staged rows from memory, and
+waits here for the next revision. There is no queue for a copy: each request carries its position, and it asks
+again only after storing the last reply, so it cannot be overrun. Puts cost almost nothing extra, since the
+tables use the same Arrow rows.
 
-A compaction forbids reads of the past at once, but its rows go when the tables are rewritten, later. A
-rewrite leaves what a copy has not read (`CopyProgress`), within limits: so it does not lose what clients
-compact behind it. `complete_from` says from where on nothing has gone. It is read after the rows, and moves
-before rows go, so that a rewrite in between cannot take rows unnoticed. A copy that was away for too long
-begins anew with a *base*: what the compaction at `complete_from` left of all revisions up to it.
+A compaction forbids reads of old revisions at once, but their rows stay until the tables are rewritten.
+Within limits, a rewrite keeps the rows that a copy has not read (`CopyProgress`), so clients' compactions do
+not make it miss any. `complete_from` is the revision from which no row is missing. It is read after the rows,
+and advances before rows are dropped, so a concurrent rewrite is always noticed. A copy that was away for too
+long restarts from a *base*: the rows that a compaction at `complete_from` leaves.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from etcray_storage.mvcc.tables.space import NOTHING_UNREAD
 from etcray_storage.types import NOBODY, MemberId
 
 HISTORY_FEEDS_MAX: Final = 8
-"""Requests for rows that one member serves at once: of the copies, and of their processes that just ended."""
+"""The most row requests that a member serves at once, including those of copies that have just died."""
 
 ONE_BATCH_BYTES_MAX: Final = 2**31 - 1
-"""What an Arrow array holds. A larger revision is sent as a stream, on whose schema a history of an earlier
-version fails instead of losing rows."""
+"""The size limit of an Arrow array. A larger revision is sent as an IPC stream, on whose schema a history of
+an earlier release fails instead of losing rows."""
 
 COPY_LIVE_SECONDS: Final = 30.0
 """A copy that is silent for this long while another one is heard no longer holds rows back."""
@@ -47,20 +47,21 @@ NOTHING: Final = FeedRows(REVISIONS_ARROW.empty_table(), 0)
 
 
 class CopyProgress:
-    """How far each copy has read, by its requests, which go to all members now and then. Thread-safe.
+    """The read position of each copy, which it reports to all members periodically. Thread-safe.
 
     Rows are kept for the live copies: one that returns later catches up from another. If all are silent, rows
-    are kept for those that were live last."""
+    are kept for those that were live last.
+    """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._started_at = clock()
         self._told: dict[int, tuple[int, float]] = {}
-        """By copy: its position, and when it was told."""
+        """For each copy, its position and the time of that report."""
         self._lock = threading.Lock()
 
     def tell(self, through: int, copy: int = 0) -> None:
-        """It may go back: the copy was lost, and begins anew."""
+        """Record a copy's position. It may decrease if the copy was lost and starts over."""
         with self._lock:
             now = self._clock()
             live = {other: told for other, told in self._told.items() if told[1] >= now - COPY_LIVE_SECONDS}
@@ -68,7 +69,7 @@ class CopyProgress:
 
     @property
     def read_through(self) -> int:
-        """For `Tables.maintain`."""
+        """The revision that all live copies have read, for `Tables.maintain`."""
         positions, times = zip(*self._told.values() or [(0, self._started_at)], strict=True)
         return (
             NOTHING_UNREAD if self._clock() > max(times) + HISTORY_UNREAD_SECONDS_MAX else int(min(positions))
@@ -76,7 +77,7 @@ class CopyProgress:
 
 
 class RowFeed:
-    """Bounds how many calls are served at once; each of them holds a thread of the member."""
+    """Serves the copies' requests for rows. Each blocks a thread, so their number is limited."""
 
     def __init__(self, member: MemberId, owner: Owner, driver: Driver, clock: Callable[[], float]) -> None:
         self._member = member
@@ -86,10 +87,10 @@ class RowFeed:
         self._calls = threading.BoundedSemaphore(HISTORY_FEEDS_MAX)
 
     def rows(self, encoded_request: bytes) -> HistoryRowsReply:
-        """Wait for rows above a position. Raises msgspec.DecodeError for bytes that are no request.
+        """Wait for rows above a position. Raises msgspec.DecodeError for a malformed request.
 
-        A member without a leader sends the asker elsewhere: it may be cut off, and not learn of new
-        revisions for as long as that lasts."""
+        A member without a leader replies NOT_LEADER: it may be partitioned, and miss new revisions.
+        """
         request = decode_history_rows_request(encoded_request)
         self.progress.tell(request.base_revision or request.after_revision, request.copy)
         if not request.bytes_max:

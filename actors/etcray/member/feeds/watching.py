@@ -1,8 +1,7 @@
-"""The two calls by which gateways watch: the next events, and a piece of the past.
+"""The two calls that serve the gateways' watchers: a long poll for new events, and a read of past ones.
 
-Any member answers them from what it has applied, which is committed and so durable on a majority. A
-member that knows of no leader sends the asker elsewhere: it may be cut off, and what it has applied may
-be old for as long as that lasts.
+Any member answers from its applied state, which is committed. A member without a leader replies NOT_LEADER to
+a poll: it may be partitioned, and its state stale.
 """
 
 from __future__ import annotations
@@ -28,14 +27,14 @@ from etcray_storage.limits import WATCH_POLL_SECONDS, WATCH_POLLS_MAX
 from etcray_storage.types import NOBODY, MemberId
 
 LEADER_WATCH_POLLS_MAX: Final = 16
-"""Gateways that wait for events at a leader with followers. One more is told to go to another member."""
+"""The most gateways that poll a leader which has followers. Further ones are sent to another member."""
 
 HISTORY_READS_MAX: Final = 4
-"""Reads of the past that one member runs at once."""
+"""The most reads of past events that a member runs at once."""
 
 
 WAIT_SECONDS_MAX: Final = 10 * WATCH_POLL_SECONDS
-"""Whatever a gateway asks for."""
+"""Caps the wait that a gateway may request."""
 
 
 class WatchOwner(HistoryOwner[Applier], Protocol):
@@ -44,7 +43,7 @@ class WatchOwner(HistoryOwner[Applier], Protocol):
 
 
 class WatchServer:
-    """Bounds how many calls wait or read at once. A read holds a thread of the member, a wait does not."""
+    """Serves polls and history reads, and limits their number. A read blocks a thread; a poll does not."""
 
     def __init__(self, member: MemberId, owner: WatchOwner, driver: Driver) -> None:
         self._member = member
@@ -55,7 +54,7 @@ class WatchServer:
         self._reads = threading.BoundedSemaphore(HISTORY_READS_MAX)
 
     def watch(self, encoded_poll: bytes) -> Steps[WatchEvents]:
-        """Wait for events above a position. Raises msgspec.DecodeError for bytes that are no poll."""
+        """Wait for events above a position. Raises msgspec.DecodeError for a malformed poll."""
         poll = decode_watch_poll(encoded_poll)
         has_followers = len(self._owner.applier.machine.membership.voters) > 1
         is_leader = self._driver.soft_state.leader == self._member
@@ -93,7 +92,7 @@ class WatchServer:
         return WatchEvents(outcome, self._member, self._driver.soft_state.term, 0, -1, False, *NO_EVENTS)
 
     def history(self, encoded_request: bytes) -> HistoryReply:
-        """Read past events of a key range. Raises msgspec.DecodeError for bytes that are no request."""
+        """Read past events of a key range. Raises msgspec.DecodeError for a malformed request."""
         request = decode_history_request(encoded_request)
         if not self._reads.acquire(blocking=False):
             return self._no_history(Outcome.BUSY)

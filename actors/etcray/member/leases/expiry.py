@@ -1,23 +1,21 @@
 # etcray: compiled
-"""Leases under a leader: the thread that ends them, and the calls that keep them alive.
+"""Lease expiry and renewal on the leader.
 
-The deadlines are in `lessor`; this is the shell around it. It learns of grants and revokes right after
-an entry was applied, before anybody is answered; and what it decides goes through the log like every
-other change, in batches of session 0, which nobody has to remember.
+`lessor` has the deadlines; this module adds the thread and the locks. It learns of grants and revokes as they
+are applied, before their clients are answered. Its decisions go through the log like any other change, in
+batches of session 0, whose answers are not remembered.
 
-Why an old leader ends no lease and renews none that others have given up (failure mode L3):
+A deposed leader can neither expire a lease nor renew one that its successor has expired (failure mode L3):
 
-1. It holds leases only from the moment on when it has applied an entry of its own term: by then it
-   knows every grant, renewal and expiry that an earlier leader got into the log.
-2. What it proposes must enter the log in the very term in which it was decided. It can be appended
-   by a deposed leader, but never committed.
-3. A renewal is answered only after a majority has confirmed, since the request came, that there is no
-   newer leader. A newer one begins later than that, and lets each lease live for its whole TTL from
-   there, or for what the log says about it.
-4. If the log says less than the whole TTL, the renewal is not answered before it says that again.
+1. A leader tracks leases only after applying an entry of its own term. By then it knows every grant,
+   checkpoint and expiry that an earlier leader committed.
+2. A decision enters the log only in the term in which it was made. A deposed leader may append it, but can
+   never commit it.
+3. A renewal is answered only after a quorum has confirmed, since the request arrived, that there is no newer
+   leader. A later leader restarts each lease's whole TTL, or the time in its last checkpoint.
+4. If that checkpoint is below the TTL, the renewal is not answered until a full one is applied.
 
-Locks, in the order in which they may be nested: `_proposing`, `Applier.state`, `_lock`; or `_proposing`,
-then the driver's mutex.
+Lock order: `_proposing`, `Applier.state`, `_lock`; or `_proposing`, then the driver's mutex.
 """
 
 from __future__ import annotations
@@ -50,14 +48,14 @@ from etcray_storage.proto.rpc_pb2 import LeaseTimeToLiveResponse
 from etcray_storage.types import Entry, Index, Term
 
 LEASE_ROUND_SECONDS: Final = 0.25
-"""How often a leader looks for leases that have ended or need a checkpoint."""
+"""How often the leader checks for leases that have expired or need a checkpoint."""
 
 LEASE_EXPIRIES_PER_ROUND_MAX: Final = 1_000
-"""Leases that one log entry ends; there is one such entry a round, so 4,000 leases a second."""
+"""The most leases that one entry expires. With one such entry a round, that is 4,000 a second."""
 
 LEASE_EXPIRY_KEYS_PER_ROUND_MAX: Final = 2_500
-"""Keys that these leases have together, unless it is a single lease: the entry takes about 50 ms to apply
-then, and that is how long a put may have to wait for it."""
+"""The most keys that one entry's leases may have, unless it is a single lease. Applying takes about 50 ms
+then, which may delay a put by as much."""
 
 LEASE_CHECKPOINTS_PER_ROUND_MAX: Final = 1_000
 """Leases in one checkpoint; there is one such entry a round."""
@@ -69,16 +67,16 @@ _Command = tuple[CommandKind, LeaseExpiry | LeaseCheckpoint]
 
 
 class Renewed(NamedTuple):
-    """Renewals, all at the same moment."""
+    """The result of a batch of renewals."""
 
     revision: int
-    """Of the store, as of which these leases are known."""
+    """The store's revision at the time of the renewals."""
     ttls: list[int]
-    """What was granted to each; 0 for one that has ended."""
+    """The granted TTL of each lease; 0 if it has expired."""
 
 
 class LeaseKeeper:
-    """One member's part in leases, which is none unless it leads."""
+    """Expires and renews leases while this member leads."""
 
     def __init__(
         self,
@@ -97,19 +95,19 @@ class LeaseKeeper:
         self._extend_seconds = extend_seconds
         self._on_failure = on_failure
         self._lock = threading.Lock()
-        """Guards the next four; held for moments."""
+        """Guards the next four attributes; held only briefly."""
         self._lessor = Lessor()
         self._term = NO_TERM
-        """The leadership to which the lessor's knowledge belongs."""
+        """The term whose leases the lessor tracks."""
         self._seen_index = Index(0)
-        """The lessor knows every grant and revoke up to here,"""
+        """The lessor knows every grant and revoke up to this index."""
         self._revision = 0
-        """where the store has this revision."""
+        """The store's revision at `_seen_index`."""
         self._proposing = threading.Lock()
-        """Held from a decision about checkpoints until it is proposed. A checkpoint that lowers a lease
-        must not enter the log behind the one that raises it again after a renewal."""
+        """Held from choosing checkpoints until proposing them: a lowered checkpoint must not enter the log
+        after the full one of a later renewal."""
         self._sequences = sequences
-        """No two leaders may give batches of session 0 the same number: somebody may wait for one."""
+        """Sequence numbers for session 0. They must differ between leaders, as a renewal may wait for one."""
         self._closed = threading.Event()
         self._runner = threading.Thread(target=self._run, name="lease-keeper", daemon=True)
 
@@ -121,7 +119,7 @@ class LeaseKeeper:
         if self._runner.is_alive():
             self._runner.join()
 
-    # --- what the log says --------------------------------------------------------------------
+    # --- applied entries ----------------------------------------------------------------------
     def applied(self, entry: Entry, machine: StateMachine) -> None:
         """An entry was applied. Called in order, under `Applier.state`."""
         changed = machine.leases.take_changed()
@@ -152,15 +150,15 @@ class LeaseKeeper:
                 self._lessor.granted(lease, known.ttl_seconds, self._clock())
 
     def _leads(self) -> bool:
-        """Whether the lessor's knowledge is that of the present leadership. Under `_lock`."""
+        """Whether this member leads, and the lessor is of the current term. Call under `_lock`."""
         state = self._driver.soft_state
         return state.role is Role.LEADER and state.term == self._term
 
-    # --- what clients ask ---------------------------------------------------------------------
+    # --- client requests ----------------------------------------------------------------------
     def renew(self, leases: Sequence[int], timeout_seconds: float) -> Steps[Renewed | None]:
-        """Renew leases, after ReadIndex has confirmed the leadership. None if it is lost, and then nothing is
-        promised. It never waits for `Applier.state` (`Wait.is_brief_then`), and need not: of an entry that is
-        half applied nobody has been told."""
+        """Renew leases, after ReadIndex has confirmed the leadership. None if it is lost; nothing is promised
+        then. This never waits for `Applier.state` (`Wait.is_brief_then`), and need not: no client knows of an
+        entry that is half applied."""
         with self._lock:
             if not self._leads():
                 return None
@@ -181,8 +179,7 @@ class LeaseKeeper:
         return Renewed(revision, granted)
 
     def fill_in_remaining(self, kinds: bytes, answers: Sequence[Answer]) -> list[Answer] | None:
-        """The answers with the whole seconds that each lease really has left; None if the leadership
-        is lost."""
+        """The answers with each lease's remaining TTL filled in; None if the leadership is lost."""
         with self._lock:
             if not self._leads():
                 return None
@@ -201,7 +198,7 @@ class LeaseKeeper:
         response.TTL = 0 if remaining is None else int(remaining)
         return Answer(answer.revision, answer.error, response.SerializeToString())
 
-    # --- what the leader decides --------------------------------------------------------------
+    # --- expiry and checkpoints ---------------------------------------------------------------
     def _run(self) -> None:
         try:
             while not self._closed.wait(LEASE_ROUND_SECONDS):
@@ -211,7 +208,7 @@ class LeaseKeeper:
             raise
 
     def do_round(self) -> None:
-        """Look once which leases have ended or need a checkpoint, and propose it."""
+        """Propose the expiries and checkpoints that are due."""
         with self._proposing:
             with self._applier.state, self._lock:
                 if not self._leads():
@@ -236,7 +233,7 @@ class LeaseKeeper:
                 self._propose(commands, next(self._sequences), term)
 
     def _propose(self, commands: Sequence[_Command], sequence: int, term: Term) -> bool:
-        """False if it did not enter the log. That is no harm: the lessor will say it again."""
+        """False if nothing entered the log. That is harmless: the lessor reports these leases again."""
         batch = Batch(
             INTERNAL_SESSION,
             sequence,
@@ -253,7 +250,8 @@ class LeaseKeeper:
     def _propose_and_wait(self, command: LeaseCheckpoint, term: Term, timeout_seconds: float) -> Steps[bool]:
         batch_id = (INTERNAL_SESSION, next(self._sequences))
         waiter = self._applier.expect(batch_id)
-        while not self._proposing.acquire(blocking=False):  # a round, which may wait for `Applier.state`
+        # held by a round, which may wait for `Applier.state`
+        while not self._proposing.acquire(blocking=False):
             yield Wait(Waiter(), LEASE_ROUND_SECONDS)
         try:
             proposed = self._propose([(CommandKind.LEASE_CHECKPOINT, command)], batch_id[1], term)

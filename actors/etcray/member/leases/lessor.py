@@ -1,27 +1,24 @@
 # etcray: pure, compiled
-"""What only the leader knows about leases: when they end.
+"""The lease deadlines, which only the leader knows.
 
-Pure: `now` is given, in seconds of the leader's clock, on which time that nobody could have used does not
-count (`etcray.support.tick_clock`). Nothing here ends a lease: `expired` names those whose time is over, and
-their end is a log entry, which has to be committed in the term of the leader that decided it. A leader that
-was deposed without noticing can decide what it likes.
+`now` is in seconds of the leader's clock, which skips process pauses (`etcray.support.tick_clock`). This
+module ends no lease: `expired` only names the overdue ones. Their expiry is a log entry that must commit in
+the term in which it was decided, so the decisions of a deposed leader have no effect.
 
-How long a lease lives
-----------------------
-Never shorter than its granted TTL after the grant was applied, or after the renewal was taken by the
-leader. A new leader does not know when leases were renewed. It lets each one live for what the last
-checkpoint in the log says, or else for its whole TTL, counted from the beginning of its leadership,
-and for one election timeout more (clients had nobody to send renewals to).
+A lease lives at least for its TTL after the grant was applied, or after the leader accepted a renewal. A new
+leader does not know when leases were renewed. It gives each the time in its last checkpoint, or else its
+whole TTL, counted from the start of the leadership, plus one election timeout (clients had no leader to send
+renewals to).
 
-So leader changes prolong the life of a lease that is not renewed. By how much is bounded by
-checkpoints. Each leader records what a lease has left
+So leader changes prolong a lease that is not renewed. Checkpoints bound by how much. A leader first records a
+lease's remaining time
 
-- from an interval after the beginning of its leadership, if the lease was not renewed under it;
-- from half of the TTL (at most 300 s) after the grant or the last renewal, otherwise: a client that
-  renews in time, every third of the TTL, never causes a checkpoint;
+- one interval after the start of its leadership, if the lease was not renewed since;
+- otherwise half the TTL (at most 300 s) after the grant or last renewal, so a client that renews every third
+  of the TTL causes no checkpoint;
 
-and then once in every interval, which is an eighth of the TTL (at least 0.25 s, at most 300 s). What
-is recorded does not contain the additional election timeout. Hence a lease ends at most
+and then once in every interval, which is an eighth of the TTL (0.25 s to 300 s). The recorded time excludes
+the additional election timeout. Hence a lease expires at most
 
     TTL
     + min(TTL / 2, 300 s), if the leader changes at all
@@ -29,14 +26,13 @@ is recorded does not contain the additional election timeout. Hence a lease ends
     + one election timeout, if the lease is older than the leadership that ends it
     + one round (0.25 s) and the commit of the expiry
 
-after its last renewal. A leadership shorter than an interval takes nothing off a lease's life. With
-more than 1,000 leases due in a round, rounds count as many times as it takes: 4,000 checkpoints and
-4,000 expiries a second.
+after its last renewal. A leadership shorter than an interval takes nothing off a lease's life. More than
+1,000 due leases take several rounds: 4,000 checkpoints and 4,000 expiries a second.
 
-A checkpoint must not cut short a lease that is renewed later. Story: 1. The leader records that 3 s
-are left of lease 7. 2. A client renews it, and is told 60 s. 3. The leader dies; the next one finds 3 s
-in the log. Therefore a lease with a lowered checkpoint is `lowered`, and the answer to its renewal has
-to wait until a checkpoint with its full TTL is applied, which `raised` reports.
+A checkpoint must not cut short a lease that is renewed later: 1. The leader records that lease 7 has 3 s
+left. 2. A client renews it, and is told 60 s. 3. The leader dies, and the next one finds 3 s in the log.
+Therefore such a lease is `lowered`, and its renewal is answered only after a checkpoint with the full TTL is
+applied, which `raised` reports.
 """
 
 from __future__ import annotations
@@ -48,7 +44,7 @@ from typing import Final, NamedTuple, final
 
 LEASE_CHECKPOINT_SECONDS_MIN: Final = 0.25
 LEASE_CHECKPOINT_SECONDS_MAX: Final = 300.0
-"""Between two checkpoints of a lease: an eighth of its TTL, but not less and not more than these."""
+"""The bounds of the checkpoint interval, which is otherwise an eighth of the TTL."""
 
 LEASE_EXPIRY_RETRY_SECONDS: Final = 5.0
 """A leader proposes the end of a lease again if it has not seen it applied for this long."""
@@ -85,20 +81,20 @@ class _Held:
         self.lease = lease
         self.ttl_seconds = ttl_seconds
         self.ends_at = ends_at
-        """What was promised, without the additional time of a new leader."""
+        """The end of the promised TTL, without a new leader's extension."""
         self.deadline = deadline
-        """When it may be ended; never before `ends_at`, and never moved back."""
+        """When the lease may be expired; never before `ends_at`, and never moved earlier."""
         self.checkpoint_at = checkpoint_at
-        """When what is left is to be recorded next."""
+        """When the next checkpoint is due."""
         self.lowered = lowered
-        """The number of the last checkpoint that says less than the TTL, until one says more again."""
+        """The number of the last checkpoint below the TTL, until a full checkpoint follows it."""
         self.is_expiring = False
-        """Its end is proposed: nobody can renew it any more."""
+        """Its expiry is proposed, so it can no longer be renewed."""
 
 
 _Heap = list[tuple[float, int, _Held]]
-"""(time, number, lease). Each living lease is in each heap once. Its time may have moved on since it was
-put there: that is noticed when it comes up, so a renewal does not touch the heaps."""
+"""(time, number, lease), with each live lease once. A renewal does not touch the heaps: a postponed time is
+noticed when the item reaches the top."""
 
 
 def checkpoint_interval_seconds(ttl_seconds: int) -> float:
@@ -106,7 +102,7 @@ def checkpoint_interval_seconds(ttl_seconds: int) -> float:
 
 
 def _first_checkpoint_seconds(ttl_seconds: int) -> float:
-    """After a grant or a renewal."""
+    """The delay of the first checkpoint after a grant or renewal."""
     return min(ttl_seconds / 2, LEASE_CHECKPOINT_SECONDS_MAX)
 
 
@@ -122,7 +118,7 @@ class Lessor:
     def __len__(self) -> int:
         return len(self._held)
 
-    # --- what the log says --------------------------------------------------------------------
+    # --- applied entries ----------------------------------------------------------------------
     def promote(self, leases: Iterable[LeaseAtStart], now: float, extend_seconds: float) -> None:
         """Begin a leadership: forget everything, and hold exactly these leases."""
         self.demote()
@@ -143,13 +139,13 @@ class Lessor:
         heapify(self._checkpoints)
 
     def demote(self) -> None:
-        """The leadership is over: nothing that was known here is of use to anybody."""
+        """Forget all leases, because the leadership is over."""
         self._held = {}
         self._deadlines = []
         self._checkpoints = []
 
     def granted(self, lease: int, ttl_seconds: int, now: float) -> None:
-        """The grant is applied. If the lease is held already, that was an earlier one of the id."""
+        """A grant was applied. It replaces any earlier lease with this ID."""
         ends_at = now + ttl_seconds
         held = _Held(lease, ttl_seconds, ends_at, ends_at, now + _first_checkpoint_seconds(ttl_seconds))
         self._held[lease] = held
@@ -158,21 +154,21 @@ class Lessor:
         self._sweep()
 
     def revoked(self, lease: int) -> None:
-        """The end of the lease is applied; also of one that is not held."""
+        """A revoke or expiry was applied. The lease need not be tracked."""
         self._held.pop(lease, None)
         self._sweep()
 
     def raised(self, lease: int, number: int) -> None:
-        """A checkpoint with the full TTL is applied, which was proposed when `lowered` gave `number`.
-        If the lease was lowered again since then, that stands."""
+        """A full checkpoint was applied, which was proposed when `lowered` returned `number`. If the lease
+        has been lowered again since, it stays lowered."""
         held = self._held.get(lease)
         if held is not None and held.lowered == number:
             held.lowered = NOT_LOWERED
 
-    # --- what clients ask ---------------------------------------------------------------------
+    # --- client requests ----------------------------------------------------------------------
     def renew(self, lease: int, now: float) -> int:
-        """Begin the TTL of a lease anew. Its granted TTL in seconds; 0 if there is no such lease, or
-        if its time is over, whether or not that is in the log yet."""
+        """Restart a lease's TTL and return it in seconds. Returns 0 if the lease does not exist or is
+        overdue, even if its expiry is not in the log yet."""
         held = self._held.get(lease)
         if held is None or held.is_expiring or now >= held.deadline:
             return 0
@@ -182,13 +178,13 @@ class Lessor:
         return held.ttl_seconds
 
     def lowered(self, lease: int) -> int:
-        """Not 0 if the log says less than the full TTL about a lease, or soon will: the answer to its
-        renewal must wait for a checkpoint that says otherwise, and `raised` wants this number."""
+        """Nonzero if the log has, or soon will have, a checkpoint below the lease's TTL. Its renewal must
+        then wait for a full checkpoint, and pass this number to `raised`."""
         held = self._held.get(lease)
         return NOT_LOWERED if held is None else held.lowered
 
     def remaining_seconds(self, lease: int, now: float) -> float | None:
-        """What a lease has left, never more than its TTL; None if there is no such lease."""
+        """A lease's remaining time, at most its TTL; None if there is no such lease."""
         held = self._held.get(lease)
         if held is None:
             return None
@@ -196,7 +192,7 @@ class Lessor:
             return 0.0
         return min(max(held.deadline - now, 0.0), held.ttl_seconds)
 
-    # --- what is to be proposed ---------------------------------------------------------------
+    # --- expiry and checkpoints ---------------------------------------------------------------
     def expired(
         self,
         now: float,
@@ -230,15 +226,15 @@ class Lessor:
         return found
 
     def checkpoints_due(self, now: float, leases_max: int) -> list[tuple[int, int]]:
-        """(lease, milliseconds left) of leases that were not renewed for long, most urgent first. The
-        caller proposes them before anything that it learns about these leases later."""
+        """(lease, remaining milliseconds) of the leases whose checkpoint is due, most urgent first. The
+        caller must propose them before any later command about these leases."""
         found: list[tuple[int, int]] = []
         while self._checkpoints and self._checkpoints[0][0] <= now and len(found) < leases_max:
             _, number, held = heappop(self._checkpoints)
             if self._held.get(held.lease) is not held or now >= held.deadline:
                 continue
             if held.checkpoint_at <= now:
-                # Rounded up: the record must not say less than what was promised.
+                # Round up: a checkpoint must not shorten the promised time.
                 found.append((held.lease, max(0, int((held.ends_at - now) * 1000) + 1)))
                 held.lowered = next(self._numbers)
                 held.checkpoint_at = now + checkpoint_interval_seconds(held.ttl_seconds)
@@ -246,7 +242,7 @@ class Lessor:
         return found
 
     def _sweep(self) -> None:
-        """Drop what leases that are gone have left in the heaps, once that is more than what lives."""
+        """Remove deleted leases from the heaps, once they outnumber the live ones."""
         if len(self._deadlines) + len(self._checkpoints) <= 4 * len(self._held) + SWEEP_ENTRIES_MIN:
             return
         for heap in (self._deadlines, self._checkpoints):

@@ -1,5 +1,5 @@
 # etcray: compiled
-"""Whether those who renew leases may: a renewal is no command and no read, so nobody else asks."""
+"""Checks permissions for lease renewals, which bypass the state machine's checks of commands and reads."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from etcray.protocol.member import KeepAliveRequest
 from etcray_storage.commands import Answer, PermissionCheck, ReadKind, Right, encode_auth, read_by
 
 Read = Callable[[bytes, Sequence[bytes]], list[Answer]]
-"""The kinds and the requests of some reads, which are answered in order."""
+"""Takes the kinds and the requests of some reads, and returns their answers in order."""
 
 
 def renewal_errors(request: KeepAliveRequest, read: Read) -> list[int]:
-    """For each lease 0, or the number of the error. If nobody said who he is, one question does for all."""
+    """For each lease, 0 or an error number. Without credentials, one check covers all leases."""
     leases = request.leases
     if not leases:
         return []

@@ -1,6 +1,6 @@
-"""When auth tokens expire, as gateways report it: see `gateway.auth.token_uses`.
+"""The expiry times of auth tokens, as gateways report them: see `gateway.auth.token_uses`.
 
-Every member has a table of its own, in memory only. It is not replicated state, and no command depends on it.
+Every member has its own table, in memory only. It is not replicated, and no command depends on it.
 """
 
 from __future__ import annotations

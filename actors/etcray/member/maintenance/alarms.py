@@ -1,16 +1,16 @@
-"""The leader raises and clears alarms, through the log, from what members report about themselves.
+"""The leader raises and clears alarms, through the log, based on the members' reports.
 
 CORRUPT is raised for a member whose state differs from the others' (see `reports`), and stays until a user
 disarms it. NOSPACE is raised for a member with little free disk space, and for the leader when the keys
 exceed the quota. It is cleared when there is space again. Both steps use `SpaceReport`, so the state machine
-knows which alarms are automatic: one that a user raised is never cleared here. One that a user disarms comes
-back while the disk is still full, as in etcd, but not between the two thresholds.
+knows which alarms are automatic: one that a user raised is never cleared here. If a user disarms one, it
+returns while the disk is still full, as in etcd, but not between the two thresholds.
 
 An alarm affects every client, so it lasts only while its member confirms it:
 
-1. A member without space dies. Nothing is written to its disk, so after `BELIEVED_SECONDS` of silence its
-   NOSPACE is cleared.
-2. It restarts. Its first message reports its disk, and if that is still full the alarm is raised again.
+1. A member without space dies. Nothing is written to its disk, so its NOSPACE is cleared after
+   `BELIEVED_SECONDS` of silence.
+2. It restarts. Its first message reports its free space, and if the disk is still full the alarm returns.
 3. If it is removed or replaced instead, all its alarms are cleared, however they were raised.
 """
 
@@ -30,12 +30,12 @@ from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest
 from etcray_storage.types import MemberId
 
 BELIEVED_SECONDS: Final = 5.0
-"""What a member says of its disk counts for so long, unless it says it again."""
+"""How long a member's report of its free space stays valid."""
 
 
 class AlarmKeeper:
-    """One member's part in alarms, which is none unless it leads. `do_round` is called ten times a
-    second by one thread, and by others at once when a hash differs."""
+    """Raises and clears alarms while this member leads. The flusher calls `do_round` ten times a second;
+    other threads call it as soon as a state hash differs."""
 
     def __init__(
         self,
@@ -48,7 +48,8 @@ class AlarmKeeper:
         quota_bytes: int,
         clock: Callable[[], float],
     ) -> None:
-        """`live_bytes`: what keys take. Without a quota (0) nobody asks."""
+        """`live_bytes` returns the space that counts towards the quota. It is not called if the
+        quota is 0."""
         self._applier = applier
         self._commands = commands
         self._reports = reports
@@ -60,7 +61,7 @@ class AlarmKeeper:
         self._leads_since = clock()
 
     def do_round(self) -> None:
-        """Compare what should be raised with what is, and propose the difference."""
+        """Propose the commands that bring the active alarms in line with the reports."""
         if not self._commands.leads:
             self._leads_since = self._clock()
             return
@@ -81,7 +82,7 @@ class AlarmKeeper:
                 self._report_space(member, low=False)
 
     def _is_low(self, member: MemberId) -> bool | None:
-        """Whether it lacks room. None between the two marks, and if there is no news of it."""
+        """Whether the member is low on space. None between the two thresholds, or without a report."""
         free = self._known_free_bytes(member)
         if free is None:
             return None
@@ -94,7 +95,8 @@ class AlarmKeeper:
         return False if is_enough else None
 
     def _known_free_bytes(self, member: MemberId) -> float | None:
-        """On its disk; None if there is no news of it yet. A disk that nobody writes to does not fill up."""
+        """The member's free disk space; None until it has had time to report. A silent member counts as
+        having space, since nothing writes to its disk."""
         if member == self._member:
             return self._free_bytes()
         since = self._clock() - BELIEVED_SECONDS

@@ -1,10 +1,10 @@
 # etcray: pure
-"""When a cluster compacts by itself, and up to which revision: etcd's auto-compaction.
+"""Schedules etcd's auto-compaction.
 
-By time: what is older than the span is compacted, every hour, or once a span if that is shorter. The revision
-of a moment is known from samples, which every member takes, so that a new leader goes on where the old one
-stopped. A member that starts has none, and waits for a whole span. By revisions: all but the newest are
-compacted, every five minutes.
+In periodic mode, revisions older than the retention are compacted every hour, or once per retention period if
+that is shorter. Every member samples the revision over time, so a new leader continues the schedule. A
+restarted member has no samples, and waits for a whole period. In revision mode, all but the newest revisions
+are compacted every five minutes.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from etcray.protocol.spec import Upkeep
 
 REVISIONS_INTERVAL_SECONDS: Final = 300.0
 TIME_INTERVAL_SECONDS_MAX: Final = 3600.0
-"""Between two compactions."""
+"""The longest interval between two periodic compactions."""
 
 SAMPLES_PER_INTERVAL: Final = 10
 SAMPLES_MAX: Final = 1_000
-"""Of a long span: one is compacted a thousandth too late."""
+"""Bounds the samples of a long retention, which is then exceeded by up to a thousandth."""
 
 
 class Compactor:
@@ -32,13 +32,13 @@ class Compactor:
             self._interval = min(float(self._keep_seconds), TIME_INTERVAL_SECONDS_MAX)
         self._sample_interval = max(self._interval / SAMPLES_PER_INTERVAL, self._keep_seconds / SAMPLES_MAX)
         self._samples: deque[tuple[float, int]] = deque()
-        """A time, and the revision at it. The first is the newest that is old enough, if there is one."""
+        """(time, revision) pairs. The first is the newest one that is older than the retention, if any is."""
         self._next_at = now + self._interval
         self._target = 0
-        """The last one; asked for until it is reached."""
+        """The last revision that was due; returned until the compaction has reached it."""
 
     def due(self, now: float, revision: int, compact_revision: int) -> int | None:
-        """The revision at which to compact now. To be asked often: the next call sees what came of it."""
+        """The revision to compact to now, or None. Call often: a target is repeated until it is reached."""
         if self._keep_seconds:
             self._sample(now, revision)
         elif not self._keep_revisions:

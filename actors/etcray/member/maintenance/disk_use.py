@@ -1,7 +1,7 @@
-"""What takes the space on a member's disk, for the warning and the alarm that name it.
+"""Breaks down the used space on a member's disk, for the low-space warning and alarm.
 
-The member measures its neighbours' directories itself, so that a history which is down, or was left behind by
-`--no-history`, is named too.
+The member measures the neighbouring directories itself, so that it also finds a history that is down or was
+left behind by `--no-history`.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from etcray.protocol.spec import ClusterSpec
 from etcray_storage.files.disk_space import directory_bytes, is_nearly_full
 
 MEASURE_SECONDS: Final = 5.0
-"""Between two measurements."""
+"""The interval between two measurements."""
 
 
 def measure(member_directory: Path, spec: ClusterSpec, free_bytes: int) -> dict[str, int]:
-    """Bytes by what takes them. Empty, and cheap, unless the disk is nearly full."""
+    """Used bytes by category. Empty, and cheap, unless the disk is nearly full."""
     try:
         used, device = shutil.disk_usage(member_directory).used, member_directory.stat().st_dev
     except OSError:  # a directory that is gone is noticed elsewhere

@@ -1,14 +1,12 @@
-"""Background work of a member: writing the tables, trimming the log, giving space back.
+"""A member's two background threads.
 
-None of it is on the way of a request. The log already holds every applied entry, so the tables may
-lag behind by a flush, and a crash costs no more than applying those entries again. They do lag: many rows at
-once cost less than the same rows one second after the other (`FLUSH_ROWS`).
+Neither is on the path of a request. The log holds every applied entry, so the tables may lag, and a crash
+only costs applying those entries again. They lag on purpose: one large flush costs less than many small ones
+(`FLUSH_ROWS`).
 
-Two threads, because they wait for different things. The flusher is short and regular: ten times a second
-it maintains the log, checks free disk space and the alarms, and writes the tables if it is time. The
-maintainer runs what can take seconds: rewriting the tables after a compaction, checkpoints, exporting
-snapshots; and, when there is nothing of this to do, reads a piece of what is stored, to find damage
-before it is needed.
+The flusher runs short jobs ten times a second: log maintenance, checks of free space and alarms, and a flush
+when one is due. The maintainer runs jobs that can take seconds: table rewrites after a compaction,
+checkpoints and snapshots. When idle, it scrubs stored data, to find damage before the data is needed.
 """
 
 from __future__ import annotations
@@ -24,15 +22,14 @@ LOG_MAINTAIN_SECONDS: Final = 0.1
 """How often `Log.maintain` should be called: the high-water mark lags by at most this long."""
 
 MAINTENANCE_JOBS_MAX: Final = 16
-"""Long jobs of one member that wait for the one before."""
+"""The most jobs that may be queued for the maintainer."""
 
 
 MAINTENANCE_INTERVAL_SECONDS: Final = 2.0
 
 
 class Flusher:
-    """Calls `look` regularly; `flush` after a while or when `is_due` says so, and once more when it is
-    closed."""
+    """Calls `poll` ten times a second, and `flush` periodically, when `is_due` says so, and on `close`."""
 
     def __init__(
         self,
@@ -72,7 +69,7 @@ class Flusher:
 
 
 class Maintainer:
-    """Runs jobs that take long, one after the other, and `routine` when there has been none."""
+    """Runs long jobs one at a time, and `routine` when it has been idle for a while."""
 
     def __init__(self, routine: Callable[[], None], on_failure: Callable[[BaseException], None]) -> None:
         self._routine = routine
@@ -85,7 +82,7 @@ class Maintainer:
         self._thread.start()
 
     def submit(self, job: Callable[[], None]) -> bool:
-        """False if too many jobs wait; consensus asks again later for what it still wants."""
+        """False if the queue is full. Raft asks again for a snapshot that it still needs."""
         try:
             self._jobs.put_nowait(job)
         except queue.Full:
@@ -93,7 +90,7 @@ class Maintainer:
         return True
 
     def pause(self, seconds: float) -> bool:
-        """For a job that cannot go on now. False if it is to end, because the member closes."""
+        """Sleep inside a job before a retry. False if the member is closing, so the job must end."""
         return not self._closing.wait(seconds)
 
     def close(self) -> None:

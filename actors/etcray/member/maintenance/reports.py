@@ -1,26 +1,23 @@
 # etcray: pure
-"""What members say about themselves, and what the leader concludes from it.
+"""The members' reports of state hash and free space, from which the leader detects divergence.
 
-State hashes. All members apply the same entries, so at one index they have one hash; it is a rolling one,
-so members that ever differed differ from there on. Each member keeps the hashes of its newest entries,
-and tells its newest with every envelope. The leader compares; a difference means that some member's
-state is not what the log says: a bug, or a damaged memory or disk. Who is at fault?
+All members apply the same entries, so they have the same hash at each index. The hash is rolling: members
+that differ once differ from then on. Each member keeps the hashes of its newest entries, and sends the latest
+with every envelope. A difference means a bug, or damaged memory or disk. The leader assigns the fault:
 
-1. Those who agree with the leader, and the leader, are a majority of the members: who differs is at fault.
-2. Those who differ from the leader agree among each other, and are a majority: it is the leader.
-3. Neither, and everybody could be compared: nobody can tell (two members, say). Then the alarm names
-   member 0, as etcd's does.
+1. If the leader and the members that agree with it are a majority, the others are at fault.
+2. If a majority agrees among itself but not with the leader, the leader is at fault.
+3. If neither holds and all members could be compared, as with two members, the fault cannot be assigned. The
+   alarm then names member 0, as etcd's does.
 
-Members report at different indexes, because each is where it is. But hashes that agree at an index agreed
-at all before it, and hashes that differ at an index differ at all after it. So a member speaks for the
-leader against another one if it agreed at or after the index where that one differed. An earlier
-agreement says nothing: a member that had not come to the entry yet may differ as well.
+Members report at different indexes. Hashes that agree at an index agreed at all earlier ones, and hashes that
+differ at an index differ at all later ones. So a member supports the leader against another only if it agreed
+at or after the index where the other differed.
 
-Room on their disks. What a member says of it counts for a while only: a member that is silent may be dead,
-and its disk may have been emptied since.
+A report of free space expires: a silent member may be dead, and its disk may have been emptied since.
 
-Pure: no locks, no clock. `StateHashes.applied` runs under the lock under which entries are applied, and
-the other calls on other threads: each slot of the ring is written and read as a whole.
+There are no locks. `StateHashes.applied` runs under the state lock and the other calls on other threads, but
+each slot of the ring is written and read atomically.
 """
 
 from __future__ import annotations
@@ -34,10 +31,10 @@ from etcray.protocol.envelope import NO_HASH
 from etcray_storage.types import NOBODY, Index, MemberId
 
 STATE_HASHES_MAX: Final = 4_096
-"""Newest applied entries whose state hash a member keeps, to compare with what peers report."""
+"""How many recent state hashes a member keeps, to compare with its peers' reports."""
 
 STATE_REPORTS_MAX: Final = 64
-"""Newest reports of one peer that a leader keeps, to find out who differs when two do."""
+"""How many reports of each peer the leader keeps, to compare peers with each other."""
 
 
 Report = tuple[Index, int]
@@ -59,22 +56,22 @@ class StateHashes:
         self.newest = report
 
     def at(self, index: Index) -> int:
-        """NO_HASH if the entry is not applied yet, or too long ago."""
+        """The hash at this index; NO_HASH if the entry is not applied yet, or too old."""
         found, state_hash = self._ring[index % STATE_HASHES_MAX]
         return state_hash if found == index else NO_HASH
 
 
 class PeerReports:
-    """What the other members said last. Kept by every member, used by the one that leads."""
+    """The peers' latest reports. Every member keeps them, but only the leader uses them."""
 
     def __init__(self, own: StateHashes) -> None:
         self._own = own
         self._reports: dict[MemberId, deque[Report]] = {}
         self._room: dict[MemberId, tuple[float, int]] = {}
-        """When each last said how many bytes are free, and how many."""
+        """The time and the value of each peer's last report of free bytes."""
 
     def heard(self, member: MemberId, applied: Index, state_hash: int) -> bool:
-        """Take note of an envelope. True if it calls for a closer look at once: the hash differs."""
+        """Record a peer's state hash. Returns True if it differs from this member's."""
         if state_hash == NO_HASH:
             return False
         reports = self._reports.get(member)
@@ -89,17 +86,17 @@ class PeerReports:
         self._room[member] = now, free_bytes
 
     def free_bytes(self, member: MemberId, since: float) -> int | None:
-        """On its disk, by its newest word. None if it has said nothing since then."""
+        """The member's last reported free space; None if that report is older than `since`."""
         heard_at, free = self._room.get(member, (-math.inf, 0))
         return free if heard_at >= since else None
 
     def forget(self, member: MemberId) -> None:
-        """It was removed, or is another incarnation now, which may have been given another state."""
+        """Drop the reports of a member that was removed, or whose new incarnation may have another state."""
         self._reports.pop(member, None)
         self._room.pop(member, None)
 
     def odd_ones(self, leader: MemberId, members: Collection[MemberId]) -> frozenset[MemberId]:
-        """Whom to raise an alarm for, by the rules above; empty if all is well or not yet clear."""
+        """The members to raise CORRUPT for, by the rules above; empty if all agree or it is not yet clear."""
         agreed: dict[MemberId, Index] = {}
         differs: dict[MemberId, Index] = {}
         for member in members:
@@ -124,7 +121,7 @@ class PeerReports:
                 elif verdict is not None:
                     unlike[other] = index
             if 1 + len(alike) >= majority:
-                # Here, too, an agreement from before a difference says nothing about it.
+                # Here too, an agreement counts only at or after the index of the difference.
                 outvoted = (m for m, at in unlike.items() if 1 + sum(i >= at for i in alike) >= majority)
                 return frozenset({*with_leader, *outvoted})
         return frozenset({NOBODY}) if is_clear else frozenset()
@@ -132,7 +129,8 @@ class PeerReports:
     def _compare(
         self, member: MemberId, agreed: dict[MemberId, Index], differs: dict[MemberId, Index]
     ) -> None:
-        """Enter the newest index at which a member agrees with this one, or the oldest at which not."""
+        """Record the newest index at which the member agrees with this one, or the oldest at which it
+        differs."""
         for index, state_hash in self._copy(member):
             own = self._own.at(index)
             if own == state_hash:
@@ -145,8 +143,8 @@ class PeerReports:
     def _alike(
         self, one: MemberId, other: MemberId, differs: Mapping[MemberId, Index]
     ) -> tuple[bool | None, Index]:
-        """Whether two that differ from this member are like each other, and at which index; None if that is
-        not known."""
+        """Whether two members that differ from this one agree with each other, and at which index; None if
+        that is unknown."""
         first, second = dict(self._copy(one)), dict(self._copy(other))
         newest = max(first.keys() & second.keys(), default=Index(0))
         if newest < max(differs[one], differs[other]):
@@ -154,5 +152,5 @@ class PeerReports:
         return first[newest] == second[newest], newest
 
     def _copy(self, member: MemberId) -> tuple[Report, ...]:
-        """Another thread may append meanwhile; copying a deque is one step of the interpreter."""
+        """Copy the reports, since another thread may append. Copying a deque is atomic under the GIL."""
         return tuple(self._reports.get(member, ()))

@@ -1,12 +1,12 @@
 # etcray: compiled
-"""Turns what the state machine returns into a reply of bounded size.
+"""Turns the state machine's results into a reply of bounded size.
 
-Values that a body only refers to are read. A body above `PIECE_BYTES` stays here (`held_answers`). A batch of
-reads is answered only as far as `REPLY_BYTES` and `REPLY_SECONDS` allow, and the gateway sends the rest
-again. A gateway of an older version can do neither, and gets everything whole.
+Referenced values are read. A body above `PIECE_BYTES` stays on the member (`held_answers`). A batch of reads
+is answered only up to `REPLY_BYTES` and `REPLY_SECONDS`, and the gateway resends the rest. A gateway of an
+older release supports neither, and gets one complete reply.
 
-An unexpected error in here fails the one request that meets it, and is reported. Nothing in here changes the
-state, so the member goes on.
+An unexpected error here fails only the affected request, and is logged. This module changes no state, so the
+member continues.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from etcray_storage.proto.rpc_pb2 import RangeRequest
 REPLY_BYTES: Final = 4 * MIB
 REPLY_SECONDS: Final = 0.1
 COMMAND_REPLY_BYTES: Final = 16 * MIB
-"""Commands cannot be sent again, so beyond this their bodies are held if they have `HELD_BYTES_MIN`."""
+"""Commands cannot be resent, so once a reply has this size, bodies above `HELD_BYTES_MIN` are held."""
 HELD_BYTES_MIN: Final = 32 * KIB
 
 _KEY: Final = bytes([ReadKind.KEY])
@@ -43,7 +43,7 @@ _KEYS: Final = bytes([ReadKind.KEY, ReadKind.KEY_AS_USER])
 
 @final
 class Columns:
-    """Answers as a reply carries them."""
+    """Answers in the columnar form of a reply."""
 
     __slots__ = ("bodies", "errors", "held", "revisions")
 
@@ -61,7 +61,7 @@ class Columns:
     def set_held(
         self, place: int, number: int, refusal: int = errors.REQUEST_TOO_MANY_REQUESTS.number
     ) -> None:
-        """0: the member refused to hold it."""
+        """`number` is 0 if the member refused to hold the body."""
         self.set_error(place, 0 if number else refusal)
         if number:
             self.held[place] = number
@@ -83,13 +83,13 @@ class Answers:
         self.held = HeldAnswers(applier)
 
     def _report(self, error: Exception) -> None:
-        """Raises it again if the member stops."""
+        """Log the error, or re-raise it if the storage has failed or closed."""
         if isinstance(error, (*STORAGE_FAILURES, TablesClosedError)):
             raise error
         self._on_request_failed(error)
 
     def fetch_ahead(self, batch: Batch) -> Steps[bool]:
-        """As `Values.fetch_ahead`. If it fails, the batch is proposed without."""
+        """As `Values.fetch_ahead`. If it fails, the batch is proposed anyway."""
         try:
             return (yield from self._applier.values.fetch_ahead(batch))
         except Exception as error:
@@ -135,7 +135,7 @@ class Answers:
         return columns
 
     def of_reads(self, request: ReadRequest) -> Steps[Columns]:
-        """Each is answered from one state."""
+        """Answer a batch of reads. Each read sees one consistent state."""
         kinds, requests = request.kinds, request.requests
         try:
             return (yield from self._of_reads(kinds, requests, request.takes_pieces))
@@ -146,7 +146,8 @@ class Answers:
         return (yield from self._each_alone(request))
 
     def _each_alone(self, request: ReadRequest) -> Steps[Columns]:
-        """A batch holds the reads of many clients, and only the one that fails shall get the error."""
+        """Retry the reads one by one: they come from many clients, and only the failing one should get the
+        error."""
         columns = Columns([], [], [])
         total = 0
         for place in range(len(request.requests)):
@@ -201,7 +202,7 @@ class Answers:
             columns.bodies[place] = answer.body
 
     def _one_by_one(self, kinds: bytes, requests: list[bytes]) -> Steps[Columns]:
-        """Writes are applied between them."""
+        """Run the reads separately, so that writes are applied between them."""
         columns = Columns([], [], [])
         total, end = 0, time.monotonic() + REPLY_SECONDS
         for place in range(len(requests)):
@@ -213,7 +214,7 @@ class Answers:
                     self._applier.read(kinds[place : place + 1], [requests[place]], references=True)[0]
                 )
                 kind = inner_kinds(kinds[place : place + 1], [requests[place]])[0]
-                if kind != ReadKind.LEASE_TIME_TO_LIVE:  # whose body the leader still changes
+                if kind != ReadKind.LEASE_TIME_TO_LIVE:  # the leader has yet to fill in the TTL
                     total += self._hold_if_large(columns, place)
             if total >= REPLY_BYTES or time.monotonic() >= end:
                 break
@@ -221,7 +222,8 @@ class Answers:
         return columns
 
     def _range(self, reader: RangeReader, columns: Columns) -> Steps[bool]:
-        """Append its answer. False: the state machine is to answer it, because it fails or is small."""
+        """Append the range's answer. False leaves it to the state machine, because the range is small or
+        fails."""
         first = reader.first_slice()
         if first is None:
             return False
@@ -250,7 +252,7 @@ def _has_references(bodies: list[bytes]) -> bool:
 
 
 def _size(body: bytes) -> int:
-    """With its values. A marked body that takes long to measure counts as large."""
+    """The body's size including referenced values. A body that is slow to measure counts as large."""
     if not references.is_marked(body):
         return len(body)
     return references.split(body).size if len(body) <= BRIEF_BYTES_MAX else max(len(body), PIECE_BYTES + 1)

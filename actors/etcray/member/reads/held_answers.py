@@ -1,8 +1,8 @@
 """Large answers that a member holds while gateways fetch them in pieces.
 
-Work is done only inside a gateway's call, and a bounded amount in each. So an answer that nobody asks for
-costs nothing, and a cancelled read stops. A held range is only its request until it is admitted to
-`HELD_BYTES_MAX`; then it is a list of references, and values are read for one piece at a time.
+Work is done only inside a gateway's call, and a bounded amount in each. So an abandoned answer costs no CPU,
+and a cancelled read stops. A held range is only its request until it fits into `HELD_BYTES_MAX`; then it is a
+list of references, and values are read for one piece at a time.
 """
 
 from __future__ import annotations
@@ -34,25 +34,25 @@ from etcray_storage.mvcc.memory.listing import Listing
 HELD_BYTES_MAX: Final = 128 * MIB
 """Memory of all answers that one member holds. Further ranges wait, but one range is always admitted."""
 WRITES_HELD_BYTES_MAX: Final = 8 * HELD_BYTES_MAX
-"""A write has happened, so its response is held unless all answers take this much."""
+"""The higher limit for write responses, which cannot be retried."""
 HELD_ANSWERS_MAX: Final = 4_096
-"""Beyond this, one more large read is refused: too many requests."""
+"""Further large reads are refused with "too many requests"."""
 WORKERS_MAX: Final = 2
-"""Calls that work on pieces at once. Each one more competes with consensus for the GIL."""
+"""The most calls that build pieces at once. Each competes with consensus for the GIL."""
 STEP_SECONDS: Final = 0.1
-"""A call that has not found out the size by then returns, and the gateway calls again."""
+"""A call that has not computed the size in this time returns, and the gateway calls again."""
 QUEUED_SECONDS: Final = 1.0
-"""An answer that waits for memory keeps its place for so long after it was last asked for."""
+"""How long an answer that waits for memory keeps its place in the queue after its last request."""
 BODY_COPIES: Final = 3
-"""A body takes about so many times its length once it is cut into pieces."""
+"""A body that is split into pieces uses about this multiple of its length."""
 EVENT_BYTES: Final = 256
-"""What the objects of one held event take, about."""
+"""The approximate overhead of one held event."""
 
 _GONE: Final = PieceReply(Outcome.NOT_LEADER)
 
 
 def event_sizes(events: Columns) -> list[int]:
-    """Of each event with its key and its whole previous pair."""
+    """The size of each event, including its key and its whole previous pair."""
     previous = events.previous or [b""] * len(events.keys)
     together = zip(events.keys, events.events, previous, strict=True)
     return [len(key) + len(event) + pairs.size(pair) for key, event, pair in together]
@@ -62,19 +62,19 @@ class _Held:
     def __init__(self, reader: RangeReader | None, body: bytes, pin: Pin | None) -> None:
         self.reader = reader
         self.body = body
-        """If there is no reader."""
+        """Used if there is no reader."""
         self.events = NO_EVENTS
         self.event_starts: list[int] = []
-        """If it holds events: where each piece begins, and the last one ends."""
+        """For held events: the start of each piece, and the end of the last."""
         self.pin = pin
         self.listing: Listing | None = None
-        """Once it is complete."""
+        """Set once the listing is complete."""
         self.admitted_bytes = BODY_COPIES * len(body)
         self.named_at = time.monotonic()
         self.refused_at = float("-inf")
         """When it was last told to wait for memory."""
         self.turn = threading.Lock()
-        """A call that was sent again may meet the first one."""
+        """Serializes a resent call with the original."""
 
 
 class HeldAnswers:
@@ -85,7 +85,7 @@ class HeldAnswers:
         self._lock = threading.Lock()
         self._held: dict[int, _Held] = {}
         """By number, oldest first."""
-        self._numbers = count(secrets.randbits(62) + 1)  # those of an earlier process must not be mistaken
+        self._numbers = count(secrets.randbits(62) + 1)  # random, so that no earlier process's number matches
         self._workers = threading.BoundedSemaphore(WORKERS_MAX)
         self.admitted_bytes = 0
 
@@ -98,8 +98,8 @@ class HeldAnswers:
         return self._hold(_Held(reader, b"", None)) if len(self._held) < HELD_ANSWERS_MAX else 0
 
     def hold_body(self, body: bytes, revision: int, *, is_write: bool) -> int:
-        """A body, marked or not, whose values were current at this revision or later. It exists already, so
-        it cannot wait for memory: 0 if it is refused."""
+        """Hold a body whose values were current at this revision or later. Returns its number, or 0 if it is
+        refused: the body already exists, so it cannot wait for memory."""
         if self.admitted_bytes >= WRITES_HELD_BYTES_MAX if is_write else self._is_full():
             return 0
         oldest = min(revision, self._applier.machine.compact_revision)  # it may read earlier revisions
@@ -132,7 +132,7 @@ class HeldAnswers:
         return number
 
     def expire(self) -> None:
-        """Drop those whose gateway is gone. To be called often."""
+        """Drop the answers whose gateway has gone silent. Call often."""
         if self._held:
             oldest = time.monotonic() - HELD_SECONDS
             self._drop([number for number, held in self._held.copy().items() if held.named_at < oldest])
@@ -199,7 +199,7 @@ class HeldAnswers:
                 raise RangeChangedError
             if held.pin is not None and wanted == held.admitted_bytes:
                 return True
-            self.admitted_bytes -= held.admitted_bytes  # two that need more must not wait for each other
+            self.admitted_bytes -= held.admitted_bytes  # two growing readers must not wait for each other
             held.admitted_bytes = 0
             is_behind = any(
                 other < number and now - one.refused_at < QUEUED_SECONDS for other, one in self._held.items()

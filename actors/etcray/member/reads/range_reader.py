@@ -21,9 +21,9 @@ from etcray_storage.mvcc.memory.range import Selection, arrange, fetch_limit
 from etcray_storage.proto.rpc_pb2 import RangeRequest
 
 SLICE_KEYS: Final = 8_192
-"""Keys that are taken under the state lock at once: a few milliseconds."""
+"""The keys that are read under the state lock at once, which takes a few milliseconds."""
 KEY_BYTES: Final = 64
-"""What a listing takes for a key, about, beside the key itself."""
+"""A listing's approximate overhead for each key."""
 
 
 class RangeChangedError(Exception):
@@ -39,11 +39,11 @@ class RangeReader:
         self._by = by
         self.request = request
         self._wanted = fetch_limit(request)
-        """How many keys decide the response; None: all."""
+        """How many keys the response depends on; None for all."""
         self.revision = 0
-        """For the response's header, once a slice is read."""
+        """The revision for the response header; set by the first slice."""
         self.memory_bytes = 0
-        """What `step` needs, about."""
+        """The approximate memory that `step` needs."""
         self.listing = Listing(PIECE_BYTES)
         self._found: list[bytes] = []
         self._count = 0
@@ -53,7 +53,7 @@ class RangeReader:
         self._listed = 0
 
     def first_slice(self) -> Selection | None:
-        """Or None if the range is refused. See `is_all`."""
+        """The first slice, or None if the range is refused. See `is_all`."""
         selection = self._select(self.request.key, self.request.revision, self._slice_keys(), True)
         if selection is not None:
             count = selection.count if self._wanted is None else min(selection.count, self._wanted)
@@ -94,7 +94,7 @@ class RangeReader:
         revision = request.revision if request.revision > 0 else self.revision
         selection = self._select(key, revision, count, not found and self._wanted is not None)
         if selection is None and found and request.revision <= 0:
-            # A compaction has overtaken the slices. All keys at once cannot be overtaken.
+            # The revision was compacted between two slices. Read all keys at once, which is atomic.
             found.clear()
             count = self._wanted
             selection = self._select(request.key, 0, count, True)
@@ -120,13 +120,13 @@ class RangeReader:
         self._more = more
 
     def _slice_keys(self) -> int:
-        """At least 2, which a limit of 1 fetches."""
+        """The size of the next slice: at least 2, which a limit of 1 fetches."""
         return (
             SLICE_KEYS if self._wanted is None else max(2, min(SLICE_KEYS, self._wanted - len(self._found)))
         )
 
     def _select(self, key: bytes, revision: int, count: int | None, with_count: bool) -> Selection | None:
-        """So many keys from this one on, in the order of keys."""
+        """Select `count` keys from `key` on, in key order."""
         request = self.request
         data = RangeRequest(
             key=key,

@@ -29,9 +29,9 @@ from etcray_storage.mvcc.tables.space import NOTHING_UNREAD
 T = TypeVar("T")
 
 BRIEF_BYTES_MAX: Final = 256 * 1024
-"""Responses up to this size are completed from memory by whichever thread has them."""
+"""Responses up to this size are completed from memory on the calling thread."""
 READ_BYTES: Final = 8 * MIB
-"""Values that are read from the tables with one call."""
+"""The most value bytes that one call reads from the tables."""
 _HANDOVER_SECONDS: Final = 10.0
 
 
@@ -70,7 +70,7 @@ class Values:
         """How many values were read from the tables."""
 
     def pin(self, revision: int) -> Pin:
-        """See `Pin`."""
+        """Keep the rows of this revision until the pin is released."""
         return Pin(self._pins, revision)
 
     @property
@@ -170,7 +170,7 @@ class Values:
         return result
 
     def _check(self, piece: list[bytes], places: list[int], rows: list[RevisionRow]) -> None:
-        """Put the rows in their places."""
+        """Replace the references at `places` by their rows, after verifying that they match."""
         try:
             for place, row in zip(places, rows, strict=True):
                 piece[place] = checked(piece[place], record_of(row).key_value)
@@ -179,18 +179,18 @@ class Values:
             raise
 
     def _keep(self, whole: list[bytes]) -> None:
-        """Unless they are many: a list must not displace the values that are in use."""
+        """Cache these values unless they are large: a big range read must not evict the values in use."""
         if whole and sum([len(pair) for pair in whole]) <= READ_BYTES:
             with self._state:
                 self._machine().keep(whole)
 
     def rows(self, points: list[Point]) -> list[RevisionRow] | None:
-        """Rows that were handed to the tables. None if a compaction has removed one."""
+        """Read staged or flushed rows. None if a compaction has removed one."""
         self.misses += len(points)
         return self._read(points, lambda tables: tables.rows(points))
 
     def references(self, points: list[Point]) -> list[bytes] | None:
-        """The same as references."""
+        """As `rows`, but returns references instead of values."""
         return self._read(points, lambda tables: tables.references(points))
 
     def _read(self, points: list[Point], read: Callable[[ValueReader], T]) -> T | None:
@@ -201,13 +201,13 @@ class Values:
             raise
 
     def _read_current(self, points: list[Point], read: Callable[[ValueReader], T]) -> T | None:
-        """From the tables of an installed snapshot, if one comes in between."""
+        """Read from the current tables, and retry if a snapshot replaces them meanwhile."""
         while True:
             machine = self._machine()
             try:
                 return read(machine.tables)
             except (EtcdError, TablesClosedError) as error:
-                with self._state:  # which an install holds from closing the tables until it is done
+                with self._state:  # an install holds it from closing the tables until it is done
                     is_replaced = machine is not self._machine()
                     must_exist = all(machine.is_readable(point) for point in points)
                 if not is_replaced:
@@ -224,12 +224,13 @@ class FetchedRows:
 
     def __init__(self, position: int) -> None:
         self.position = position
-        """Of the read in its batch."""
+        """The read's position in its batch."""
         self._rows: dict[Point, RevisionRow] = {}
         self._references: dict[Point, bytes] = {}
 
     def load(self, needed: RowsNeededError, values: Values) -> None:
-        """A compaction may overtake this; then the read that is tried again does not ask for these points."""
+        """Load the needed rows. If a compaction removes them first, the retried read no longer asks
+        for them."""
         if needed.with_values:
             self._rows.update(zip(needed.points, values.rows(needed.points) or (), strict=False))
         else:
@@ -247,7 +248,7 @@ class FetchedRows:
 
 
 def _places(found: Sequence[bytes]) -> list[int]:
-    """Of the references."""
+    """The positions of the references."""
     return [place for place in range(len(found)) if found[place] and pairs.is_reference(found[place])]
 
 

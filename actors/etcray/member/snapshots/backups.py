@@ -1,14 +1,14 @@
-"""Files in etcd's own format, for `etcdctl snapshot save`: this member's state at one revision.
+"""Serves `etcdctl snapshot save`: this member's state at one revision, as a file in etcd's format.
 
     gateway                         member
-    make one           ---------->  flush; export a snapshot; a process of its own makes the file of it
-                       <----------  its size, and its first piece
+    create             ---------->  flush; export a snapshot; a child process converts it
+                       <----------  the file's size, and its first piece
     piece, piece       <--------->  read from the file
-    let it go          ---------->  closed
+    release            ---------->  close the file
 
-The member goes on meanwhile: it only exports its rows, as for a lagging member. The file has no name any more
-when its first piece leaves, so that its room is free again as soon as nobody holds it, whatever happens: the
-gateway lets it go, or is silent for too long, or this process ends.
+The member keeps serving, as it does while it exports a snapshot for a peer. The file is unlinked before its
+first piece is sent, so its space is freed in every case: when the gateway releases it or goes silent, or when
+this process ends.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ from etcray_storage.machine.members import ListedMember
 from etcray_storage.types import MemberId
 
 BACKUPS_MAX: Final = 2
-"""Files that are held at once. One more is made only when one was let go."""
+"""The most files that are held at once. Further requests get BUSY."""
 
 BACKUP_IDLE_SECONDS: Final = 120.0
-"""A file of which no piece was asked for so long is let go."""
+"""A file is released if no piece is requested for this long."""
 
 PIECE_BYTES_MAX: Final = 1 * MIB
 
 
 @dataclass(slots=True)
 class _Backup:
-    """An open file without a name."""
+    """An open, unlinked file."""
 
     descriptor: int
     size_bytes: int
@@ -62,7 +62,7 @@ def _clean(directory: Path) -> None:
 
 
 class Backups:
-    """Thread-safe. Making a file takes a thread for seconds."""
+    """Thread-safe. Creating a file blocks a thread for seconds."""
 
     def __init__(
         self,
@@ -82,16 +82,16 @@ class Backups:
         self._directory = directory
         self._clock = clock
         self._lock = threading.Lock()
-        """For the files that there are; held while one is read."""
+        """Guards the open files; held while one is read."""
         self._making = threading.Lock()
         self._numbers = count(1)
         self._backups: dict[int, _Backup] = {}
         self._saving: Saving | None = None
-        """The last one."""
+        """The most recent conversion."""
         self._is_closed = False
 
     def answer(self, request: BackupRequest) -> BackupPiece:
-        """Make a file, read a piece of one, or let it go."""
+        """Create a file, read a piece of one, or release it."""
         if request.number:
             return self._read(request.number, request.offset, request.bytes_max)
         if not self._making.acquire(blocking=False):
@@ -109,7 +109,7 @@ class Backups:
         return self._read(number, 0, request.bytes_max)
 
     def look(self) -> None:
-        """Let go of what nobody asks for any more. To be called now and then."""
+        """Release idle files. Call periodically."""
         with self._lock:
             since = self._clock() - BACKUP_IDLE_SECONDS
             for number in [number for number, backup in self._backups.items() if backup.asked_at < since]:
@@ -127,14 +127,14 @@ class Backups:
         self._owner.flush()
         tables = self._owner.tables
         try:
-            # A backup must not be what raises the alarm of a full disk.
+            # A backup must not cause a NOSPACE alarm.
             check_free_space(self._directory.parent, 2 * tables.size_in_use_bytes + DISK_FREE_LOW_BYTES)
             snapshot = tables.export_snapshot(self._directory)
             descriptor = self._save(snapshot.path)
         except (OSError, StorageFatalError) as error:
             cause = error if isinstance(error, OSError) else error.__cause__
             if not isinstance(cause, OSError) or cause.errno is None:
-                raise  # of DuckDB, so of the tables
+                raise  # a DuckDB error, so the tables have failed
             raise SaveFailedError(f"its temporary file cannot be written: {cause}") from error
         finally:
             _clean(self._directory)

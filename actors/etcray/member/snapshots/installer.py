@@ -1,7 +1,7 @@
-"""The lagging member's side of a snapshot; `snapshot_sender` shows the whole exchange.
+"""Receives and installs a snapshot on a lagging member; `sender` describes the whole exchange.
 
-The install request reaches the core only once the snapshot is here and verified, so the core never waits for
-one that does not come. One snapshot is received at a time: the beginning of another one takes its place.
+The install request reaches the core only after the snapshot is received and verified, so the core never waits
+for one that does not arrive. One snapshot is received at a time: a new one replaces an unfinished one.
 """
 
 from __future__ import annotations
@@ -36,20 +36,19 @@ from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.types import SnapshotMeta
 
 ABANDONED_SECONDS: Final = 300.0
-"""What was received is removed if neither a chunk nor the install request follows for so long."""
+"""A received snapshot is discarded if neither a chunk nor the install request follows within this time."""
 
 PART_BYTES_MAX: Final = 2_048 * MIB
-"""A part is a piece of rows, or one larger row: at most what Arrow holds in a column."""
+"""A part is a group of rows, or one large row. This is the size limit of an Arrow column."""
 
 REFUSED: Final = -1
-"""As the reply to a chunk of a file: the recipient does not listen to this sender, the file came out damaged,
-or there is no room for it."""
+"""The reply to a file chunk if its sender is fenced off, the file is damaged, or the disk is full."""
 
 _NOT_TAKEN: Final = StreamChunkReply(False)
 
 
 class _Stream:
-    """How far a stream has come."""
+    """The progress of an incoming stream."""
 
     def __init__(self, first: StreamChunk) -> None:
         self._name = first.sender, first.sender_incarnation, first.stream
@@ -62,7 +61,7 @@ class _Stream:
         return name == self._name and chunk.number == self._count
 
     def add(self, chunk: StreamChunk) -> Part | None:
-        """The part that the next chunk completes. Raises StorageCorruptError."""
+        """Add the next chunk. Returns the part that it completes, if any. Raises StorageCorruptError."""
         self._count += 1
         self._checksum = zlib.crc32(chunk.data, self._checksum)
         if (
@@ -79,7 +78,7 @@ class _Stream:
 
 
 class SnapshotInstaller:
-    """Receives a snapshot, and takes it over when the core says so."""
+    """Receives a snapshot on the transport's threads, and installs it on the maintainer's."""
 
     def __init__(self, member: Owner, on_refused: Callable[[str], None]) -> None:
         """`on_refused` is told why a stream could not be stored."""
@@ -91,12 +90,12 @@ class SnapshotInstaller:
         self._stream: _Stream | None = None
         self._lock = threading.Lock()
         self._verified: dict[SnapshotMeta, Callable[[], Path]] = {}
-        """What may be installed, and how to get its tables. At most one."""
+        """The verified snapshot, if any, with a function that returns the path of its tables."""
         self._offers = 0
-        """Calls in which the core is being asked to install it. No chunk of another one may take its place
-        meanwhile, nor while it is accepted: the core cannot take its yes back."""
+        """The number of calls that are offering the snapshot to the core. No other snapshot may replace it
+        meanwhile, nor once it is accepted: the core cannot revoke its acceptance."""
         self._accepted: SnapshotMeta | None = None
-        """Set while the offer lasts in which the core accepted it, until it is installed."""
+        """Set from the core's acceptance, during an offer, until the snapshot is installed."""
         self._abandoned_at = time.monotonic() + ABANDONED_SECONDS
         self._is_closed = False
 
@@ -110,7 +109,7 @@ class SnapshotInstaller:
         self._files.discard()
 
     def look(self) -> None:
-        """Remove what its sender has given up. To be called often."""
+        """Discard a snapshot that its sender has abandoned. Call often."""
         if time.monotonic() >= self._abandoned_at and self._lock.acquire(blocking=False):
             try:
                 if self._may_replace and time.monotonic() >= self._abandoned_at:
@@ -153,7 +152,7 @@ class SnapshotInstaller:
         return StreamChunkReply(True, built.meta)
 
     def receive_file(self, payload: bytes) -> bytes:
-        """The reply says where to go on."""
+        """Store a chunk of a snapshot file. The reply has the next offset."""
         chunk = decode_snapshot_chunk(payload)
         if not self._member.replica.fence.admits(chunk):
             return encode(SnapshotChunkReply(REFUSED))
@@ -181,8 +180,8 @@ class SnapshotInstaller:
 
     @contextmanager
     def hold_back_unready(self, messages: list[Message]) -> Iterator[list[Message]]:
-        """Leave out install requests whose snapshot is not here and verified. The core has to be given the
-        rest before this ends."""
+        """Filter out install requests whose snapshot is not verified. The caller must pass the remaining
+        messages to the core inside the block."""
         with self._lock:
             self._offers += 1
             offered = [
@@ -203,15 +202,15 @@ class SnapshotInstaller:
         assert submitted, "the maintainer has no room for an accepted snapshot"
 
     def _install(self, meta: SnapshotMeta) -> None:
-        """The core cannot take its yes back, so a disk without room is waited for."""
+        """The core cannot revoke its acceptance, so on a full disk this retries until there is space."""
         while not self._try_install(meta):
             if not self._member.maintainer.pause(MAINTENANCE_RETRY_SECONDS):
                 return
         self._member.replica.driver.reset_log(meta)
 
     def _try_install(self, meta: SnapshotMeta) -> bool:
-        """Replace tables, state machine and log. In this order, because a start recognises tables
-        that are ahead of their log, and finishes the reset then."""
+        """Replace the tables and the state machine; False on a full disk. The log is reset afterwards,
+        because recovery recognizes tables that are ahead of the log, and finishes the reset."""
         member = self._member
         with self._lock:
             try:

@@ -1,20 +1,20 @@
-"""The leader's side of bringing back a member that lags behind its log (Raft paper, section 7).
+"""Sends a snapshot to a member that needs entries which the leader's log has dropped (Raft paper, section 7).
 
-The leader's tables *are* the snapshot: they hold everything up to their applied index. Their rows travel as a
-stream, from which the recipient builds new tables (`snapshot_installer`). These replace its own in one
-rename; then its log starts anew behind them.
+The leader's tables *are* the snapshot: they hold everything up to their applied index. Their rows are
+streamed, and the recipient builds new tables from them (`installer`). These replace its own in one rename,
+and then its log is reset.
 
     leader's maintainer          recipient's Ray threads           recipient's maintainer
     chunk, chunk, chunk  ----->  check, insert into new tables
     last chunk           ----->  check the counts, sync
     InstallSnapshot      ----->  core: is it newer than mine?  -->  rename, load, reset the log
-                         <-----------  AppendResponse: I have everything up to its index  <---'
+                   <-----------  AppendResponse: I have everything up to its index  <---'
 
-Below cluster version SNAPSHOT_STREAMS the recipient may know only files. Then the leader exports one and
+Below cluster version SNAPSHOT_STREAMS the recipient may support only files. Then the leader exports one and
 sends that, and the recipient builds its tables after the core has accepted it.
 
-A large snapshot takes minutes, and writes go on meanwhile. The leader keeps its log from the snapshot's index
-on until the recipient has caught up; otherwise it would need the next snapshot as soon as it had this one.
+A large snapshot takes minutes, and writes continue meanwhile. The leader keeps its log from the snapshot's
+index on until the recipient has caught up; otherwise it would immediately need another snapshot.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from etcray_storage.types import Index, MemberId, SnapshotMeta
 from etcray_storage.versions import SNAPSHOT_STREAMS
 
 STREAM_CHUNK_BYTES: Final = 2 * MIB
-"""Through Ray, a byte costs half as much again in chunks of 1 MiB, and no less in larger ones."""
+"""Through Ray, chunks of 1 MiB cost 50 % more per byte, and larger ones cost no less."""
 
 CHUNK_SECONDS: Final = 30.0
 """Timeout for one chunk. The call with the last one returns after the whole snapshot is verified."""
@@ -64,13 +64,13 @@ class SnapshotSender:
         self._member = member
         self._lock = threading.Lock()
         self._sending: set[MemberId] = set()
-        """Peers that a job is queued or running for: consensus asks again while it waits."""
+        """Peers with a queued or running job. The core may repeat its request meanwhile."""
         self._catching_up: dict[MemberId, Index] = {}
-        """The recipients that may still need the log, each after this index at the earliest."""
+        """For each recipient that may still need the log, the index after which it needs it."""
         self._streams = 0
 
     def compactable(self, through: Index, now: float) -> Index:
-        """Up to where the log may be compacted instead of `through`, for the recipients of snapshots."""
+        """Lower `through` so that the log keeps the entries that snapshot recipients need."""
         if not self._catching_up:
             return through
         peers = {peer.member: peer for peer in self._member.replica.driver.status().peers}
@@ -85,7 +85,7 @@ class SnapshotSender:
         return kept
 
     def want(self, wanted: SnapshotWanted) -> None:
-        """Called under the driver's mutex; the work is the maintainer's."""
+        """Queue a snapshot for the maintainer to send. Called under the driver's mutex."""
         with self._lock:
             if wanted.member in self._sending:
                 return
@@ -106,7 +106,7 @@ class SnapshotSender:
                     InstallSnapshotRequest(sender=sender, recipient=recipient, term=wanted.term, meta=sent)
                 )
         except (MemberUnreachableError, StorageFullError):
-            pass  # consensus asks again
+            pass  # the core requests it again
         finally:
             with self._lock:
                 self._sending.discard(recipient)
@@ -120,7 +120,7 @@ class SnapshotSender:
         member.replica.driver.snapshot_sent(recipient, index, ok)
 
     def _send_stream(self, recipient: MemberId) -> SnapshotMeta | None:
-        """What the recipient has in the end; None if it refused."""
+        """Returns the snapshot that the recipient has built; None if it refused."""
         member = self._member
         with (
             closing(parts_of(member.tables, member.cluster.upkeep.quota_bytes)) as parts,
