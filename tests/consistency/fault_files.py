@@ -25,7 +25,7 @@ FAULTS_VARIABLE: Final = "ETCRAY_TESTING_FAULTS"
 MISTAKE_VARIABLE: Final = "ETCRAY_TESTING_MISTAKE"
 
 ENTRIES_KEPT: Final = 300
-"""Of a faulty member's log behind its flushed index; the product keeps `opened.LOG_CATCH_UP_ENTRIES`."""
+"""Of a faulty member's log behind its flushed index; the product keeps `storage.LOG_CATCH_UP_ENTRIES`."""
 
 SILENT: Final = "silent"
 

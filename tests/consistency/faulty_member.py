@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from etcray.gateway.actor import GatewayActor
-from etcray.member import opened
+from etcray.member import opened, storage
 from etcray.member.actor import MemberActor
 from etcray.protocol.spec import decode_spec
 from etcray_storage.compiled import is_compiled
@@ -32,7 +32,7 @@ from tests.consistency.fault_files import (
 )
 from tests.consistency.faulty_streams import make_gateway_streams_faulty, make_member_streams_faulty
 
-opened.LOG_CATCH_UP_ENTRIES = ENTRIES_KEPT  # type: ignore[misc]
+storage.LOG_CATCH_UP_ENTRIES = ENTRIES_KEPT  # type: ignore[misc]
 
 
 class FaultyMember(MemberActor):

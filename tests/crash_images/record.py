@@ -10,7 +10,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from etcray.member import opened
+from etcray.member import storage
 from etcray.member.maintenance import flusher
 from etcray_storage.limits import KIB
 from etcray_storage.log import log
@@ -21,7 +21,7 @@ def main() -> None:
     for owner, name, value in (
         (log, "LOG_PREALLOCATE_ROWS", 4),
         (log, "LOG_JOURNAL_SECONDS", 0.1),
-        (opened, "LOG_CATCH_UP_ENTRIES", 25),
+        (storage, "LOG_CATCH_UP_ENTRIES", 25),
         (flusher, "FLUSH_INTERVAL_SECONDS", 0.05),
         (flusher, "LOG_MAINTAIN_SECONDS", 0.02),
         (log.Log, "open", partial(log.Log.open, segment_bytes=24 * KIB, segment_rows=40)),

@@ -192,8 +192,8 @@ class Workload:
             case 0:
                 opened = watched._opened
                 assert opened is not None
-                opened.flush()
-                opened.tables.maintain(force=True)
+                opened.storage.flush()
+                opened.storage.tables.maintain(force=True)
             case 1:
                 if watched.status().role != "leader":
                     self._cluster.isolate(watched.spec.id)

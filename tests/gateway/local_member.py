@@ -87,10 +87,6 @@ class LocalPast:
         self.state = threading.Lock()
         self.tables = tables
 
-    @property
-    def applier(self) -> LocalPast:
-        return self
-
 
 class LocalMember:
     """Leads its cluster of one in term 7. Set `silent` and it answers nothing, `leaderless` and it
@@ -254,7 +250,7 @@ class LocalMember:
 
     async def history(self, request: bytes) -> bytes:
         await self._arrive()
-        found = read_history(self.past, api.decode_history_request(request))
+        found = read_history(self.past, self.past, api.decode_history_request(request))
         assert found is not None, "the only member lags behind"
         return api.encode(
             api.HistoryReply(

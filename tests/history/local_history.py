@@ -17,7 +17,7 @@ from etcray.gateway.api.sql import HistoryUnreachableError
 from etcray.history.ingest.following import Following
 from etcray.history.links import MemberLinks
 from etcray.history.service import HistoryService
-from etcray.member.member import Member, Serving
+from etcray.member.member import Member
 from etcray.protocol import member as api
 from etcray.protocol.history import (
     QueryReply,
@@ -69,7 +69,7 @@ class LocalLink:
             raise MemberUnreachableError("it is stopped")
         if self._cluster.transport is Transport.RAY:
             return member.answer(kind, request)
-        return CallServer(Serving(member, opened)).answer(kind, request)
+        return CallServer(member).answer(kind, request)
 
 
 def channels_to(cluster: LocalCluster) -> MemberLinks:

@@ -101,7 +101,7 @@ class Copies:
             for one in self.running.values():
                 one._opened.following.tell_position()
             member.defragment()
-            return member._opened.tables.complete_from == revision or None
+            return member._opened.storage.tables.complete_from == revision or None
 
         wait_for(is_dropped, "the members to drop their rows")
 

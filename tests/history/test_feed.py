@@ -111,9 +111,9 @@ def test_a_member_keeps_what_the_copy_has_not_read_for_a_while_and_if_there_is_r
             b"",
         )
         member.defragment()
-        assert opened.tables.complete_from == 70
+        assert opened.storage.tables.complete_from == 70
         opened.replica.free_bytes = 0
-        assert opened.read_by_history == NOTHING_UNREAD
+        assert opened.storage.read_by_history == NOTHING_UNREAD
 
 
 def test_a_copy_that_is_not_heard_of_for_long_is_not_waited_for() -> None:
@@ -155,8 +155,8 @@ def test_a_member_behind_the_copy_sends_it_elsewhere(tmp_path: Path) -> None:
 
 def rewrite(member: Member) -> None:
     opened = member._require_open()
-    opened.flush()
-    opened.tables.maintain(force=True)
+    opened.storage.flush()
+    opened.storage.tables.maintain(force=True)
 
 
 def ask(member: MemberId, cluster: LocalCluster, *, after: int, base: int = 0) -> api.HistoryRowsReply:

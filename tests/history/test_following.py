@@ -150,8 +150,8 @@ def test_what_is_compacted_behind_its_back_begins_anew_behind_a_gap(tmp_path: Pa
         compacted = workload.model.revision - 10
         workload.compact(compacted)
         opened = cluster.leader()._require_open()
-        opened.flush()
-        opened.tables.maintain(force=True)
+        opened.storage.flush()
+        opened.storage.tables.maintain(force=True)
         workload.run(40)
         with following(cluster, tmp_path / "history") as (store, thread):
             catch_up(cluster, thread)
@@ -166,7 +166,7 @@ def test_what_is_compacted_behind_its_back_begins_anew_behind_a_gap(tmp_path: Pa
 def test_a_member_that_was_brought_back_by_a_snapshot_can_be_followed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
+    monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_ENTRIES", 5)
     with LocalCluster(tmp_path / "members") as cluster:
         workload = Workload(cluster, 6)
         workload.run(30)

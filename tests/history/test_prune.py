@@ -100,8 +100,8 @@ def test_a_history_that_drops_everything_follows_again(tmp_path: Path) -> None:
             query = f"SELECT key, value, mod_revision FROM kv_at({compacted}) ORDER BY key"
             before = rows_from(service, query)
             member = cluster.leader()._opened
-            member.flush()
-            member.tables.maintain(force=True)
+            member.storage.flush()
+            member.storage.tables.maintain(force=True)
             assert service.status().first_revision == 1
             assert service.prune(None).problem == ""
             workload.run(10)

@@ -41,7 +41,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace
         cluster.propose(put_batch(SESSION, 1, {b"a": b"1", b"b": b"2", b"c": b"needle"}))
         cluster.change_leader()
         member = next(one for one in cluster.board.members.values() if one is not cluster.leader())
-        log = member._opened.log
+        log = member._opened.storage.log
         wait_for(lambda: log.segment_format == SEGMENT_FORMAT_COLUMNS or None, "the new format")
         log.journal_seconds = 0
         wait_for(lambda: list(log.directory.glob("*.duckdb")) or None, "a segment")
@@ -70,7 +70,7 @@ def test_log_is_shown_up_to_the_newest_entry(served, monkeypatch: pytest.MonkeyP
 def test_cluster_at_the_first_version_writes_only_the_old_format(tmp_path) -> None:
     with LocalCluster(tmp_path, nodes=1, upkeep=Upkeep(cluster_version=1)) as cluster:
         cluster.open_session(SESSION)
-        log = cluster.leader()._opened.log
+        log = cluster.leader()._opened.storage.log
         log.journal_seconds = 0
         wait_for(lambda: list(log.directory.glob("*.duckdb")) or None, "a segment")
     assert log.segment_format == SEGMENT_FORMAT_BLOB

@@ -210,8 +210,8 @@ class LocalCluster:
 
         def are_trimmed() -> bool | None:
             for opened in reachable():
-                opened.flush()
-            return all(opened.log.base_index > 20 for opened in reachable()) or None
+                opened.storage.flush()
+            return all(opened.storage.log.base_index > 20 for opened in reachable()) or None
 
         wait_for(are_trimmed, "trimmed logs")
         away = [m.id for m in self.spec.members if m.id not in self.board.members or self._is_isolated(m.id)]

@@ -18,7 +18,7 @@ from socket import gethostname
 
 import msgspec
 
-from etcray.member import opened
+from etcray.member import storage
 from etcray.protocol import member as api
 from etcray.protocol.member import StreamAddress
 from etcray.protocol.spec import ClusterSpec, MemberSpec, Transport, decode_spec, encode_spec
@@ -123,7 +123,7 @@ class MemberProcess:
 
 def main() -> None:
     directory, name, socket = Path(sys.argv[1]), *sys.argv[2:]
-    opened.VERIFY_STEP_SECONDS = 0.0  # type: ignore[attr-defined]  # its tests would take minutes
+    storage.VERIFY_STEP_SECONDS = 0.0  # type: ignore[attr-defined]  # its tests would take minutes
     cluster = decode_spec(bytes.fromhex(sys.stdin.readline()))
     member = BlockingMember(cluster, name)
     try:

@@ -73,6 +73,6 @@ if __name__ == "__main__":
     recorded = Writer(Path(sys.argv[2]), 4)
     {"long_keys": long_keys, "large_response": large_response}[sys.argv[1]](recorded)
     try:
-        recorded.opened.flush()
+        recorded.opened.storage.flush()
     finally:
         os._exit(0)

@@ -106,7 +106,7 @@ def test_of_two_members_that_differ_neither_is_named(tmp_path: Path) -> None:
 def test_members_that_restart_or_come_by_snapshot_have_the_hash_of_the_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
+    monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_ENTRIES", 5)
     with LocalCluster(tmp_path) as cluster:
         puts = Puts(cluster)
         for number in range(30):
@@ -127,7 +127,7 @@ def test_members_that_restart_or_come_by_snapshot_have_the_hash_of_the_others(
 def test_puts_are_refused_before_a_disk_is_full_and_taken_again_when_there_is_room(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, who: str
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.DISK_LOOK_SECONDS", 0.1)
+    monkeypatch.setattr("etcray.member.storage.DISK_POLL_SECONDS", 0.1)
     with LocalCluster(tmp_path) as cluster:
         puts = Puts(cluster)
         assert puts.put() == 0
@@ -150,7 +150,7 @@ def test_puts_are_refused_before_a_disk_is_full_and_taken_again_when_there_is_ro
 def test_an_alarm_that_was_raised_by_hand_is_only_taken_back_by_hand(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.DISK_LOOK_SECONDS", 0.1)
+    monkeypatch.setattr("etcray.member.storage.DISK_POLL_SECONDS", 0.1)
     with LocalCluster(tmp_path) as cluster:
         puts = Puts(cluster)
         member = cluster.spec.members[0].id
@@ -170,7 +170,7 @@ def test_an_alarm_that_was_raised_by_hand_is_only_taken_back_by_hand(
 def test_an_alarm_that_is_taken_back_by_hand_while_there_is_no_room_comes_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.DISK_LOOK_SECONDS", 0.1)
+    monkeypatch.setattr("etcray.member.storage.DISK_POLL_SECONDS", 0.1)
     monkeypatch.setattr("etcray.member.consensus.own_commands.REPEAT_SECONDS", 0.1)
     with LocalCluster(tmp_path) as cluster:
         puts = Puts(cluster)
@@ -187,7 +187,7 @@ def test_an_alarm_that_is_taken_back_by_hand_while_there_is_no_room_comes_back(
 def test_a_full_member_that_dies_holds_nobody_up_and_reports_anew_when_it_is_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, who: str
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.DISK_LOOK_SECONDS", 0.1)
+    monkeypatch.setattr("etcray.member.storage.DISK_POLL_SECONDS", 0.1)
     monkeypatch.setattr("etcray.member.maintenance.alarms.BELIEVED_SECONDS", 0.5)
     with LocalCluster(tmp_path) as cluster:
         puts = Puts(cluster)
@@ -208,7 +208,7 @@ def test_a_full_member_that_dies_holds_nobody_up_and_reports_anew_when_it_is_bac
 def test_an_alarm_that_is_taken_back_by_hand_stays_away_while_there_is_some_room(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.DISK_LOOK_SECONDS", 0.1)
+    monkeypatch.setattr("etcray.member.storage.DISK_POLL_SECONDS", 0.1)
     monkeypatch.setattr("etcray.member.consensus.own_commands.REPEAT_SECONDS", 0.0)
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         puts = Puts(cluster)
@@ -230,7 +230,7 @@ def test_an_alarm_that_is_taken_back_by_hand_stays_away_while_there_is_some_room
 def test_the_alarm_of_a_full_member_goes_with_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.DISK_LOOK_SECONDS", 0.1)
+    monkeypatch.setattr("etcray.member.storage.DISK_POLL_SECONDS", 0.1)
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         puts = Puts(cluster)
         full = next(m.id for m in cluster.spec.members if m.id != cluster.leader().spec.id)
@@ -278,8 +278,8 @@ def test_compacted_values_never_raise_the_alarm_also_after_a_restart(
             for _ in range(5):
                 assert puts.put(b"large", os.urandom(200_000)) == 0
             puts.compact(cluster.leader().status().revision)
-            opened(cluster, member).flush()
-            opened(cluster, member).tables.count_space()
+            opened(cluster, member).storage.flush()
+            opened(cluster, member).storage.tables.count_space()
         cluster.stop(member)
         cluster.start(member)
         status = cluster.board.members[member].status()

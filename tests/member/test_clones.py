@@ -66,7 +66,7 @@ def test_a_member_does_not_vote_in_terms_that_a_clone_may_have_seen_and_ignores_
     member.open()
     try:
         opened = member._require_open()
-        assert (opened.log.hard_state.term, opened.log.hard_state.vote) == (term, spec.id)
+        assert (opened.storage.log.hard_state.term, opened.storage.log.hard_state.vote) == (term, spec.id)
         member.fence({peer.id: 4})
         member.fence({peer.id: 2})
         letters = [Envelope(cluster.spec.cluster_id, peer.id, start, spec.id, []) for start in (3, 4)]

@@ -15,15 +15,15 @@ def test_the_leader_keeps_what_an_absent_member_lacks_until_it_is_back(tmp_path)
         absent = next(one.id for one in cluster.spec.members if one.id != leader.spec.id)
         cluster.stop(absent)
         opened = leader._require_open()
-        had = opened.log.last_index
+        had = opened.storage.log.last_index
         cluster.put(1, 1, b"key", b"value")
         leader.defragment()
-        assert opened.log.base_index <= had < opened.log.retired_through
+        assert opened.storage.log.base_index <= had < opened.storage.log.retired_through
         cluster.start(absent)
         assert cluster.wait_until_equal() == {b"key": b"value"}
 
         def is_dropped():
-            opened.flush()
-            return opened.log.base_index == opened.log.retired_through or None
+            opened.storage.flush()
+            return opened.storage.log.base_index == opened.storage.log.retired_through or None
 
         wait_for(is_dropped, "the retired entries to be dropped")

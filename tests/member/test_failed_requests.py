@@ -72,7 +72,7 @@ def test_only_the_read_that_meets_an_error_fails(cluster, monkeypatch, error):
 
 def test_an_error_in_a_piece_fails_that_response(cluster, monkeypatch):
     cluster.put(SESSION, 2, b"c", bytes(PIECE_BYTES + 1))
-    all_opened(cluster)[0].flush()
+    all_opened(cluster)[0].storage.flush()
     number = cluster.leader().read(reads(RangeRequest(key=b"a", range_end=b"z"))).held[0]
     break_rows_of(monkeypatch, b"a", ZeroDivisionError())
     assert cluster.leader().piece(encode(PieceRequest(number, 0))).error == errors.INTERNAL.number

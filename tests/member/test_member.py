@@ -164,7 +164,7 @@ def test_a_lost_reply_is_made_up_for(tmp_path: Path) -> None:
 def test_a_member_that_lags_behind_the_log_is_brought_back_by_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stop_first: bool, version: int
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
+    monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_ENTRIES", 5)
     monkeypatch.setattr("etcray.member.snapshots.sender.SNAPSHOT_CHUNK_BYTES", 1000)
     monkeypatch.setattr("etcray.member.snapshots.sender.STREAM_CHUNK_BYTES", 1000)
     with LocalCluster(tmp_path, upkeep=Upkeep(cluster_version=version)) as cluster:
@@ -209,7 +209,7 @@ def test_a_transaction_reads_several_old_revisions_at_once(tmp_path: Path) -> No
             cluster.put(SESSION, sequence, b"a", b"a%d" % sequence)
         opened = cluster.leader()._opened
         assert opened is not None
-        opened.flush()
+        opened.storage.flush()
         ranges = [
             RequestOp(request_range=RangeRequest(key=b"a", revision=revision)) for revision in (2, 3, 4, 5)
         ]

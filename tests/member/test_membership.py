@@ -126,7 +126,7 @@ def test_a_leader_that_is_removed_under_writes_steps_down_and_nothing_is_lost(tm
 def test_a_member_that_joins_late_is_brought_up_by_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
+    monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_ENTRIES", 5)
     with LocalCluster(tmp_path, nodes=1, timing=CALM) as cluster:
         cluster.open_session(SESSION)
         expected = {}

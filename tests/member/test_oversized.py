@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcray.member import opened as opened_module
+from etcray.member.storage import MemberStorage
 from etcray.protocol.member import BackupRequest, HashKVRequest, HistoryRowsRequest, encode
 from etcray.protocol.spec import Upkeep
 from etcray_storage import versions
@@ -51,7 +52,7 @@ def test_what_was_accepted_goes_through_every_operation(tmp_path, monkeypatch, w
         write(writer)
         leader, revision = cluster.leader(), cluster.leader().status().revision
         expected = hash_of(leader, revision)
-        verifier = writer.opened.tables.verifier(writer.opened._find_difference)
+        verifier = writer.opened.storage.tables.verifier(writer.opened.storage._find_difference)
         wait_for(lambda: verifier.step() or None, "a pass of the verifier")
         copied = 1
         while copied < revision:
@@ -81,7 +82,7 @@ def test_a_directory_that_2d906fa4_could_not_open_serves(tmp_path, name, listed)
 
 def test_small_entries_that_copy_large_values_wait_for_the_tables(tmp_path, monkeypatch):
     monkeypatch.setattr(opened_module, "UNFLUSHED_BYTES_MAX", 2_000_000)
-    monkeypatch.setattr(opened_module.OpenMember, "_is_flush_due", lambda _: False)
+    monkeypatch.setattr(MemberStorage, "is_flush_due", lambda _: False)
     writer = Writer(tmp_path, versions.NEWEST)
     with writer.cluster:
         writer.put({b"key": bytes(1_100_000)})

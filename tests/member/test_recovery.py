@@ -114,7 +114,7 @@ def test_a_lost_log_is_noticed(tmp_path: Path) -> None:
 def test_tables_older_than_the_log_begins_are_noticed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 0)
+    monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_ENTRIES", 0)
     cluster = LocalCluster(tmp_path, nodes=1, timing=Timing(heartbeat_ms=30, election_ms=100))
     cluster.open_session(SESSION)
     member = cluster.spec.members[0]

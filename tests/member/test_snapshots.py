@@ -41,8 +41,8 @@ def opened(cluster: LocalCluster, member: MemberId) -> OpenMember:
 
 def newest_snapshot(leader: OpenMember, recipient: MemberId, directory: Path) -> SnapshotChunk:
     """All of it in one piece, as the leader would send it."""
-    leader.flush()
-    file = leader.tables.export_snapshot(directory)
+    leader.storage.flush()
+    file = leader.storage.tables.export_snapshot(directory)
     fence = leader.replica.fence
     return SnapshotChunk(
         fence.cluster,
@@ -58,8 +58,8 @@ def newest_snapshot(leader: OpenMember, recipient: MemberId, directory: Path) ->
 
 
 def newest_stream(leader: OpenMember, recipient: MemberId) -> list[StreamChunk]:
-    leader.flush()
-    return list(leader.sender._chunks(recipient, parts_of(leader.tables, 0)))
+    leader.storage.flush()
+    return list(leader.sender._chunks(recipient, parts_of(leader.storage.tables, 0)))
 
 
 def test_a_newer_snapshot_does_not_take_the_place_of_one_that_was_accepted(
@@ -68,7 +68,7 @@ def test_a_newer_snapshot_does_not_take_the_place_of_one_that_was_accepted(
     # What the simulation found: 1. The core of a lagging member accepts snapshot X; the job that installs it
     # waits. 2. A newer snapshot Y arrives whole, and takes the place of X's file. 3. The install finds no
     # file, and the member ends.
-    monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
+    monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_ENTRIES", 5)
     with LocalCluster(tmp_path / "data") as cluster:
         cluster.open_session(SESSION)
         leader = cluster.leader().spec.id
@@ -110,7 +110,7 @@ def test_nothing_is_forgotten_of_the_log_between_a_snapshots_state_and_the_reset
     # about the same index. 2. Its state is in place, the log is not reset to it yet. 3. The flusher finds
     # that the tables hold more than the log has to keep, and tells the core, which never came that far: the
     # member ends.
-    monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
+    monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_ENTRIES", 5)
     with LocalCluster(tmp_path) as cluster:
         cluster.open_session(SESSION)
         deposed = cluster.leader().spec.id
@@ -129,10 +129,10 @@ def test_nothing_is_forgotten_of_the_log_between_a_snapshots_state_and_the_reset
 
         def flush_before_reset(meta: SnapshotMeta) -> None:
             try:
-                member.flush()
-                met.append((member.log.last_index, None))
+                member.storage.flush()
+                met.append((member.storage.log.last_index, None))
             except AssertionError as error:
-                met.append((member.log.last_index, error))
+                met.append((member.storage.log.last_index, error))
             reset_log(meta)
 
         monkeypatch.setattr(member.driver, "reset_log", flush_before_reset)
@@ -220,7 +220,7 @@ def test_a_file_that_was_replaced_is_not_offered_to_the_core(pair: Pair, tmp_pat
 def test_a_member_without_room_says_so_and_catches_up_once_it_has_some(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
+    monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_ENTRIES", 5)
     with LocalCluster(tmp_path, upkeep=Upkeep(cluster_version=versions.NEWEST)) as cluster:
         cluster.open_session(SESSION)
         wait_for(lambda: cluster.leader().status().cluster_version == versions.NEWEST or None, "the version")

@@ -9,6 +9,7 @@ import pytest
 
 from etcray.member import opened as opened_module
 from etcray.member.snapshots import sender
+from etcray.member.storage import MemberStorage
 from etcray.protocol.member import WatchPoll, encode
 from etcray.protocol.spec import Upkeep
 from etcray_storage import versions
@@ -53,7 +54,7 @@ def started(directory, nodes, cache_bytes=0):
     revision = cluster.leader().status().revision
     for opened in all_opened(cluster):
         wait_for(lambda opened=opened: opened.applier.machine.revision == revision or None, "the puts")
-        opened.flush()
+        opened.storage.flush()
     return cluster
 
 
@@ -146,7 +147,7 @@ def test_a_pin_keeps_compacted_rows_until_it_is_released(tmp_path):
 
 def test_apply_waits_for_the_tables_instead_of_filling_the_memory(tmp_path, monkeypatch):
     monkeypatch.setattr(opened_module, "UNFLUSHED_BYTES_MAX", 2_000_000)
-    monkeypatch.setattr(opened_module.OpenMember, "_is_flush_due", lambda _: False)
+    monkeypatch.setattr(MemberStorage, "is_flush_due", lambda _: False)
     with started(tmp_path, 1) as cluster:
         (opened,) = all_opened(cluster)
         for sequence in range(2, 8):
@@ -172,10 +173,13 @@ def test_writes_during_a_snapshot_do_not_make_another_one_necessary(tmp_path, mo
         wait_for(lambda: exported or None, "an export")
         for sequence in range(2, 12):
             cluster.put(SESSION, sequence, b"key%d" % sequence, b"value")
-        leader.flush()
-        held_at = leader.log.base_index
+        leader.storage.flush()
+        held_at = leader.storage.log.base_index
         may_send.set()
         assert held_at <= exported[0]
         assert cluster.wait_until_equal()[b"a"] == OLD
         assert len(exported) == 1
-        wait_for(lambda: leader.flush() or leader.log.base_index > exported[0] or None, "a shorter log")
+        wait_for(
+            lambda: leader.storage.flush() or leader.storage.log.base_index > exported[0] or None,
+            "a shorter log",
+        )

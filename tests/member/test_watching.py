@@ -199,7 +199,7 @@ def test_cut_off_member_sends_watchers_elsewhere(cluster: LocalCluster) -> None:
 
 
 def test_installed_snapshot_and_restart_leave_no_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
+    monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_ENTRIES", 5)
     with LocalCluster(tmp_path) as cluster:
         cluster.open_session(SESSION)
         lagging = next(m for m in cluster.board.members if m != cluster.leader().spec.id)
@@ -251,7 +251,7 @@ def test_history_does_not_keep_rows_from_the_disk(
     reply = member.history(api.encode(request))
     assert (reply.revisions, reply.through_revision) == ([2], 2)
     monkeypatch.setattr("etcray.member.maintenance.flusher.FLUSH_INTERVAL_SECONDS", 0.1)
-    wait_for(lambda: opened.tables.revision == 2 or None, "the rows on disk")
+    wait_for(lambda: opened.storage.tables.revision == 2 or None, "the rows on disk")
 
 
 def test_too_many_waiting_polls_are_turned_away(

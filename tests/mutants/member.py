@@ -402,8 +402,8 @@ MUTANTS = (
         "S22",
         (
             Edit(
-                "OpenMember.flush",
-                "            if self.log.base_index < through and settled <= self.driver.applied_index:\n",
+                "MemberStorage.flush",
+                "            if self.log.base_index < through and settled <= self._driver.applied_index:\n",
                 "            if self.log.base_index < through <= self.log.last_index:\n",
             ),
         ),

@@ -74,7 +74,7 @@ def test_a_member_that_was_removed_while_it_was_away_is_told_when_it_comes_back(
 def test_a_member_that_lags_far_behind_gets_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
+    monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_ENTRIES", 5)
     with StreamCluster(tmp_path) as cluster:
         cluster.open_session(1)
         lagging = next(m for m in cluster.board.members if m != cluster.leader().spec.id)
@@ -91,7 +91,7 @@ def test_a_member_that_lags_far_behind_gets_a_snapshot(
 def _log_base(cluster: LocalCluster, member: MemberId) -> int:
     opened = cluster.board.members[member]._opened
     assert opened is not None
-    return opened.log.base_index
+    return opened.storage.log.base_index
 
 
 @pytest.mark.parametrize(("seconds_max", "thread"), [(math.inf, "stream-read"), (1e-9, "log-writer")])
@@ -102,8 +102,10 @@ def test_a_gateways_thread_writes_its_batch_only_to_a_quick_disk(tmp_path, monke
         member = cluster.leader()
         opened = member._require_open()
         wait_for(lambda: not opened.writer._turn.locked() or None, "a log at rest")
-        append, wrote = opened.log.append, []
-        opened.log.append = lambda record: wrote.append(threading.current_thread().name) or append(record)
+        append, wrote = opened.storage.log.append, []
+        opened.storage.log.append = lambda record: (
+            wrote.append(threading.current_thread().name) or append(record)
+        )
         values = [b"%d" % number * 300_000 for number in range(1, 6)]  # each is more than one read
         with closing(calls_of(cluster.spec, member.spec.id, "gateway")) as calls:
             for sequence, value in enumerate(values, start=1):

@@ -43,7 +43,7 @@ def only_member(cluster: SpreadCluster) -> MemberId:
 def test_members_agree_and_bring_each_other_snapshots(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcray.member.opened.LOG_CATCH_UP_ENTRIES", 5)
+    monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_ENTRIES", 5)
     with SpreadCluster(tmp_path) as cluster:
         cluster.open_session(1)
         lagging = next(m for m in cluster.board.members if m != cluster.leader().spec.id)
@@ -53,7 +53,7 @@ def test_members_agree_and_bring_each_other_snapshots(
         leader = cluster.leader()
         opened = leader._opened
         assert opened is not None
-        wait_for(lambda: opened.log.base_index > 20 or None, "a log that has forgotten")
+        wait_for(lambda: opened.storage.log.base_index > 20 or None, "a log that has forgotten")
         cluster.start(lagging)
         assert len(cluster.wait_until_equal()) == 7
 

@@ -32,10 +32,6 @@ class Past:
         self.truth: list[Change] = []
 
     @property
-    def applier(self) -> Past:
-        return self
-
-    @property
     def store(self) -> Store:
         return self.machine._store
 
@@ -57,7 +53,7 @@ class Past:
         self.tables.write()
 
     def read(self, key: bytes, end: bytes, first: int, last: int, revisions_max: int) -> History | None:
-        return read_history(self, HistoryRequest(key, end, first, last, True, revisions_max, 1 << 20))
+        return read_history(self, self, HistoryRequest(key, end, first, last, True, revisions_max, 1 << 20))
 
 
 @settings(max_examples=6, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])

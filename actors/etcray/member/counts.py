@@ -2,40 +2,31 @@
 
 from __future__ import annotations
 
-from typing import Protocol
-
-from etcray.member.feeds.row_feed import RowFeed
-from etcray.member.owner import Owner
+from etcray.member.consensus.peer_links import PeerLinks
+from etcray.member.feeds.row_feed import CopyProgress
+from etcray.member.replica import Replica
+from etcray.member.storage import MemberStorage
 from etcray.protocol.counts import MemberCounts, PeerCounts, durations
 from etcray.support.process_usage import own_usage
-from etcray_storage.histogram import Histogram
 from etcray_storage.log import LogWriter
 
 
-class Counted(Owner, Protocol):
-    """Who has the counters: `opened.OpenMember`."""
-
-    writer: LogWriter
-    row_feed: RowFeed
-    table_writes: Histogram
-    defragmentations: Histogram
-
-
-def count(member: Counted) -> MemberCounts:
-    replica = member.replica
+def count(
+    replica: Replica, storage: MemberStorage, writer: LogWriter, links: PeerLinks, history: CopyProgress
+) -> MemberCounts:
     with replica.applier.state:
         machine = replica.applier.machine
         puts, deletes = machine.writes
         ranges, txns = machine.ranges, machine.txns
         keys, leases = machine.key_count, len(machine.leases)
         revision, waiting_rows = machine.revision, machine.unflushed_rows
-    has_history = member.cluster.history is not None
+    has_history = storage.cluster.history is not None
     received = replica.exchange.received_bytes
     return MemberCounts(
-        log_writes=durations(member.writer.writes),
-        log_bytes=member.writer.written_bytes,
-        table_writes=durations(member.table_writes),
-        defragmentations=durations(member.defragmentations),
+        log_writes=durations(writer.writes),
+        log_bytes=writer.written_bytes,
+        table_writes=durations(storage.table_writes),
+        defragmentations=durations(storage.defragmentations),
         leader_changes=replica.driver.leader_changes,
         failed_proposals=replica.calls.failed_proposals,
         puts=puts,
@@ -44,8 +35,8 @@ def count(member: Counted) -> MemberCounts:
         txns=txns,
         keys=keys,
         leases=leases,
-        waiting_rows=waiting_rows + member.tables.staged_rows,
-        unread_revisions=max(0, revision - member.row_feed.progress.read_through) if has_history else 0,
+        waiting_rows=waiting_rows + storage.tables.staged_rows,
+        unread_revisions=max(0, revision - history.read_through) if has_history else 0,
         peers=[
             PeerCounts(
                 peer.member,
@@ -56,7 +47,7 @@ def count(member: Counted) -> MemberCounts:
                 durations(peer.round_trips),
                 peer.snapshots_sent,
                 peer.snapshots_failed,
-                member.links.problem(peer.member),
+                links.problem(peer.member),
             )
             for peer in replica.peers.all
         ],

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import sys
 import threading
-import time
 from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -66,6 +65,9 @@ class Member:
         """`measure_free` returns the free bytes on a directory's disk."""
         self.cluster = cluster
         self.spec = next(member for member in cluster.members if member.name == name)
+        self.member = self.spec.id
+        self.calls: dict[int, Callable[[bytes], bytes]] = {}
+        self.waiting_calls: dict[int, Callable[[bytes], Steps[Any]]] = {}
         self._ray_node = ray_node
         self._measure_free = measure_free
         self._opened: OpenMember | None = None
@@ -94,13 +96,41 @@ class Member:
                     self.cluster, self.spec, self._ray_node, self._measure_free, opening, links
                 )
                 self._opened = opened
-                self._server = links.carrier.listen(Serving(self, opened))
+                self._route(opened)
+                self._server = links.carrier.listen(self)
+
+    def _route(self, opened: OpenMember) -> None:
+        """Fill the tables of member methods, for this opening."""
+        self.calls = {
+            Kind.SNAPSHOT_CHUNK: self.receive_snapshot_chunk,
+            Kind.STREAM_CHUNK: self.receive_stream_chunk,
+            Kind.HISTORY: _encoded(self.history),
+            Kind.STATUS: lambda _empty: api.encode(self.status()),
+            Kind.TRANSFER_LEADERSHIP: _encoded(self.transfer_leadership),
+            Kind.HASH_KV: _encoded(self.hash_kv),
+            Kind.DEFRAGMENT: _encoded(self.defragment),
+            Kind.BACKUP: _encoded(self.backup),
+            Kind.HISTORY_ROWS: _encoded(self.history_rows),
+            Kind.LOG_ENTRIES: _encoded(self.log_entries),
+            Kind.PIECE: _encoded(self.piece),
+        }
+        self.waiting_calls = {
+            Kind.PROPOSE: partial(opened.replica.calls.propose, settles=True),
+            Kind.READ: self.read_later,
+            Kind.KEEP_ALIVE: self.keep_alive_later,
+            Kind.WATCH: self.watch_later,
+        }
+        self._last_opened = opened
+        """Outlasts `close`, for the transport's calls that are still in flight then."""
+
+    def fail(self, error: BaseException) -> None:
+        self._last_opened.fail(error)
 
     def configure(self, newer: ClusterSpec) -> None:
         """Apply the quota and compaction settings of a newer spec."""
         opened = self._require_open()
-        self.cluster = opened.cluster = msgspec.structs.replace(self.cluster, upkeep=newer.upkeep)
-        opened.replica.set_upkeep(newer.upkeep)
+        self.cluster = msgspec.structs.replace(self.cluster, upkeep=newer.upkeep)
+        opened.configure(self.cluster)
 
     def connect(self, addresses: Mapping[int, Address]) -> None:
         """Set the addresses of the peers, including future members. Call again whenever one restarts."""
@@ -176,6 +206,9 @@ class Member:
         if opened is not None:
             opened.replica.settle(write_seconds_max)
 
+    def hold(self, peer: MemberId) -> Callable[[], bytes]:
+        return self._last_opened.links.hold(peer)
+
     def _receive(self, envelope: bytes) -> None:
         """Handle a peer's reply that arrived on this member's link."""
         self.hear(envelope)
@@ -232,8 +265,8 @@ class Member:
             if not self._hashing.acquire(blocking=False):
                 return HashKVReply(Outcome.BUSY, self.spec.id, term, 0, 0, 0, 0, 0)
             try:
-                opened.flush()
-                found = opened.tables.hash_kv(request.revision)
+                opened.storage.flush()
+                found = opened.storage.tables.hash_kv(request.revision)
             except EtcdError as e:
                 about = (machine.revision, machine.compact_revision, 0, 0, e.number)
                 return HashKVReply(Outcome.ANSWERED, self.spec.id, term, *about)
@@ -249,14 +282,8 @@ class Member:
         with self._in_use() as opened:
             outcome, lack_of_room = Outcome.BUSY, ""
             if self._defragmenting.acquire(blocking=False):
-                begun = time.monotonic()
                 try:
-                    opened.flush()
-                    quota, pinned = opened.cluster.upkeep.quota_bytes, opened.applier.values.pinned
-                    opened.tables.maintain(True, opened.read_by_history, quota, pinned)
-                    opened.log.retire_files()
-                    opened.flush()
-                    opened.defragmentations.note(time.monotonic() - begun)
+                    opened.storage.defragment()
                     outcome = Outcome.ANSWERED
                 except StorageFullError as e:
                     lack_of_room = f"{self.spec.name}: {e}"
@@ -279,7 +306,7 @@ class Member:
     def log_entries(self, encoded_request: bytes) -> LogEntriesReply:
         """See `log_reads`."""
         with self._in_use() as opened:
-            return log_entries(opened.log, opened.applier.machine.revision, encoded_request)
+            return log_entries(opened.storage.log, opened.applier.machine.revision, encoded_request)
 
     def status(self) -> MemberStatus:
         """A copy of the member's state. Works before the member is open, too."""
@@ -313,47 +340,6 @@ def _closed_status(member: Member) -> MemberStatus:
         ready=False,
         opening=member._job.progress if member._job is not None else None,
     )
-
-
-class Serving:
-    """The table of member methods, for one opening of a member; see `link.Service`."""
-
-    def __init__(self, member: Member, opened: OpenMember) -> None:
-        self._member = member
-        self._opened = opened
-        self.member = member.spec.id
-        self.calls: dict[int, Callable[[bytes], bytes]] = {
-            Kind.SNAPSHOT_CHUNK: member.receive_snapshot_chunk,
-            Kind.STREAM_CHUNK: member.receive_stream_chunk,
-            Kind.HISTORY: _encoded(member.history),
-            Kind.STATUS: lambda _empty: api.encode(member.status()),
-            Kind.TRANSFER_LEADERSHIP: _encoded(member.transfer_leadership),
-            Kind.HASH_KV: _encoded(member.hash_kv),
-            Kind.DEFRAGMENT: _encoded(member.defragment),
-            Kind.BACKUP: _encoded(member.backup),
-            Kind.HISTORY_ROWS: _encoded(member.history_rows),
-            Kind.LOG_ENTRIES: _encoded(member.log_entries),
-            Kind.PIECE: _encoded(member.piece),
-        }
-        calls = opened.replica.calls
-        self.waiting_calls: dict[int, Callable[[bytes], Steps[Any]]] = {
-            Kind.PROPOSE: partial(calls.propose, settles=True),
-            Kind.READ: member.read_later,
-            Kind.KEEP_ALIVE: member.keep_alive_later,
-            Kind.WATCH: member.watch_later,
-        }
-
-    def hear(self, envelope: bytes) -> bytes | None:
-        return self._member.hear(envelope)
-
-    def settle(self, write_seconds_max: float) -> None:
-        self._member.settle(write_seconds_max)
-
-    def hold(self, peer: MemberId) -> Callable[[], bytes]:
-        return self._opened.links.hold(peer)
-
-    def fail(self, error: BaseException) -> None:
-        self._opened.fail(error)
 
 
 def _encoded(call: Callable[[bytes], Any]) -> Callable[[bytes], bytes]:

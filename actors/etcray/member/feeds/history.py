@@ -17,7 +17,7 @@ member holds the events for the gateway to fetch in pieces.
 from __future__ import annotations
 
 import threading
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from etcray.member.feeds.event_ring import NO_EVENTS, Columns
 from etcray.member.reads.range_reader import SLICE_KEYS
@@ -61,15 +61,8 @@ class HistoryState(Protocol):
     state: threading.Lock
 
 
-StateT = TypeVar("StateT", bound=HistoryState, covariant=True)
-
-
-class HistoryOwner(Protocol[StateT]):
-    """Whose history it is. `tables` and the applier's machine are replaced together, under the state
-    lock, when a snapshot is installed."""
-
-    @property
-    def applier(self) -> StateT: ...
+class HistoryStorage(Protocol):
+    """Holds the current tables. A snapshot replaces them and the machine together, under the state lock."""
 
     @property
     def tables(self) -> HistoryTables: ...
@@ -84,13 +77,13 @@ class History(NamedTuple):
 
 
 def read_history(
-    owner: HistoryOwner[HistoryState], request: HistoryRequest, may_hold: bool = False
+    applier: HistoryState, storage: HistoryStorage, request: HistoryRequest, may_hold: bool = False
 ) -> History | None:
     """None if this member has not applied `to_revision`, or is installing a snapshot. With `may_hold`, the
     previous pairs may be references if the events exceed `HELD_EVENTS_BYTES`."""
     for _ in range(ATTEMPTS):
-        with owner.applier.state:
-            machine, tables = owner.applier.machine, owner.tables
+        with applier.state:
+            machine, tables = applier.machine, storage.tables
             if machine.revision < request.to_revision:
                 return None
             if request.from_revision < machine.compact_revision:
@@ -110,11 +103,11 @@ def read_history(
             continue
         previous: list[bytes] = []
         if request.with_previous:
-            completed = _with_previous(owner, machine, tables, found, request.bytes_max, may_hold)
+            completed = _with_previous(applier, machine, tables, found, request.bytes_max, may_hold)
             if completed is None:
                 continue
             found, previous = completed
-        with owner.applier.state:
+        with applier.state:
             compact_revision = machine.compact_revision
         if request.from_revision < compact_revision:
             return History(compact_revision, request.from_revision - 1, NO_EVENTS)
@@ -123,7 +116,7 @@ def read_history(
 
 
 def _with_previous(
-    owner: HistoryOwner[HistoryState],
+    applier: HistoryState,
     machine: StateMachine,
     tables: HistoryTables,
     found: EventRows,
@@ -143,7 +136,7 @@ def _with_previous(
                 break
             if place == len(previous):
                 some = rows[place : place + SLICE_KEYS]
-                with owner.applier.state:
+                with applier.state:
                     points = machine.previous_points([Point(r.key, r.main) for r in some])
                 previous += _references(tables, points, here)
             size += len(row.value) + pairs.size(previous[place])

@@ -20,10 +20,11 @@ from typing import Final
 
 import pyarrow as pa
 
+from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.driver import Driver
 from etcray.member.feeds.history import ATTEMPTS
 from etcray.member.feeds.watching import WAIT_SECONDS_MAX
-from etcray.member.owner import Owner
+from etcray.member.storage import MemberStorage
 from etcray.protocol.member import HistoryRowsReply, HistoryRowsRequest, Outcome, decode_history_rows_request
 from etcray.support.waiters import run
 from etcray_storage.limits import HISTORY_FEED_BYTES, HISTORY_UNREAD_SECONDS_MAX
@@ -79,9 +80,17 @@ class CopyProgress:
 class RowFeed:
     """Serves the copies' requests for rows. Each blocks a thread, so their number is limited."""
 
-    def __init__(self, member: MemberId, owner: Owner, driver: Driver, clock: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        member: MemberId,
+        storage: MemberStorage,
+        applier: Applier,
+        driver: Driver,
+        clock: Callable[[], float],
+    ) -> None:
         self._member = member
-        self._owner = owner
+        self._storage = storage
+        self._applier = applier
         self._driver = driver
         self.progress = CopyProgress(clock)
         self._calls = threading.BoundedSemaphore(HISTORY_FEEDS_MAX)
@@ -101,7 +110,7 @@ class RowFeed:
             if self._driver.soft_state.leader == NOBODY:
                 return self._none(Outcome.NOT_LEADER)
             wait_seconds = min(request.wait_seconds, WAIT_SECONDS_MAX)
-            run(self._owner.applier.events.wait_beyond(request.after_revision, wait_seconds))
+            run(self._applier.events.wait_beyond(request.after_revision, wait_seconds))
             if self._driver.soft_state.leader == NOBODY:
                 return self._none(Outcome.NOT_LEADER)
             return self._read(request)
@@ -112,8 +121,8 @@ class RowFeed:
         after, base = request.after_revision, request.base_revision
         bytes_max = min(request.bytes_max, HISTORY_FEED_BYTES)
         for _ in range(ATTEMPTS):
-            with self._owner.applier.state:
-                machine, tables = self._owner.applier.machine, self._owner.tables
+            with self._applier.state:
+                machine, tables = self._applier.machine, self._storage.tables
                 if machine.revision < max(after, base):
                     return self._none(Outcome.NOT_LEADER)
                 flush = machine.take_flush()
@@ -127,7 +136,7 @@ class RowFeed:
                 continue
             rows = _encode(found.rows)
             complete_from = tables.complete_from
-            with self._owner.applier.state:
+            with self._applier.state:
                 compact_revision = machine.compact_revision
             state = self._driver.soft_state
             return HistoryRowsReply(

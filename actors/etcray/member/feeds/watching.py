@@ -7,14 +7,13 @@ a poll: it may be partitioned, and its state stale.
 from __future__ import annotations
 
 import threading
-from typing import Final, Protocol
+from typing import Final
 
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.driver import Driver
 from etcray.member.feeds.event_ring import NO_EVENTS, columns_of
-from etcray.member.feeds.history import HELD_EVENTS_BYTES, HistoryOwner, read_history
-from etcray.member.reads.held_answers import event_sizes
-from etcray.member.replica import Replica
+from etcray.member.feeds.history import HELD_EVENTS_BYTES, HistoryStorage, read_history
+from etcray.member.reads.held_answers import HeldAnswers, event_sizes
 from etcray.protocol.member import (
     HistoryReply,
     Outcome,
@@ -37,17 +36,16 @@ WAIT_SECONDS_MAX: Final = 10 * WATCH_POLL_SECONDS
 """Caps the wait that a gateway may request."""
 
 
-class WatchOwner(HistoryOwner[Applier], Protocol):
-    @property
-    def replica(self) -> Replica: ...
-
-
 class WatchServer:
     """Serves polls and history reads, and limits their number. A read blocks a thread; a poll does not."""
 
-    def __init__(self, member: MemberId, owner: WatchOwner, driver: Driver) -> None:
+    def __init__(
+        self, member: MemberId, storage: HistoryStorage, applier: Applier, driver: Driver, held: HeldAnswers
+    ) -> None:
         self._member = member
-        self._owner = owner
+        self._storage = storage
+        self._applier = applier
+        self._held = held
         self._driver = driver
         self._polls = threading.BoundedSemaphore(WATCH_POLLS_MAX)
         self._leader_polls = threading.BoundedSemaphore(LEADER_WATCH_POLLS_MAX)
@@ -56,7 +54,7 @@ class WatchServer:
     def watch(self, encoded_poll: bytes) -> Steps[WatchEvents]:
         """Wait for events above a position. Raises msgspec.DecodeError for a malformed poll."""
         poll = decode_watch_poll(encoded_poll)
-        has_followers = len(self._owner.applier.machine.membership.voters) > 1
+        has_followers = len(self._applier.machine.membership.voters) > 1
         is_leader = self._driver.soft_state.leader == self._member
         polls = self._leader_polls if is_leader and has_followers else self._polls
         if not polls.acquire(blocking=False):
@@ -64,7 +62,7 @@ class WatchServer:
         try:
             if self._driver.soft_state.leader == NOBODY:
                 return self._no_events(Outcome.NOT_LEADER)
-            answer = yield from self._owner.applier.events.wait_for(
+            answer = yield from self._applier.events.wait_for(
                 poll.after_revision,
                 poll.bytes_max,
                 min(poll.wait_seconds, WAIT_SECONDS_MAX),
@@ -76,7 +74,7 @@ class WatchServer:
         if answer is None or state.leader == NOBODY:
             return self._no_events(Outcome.NOT_LEADER)
         columns = columns_of(answer.changes, poll.with_previous)
-        previous = yield from self._owner.applier.values.complete_pairs(columns.previous)
+        previous = yield from self._applier.values.complete_pairs(columns.previous)
         return WatchEvents(
             Outcome.ANSWERED,
             self._member,
@@ -85,7 +83,7 @@ class WatchServer:
             answer.compact_revision,
             answer.missed or previous is None,  # compacted away
             *(NO_EVENTS if previous is None else columns._replace(previous=previous)),
-            self._owner.applier.machine.auth_changes,
+            self._applier.machine.auth_changes,
         )
 
     def _no_events(self, outcome: Outcome) -> WatchEvents:
@@ -97,7 +95,7 @@ class WatchServer:
         if not self._reads.acquire(blocking=False):
             return self._no_history(Outcome.BUSY)
         try:
-            found = read_history(self._owner, request, request.takes_pieces)
+            found = read_history(self._applier, self._storage, request, request.takes_pieces)
         finally:
             self._reads.release()
         if found is None:
@@ -106,7 +104,7 @@ class WatchServer:
         sizes = event_sizes(found.columns) if request.takes_pieces else []
         if sum(sizes) <= HELD_EVENTS_BYTES:
             return HistoryReply(Outcome.ANSWERED, *about, *found.columns)
-        number = self._owner.replica.calls.held.hold_events(found.columns, sizes)
+        number = self._held.hold_events(found.columns, sizes)
         if not number:
             return self._no_history(Outcome.BUSY)
         return HistoryReply(Outcome.ANSWERED, *about, *NO_EVENTS, number, sum(sizes))

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from etcray.member.consensus.driver import Driver
-from etcray.member.owner import Owner
+from etcray.member.storage import MemberStorage
 from etcray.protocol.member import BackupPiece, BackupRequest, Outcome
 from etcray_storage.bbolt.saving import DATABASE, SaveFailedError, Saving
 from etcray_storage.errors import StorageFatalError, StorageFullError
@@ -67,7 +67,7 @@ class Backups:
     def __init__(
         self,
         member: MemberId,
-        owner: Owner,
+        storage: MemberStorage,
         driver: Driver,
         founders: Sequence[ListedMember],
         directory: Path,
@@ -76,7 +76,7 @@ class Backups:
         """`directory` holds temporary files, on the member's disk."""
         _clean(directory)  # after a crash
         self._member = member
-        self._owner = owner
+        self._storage = storage
         self._driver = driver
         self._founders = founders
         self._directory = directory
@@ -124,8 +124,8 @@ class Backups:
                 self._let_go(number)
 
     def _make(self) -> int:
-        self._owner.flush()
-        tables = self._owner.tables
+        self._storage.flush()
+        tables = self._storage.tables
         try:
             # A backup must not cause a NOSPACE alarm.
             check_free_space(self._directory.parent, 2 * tables.size_in_use_bytes + DISK_FREE_LOW_BYTES)

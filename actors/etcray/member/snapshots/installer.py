@@ -15,8 +15,10 @@ from typing import Final
 
 from zlib_ng import zlib_ng as zlib
 
-from etcray.member.owner import Owner
-from etcray.member.recovery import machine_of
+from etcray.member.consensus.driver import Driver
+from etcray.member.consensus.fence import Fence
+from etcray.member.maintenance.flusher import Maintainer
+from etcray.member.storage import MemberStorage
 from etcray.protocol.envelope import (
     SnapshotChunk,
     SnapshotChunkReply,
@@ -32,7 +34,6 @@ from etcray_storage.limits import MAINTENANCE_RETRY_SECONDS, MIB
 from etcray_storage.mvcc.snapshots.install import prepare_install
 from etcray_storage.mvcc.snapshots.snapshot import SnapshotReceiver
 from etcray_storage.mvcc.snapshots.snapshot_stream import Part, PartKind, StreamReceiver
-from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.types import SnapshotMeta
 
 ABANDONED_SECONDS: Final = 300.0
@@ -80,12 +81,22 @@ class _Stream:
 class SnapshotInstaller:
     """Receives a snapshot on the transport's threads, and installs it on the maintainer's."""
 
-    def __init__(self, member: Owner, on_refused: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        storage: MemberStorage,
+        fence: Fence,
+        driver: Driver,
+        maintainer: Maintainer,
+        on_refused: Callable[[str], None],
+    ) -> None:
         """`on_refused` is told why a stream could not be stored."""
-        self._member = member
+        self._storage = storage
+        self._fence = fence
+        self._driver = driver
+        self._maintainer = maintainer
         self._on_refused = on_refused
-        self._tables = member.directory.path / "tables"
-        self._files = SnapshotReceiver(member.directory.path / "incoming")
+        self._tables = storage.directory.path / "tables"
+        self._files = SnapshotReceiver(storage.directory.path / "incoming")
         self._streams = StreamReceiver(self._tables)
         self._stream: _Stream | None = None
         self._lock = threading.Lock()
@@ -126,7 +137,7 @@ class SnapshotInstaller:
 
     def receive_stream(self, payload: bytes) -> bytes:
         chunk = decode_stream_chunk(payload)
-        if not self._member.replica.fence.admits(chunk):
+        if not self._fence.admits(chunk):
             return encode(_NOT_TAKEN)
         with self._lock:
             try:
@@ -138,7 +149,7 @@ class SnapshotInstaller:
 
     def _take_of_stream(self, chunk: StreamChunk) -> StreamChunkReply:
         if chunk.number == 0:
-            self._member.directory.check_owned()
+            self._storage.directory.check_owned()
             self._discard()
             self._stream = _Stream(chunk)
         if self._stream is None or not self._stream.goes_on_with(chunk):
@@ -154,7 +165,7 @@ class SnapshotInstaller:
     def receive_file(self, payload: bytes) -> bytes:
         """Store a chunk of a snapshot file. The reply has the next offset."""
         chunk = decode_snapshot_chunk(payload)
-        if not self._member.replica.fence.admits(chunk):
+        if not self._fence.admits(chunk):
             return encode(SnapshotChunkReply(REFUSED))
         with self._lock:
             return encode(SnapshotChunkReply(self._take_of_file(chunk) if self._may_replace else REFUSED))
@@ -167,12 +178,12 @@ class SnapshotInstaller:
             offset = self._files.accept(chunk.sha256, chunk.size_bytes, chunk.offset, chunk.data)
             if offset == chunk.size_bytes:
                 path, sha256 = self._files.finish(chunk.sha256, chunk.size_bytes), chunk.sha256
-                quota = self._member.cluster.upkeep.quota_bytes
+                quota = self._storage.quota_bytes
                 self._verified = {chunk.meta: lambda: prepare_install(self._tables, path, sha256, quota)}
         except StorageCorruptError:
             return REFUSED
         except StorageFullError:
-            self._member.disk_is_full()
+            self._storage.disk_is_full()
             return REFUSED
         return offset
 
@@ -198,29 +209,25 @@ class SnapshotInstaller:
     def want(self, meta: SnapshotMeta) -> None:
         """The core has accepted the snapshot. Called under the driver's mutex."""
         self._accepted = meta
-        submitted = self._member.maintainer.submit(lambda: self._install(meta))
+        submitted = self._maintainer.submit(lambda: self._install(meta))
         assert submitted, "the maintainer has no room for an accepted snapshot"
 
     def _install(self, meta: SnapshotMeta) -> None:
         """The core cannot revoke its acceptance, so on a full disk this retries until there is space."""
         while not self._try_install(meta):
-            if not self._member.maintainer.pause(MAINTENANCE_RETRY_SECONDS):
+            if not self._maintainer.pause(MAINTENANCE_RETRY_SECONDS):
                 return
-        self._member.replica.driver.reset_log(meta)
+        self._driver.reset_log(meta)
 
     def _try_install(self, meta: SnapshotMeta) -> bool:
         """Replace the tables and the state machine; False on a full disk. The log is reset afterwards,
         because recovery recognizes tables that are ahead of the log, and finishes the reset."""
-        member = self._member
         with self._lock:
             try:
                 prepared = self._verified[meta]()
             except StorageFullError:
                 return False
-            with member.flushing, member.applier.state:
-                member.tables.close()
-                member.tables = Tables.open_installed(self._tables, prepared)
-                member.replica.adopt(machine_of(member.tables, member.cluster))
+            self._storage.install(prepared)
             self._accepted = None
             self._discard()
         return True

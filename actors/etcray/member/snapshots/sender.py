@@ -27,7 +27,10 @@ from typing import Final
 
 from zlib_ng import zlib_ng as zlib
 
-from etcray.member.owner import Owner
+from etcray.member.consensus.peer_links import PeerLinks
+from etcray.member.maintenance.flusher import Maintainer
+from etcray.member.replica import Replica
+from etcray.member.storage import MemberStorage
 from etcray.protocol.envelope import (
     SnapshotChunk,
     StreamChunk,
@@ -60,8 +63,16 @@ CATCH_UP_SILENCE_SECONDS: Final = 10.0
 class SnapshotSender:
     """Sends the newest state to peers whose entries are no longer in the log."""
 
-    def __init__(self, member: Owner) -> None:
-        self._member = member
+    def __init__(
+        self, storage: MemberStorage, replica: Replica, links: PeerLinks, maintainer: Maintainer
+    ) -> None:
+        self._storage = storage
+        self._applier = replica.applier
+        self._driver = replica.driver
+        self._fence = replica.fence
+        self._peers = replica.peers
+        self._links = links
+        self._maintainer = maintainer
         self._lock = threading.Lock()
         self._sending: set[MemberId] = set()
         """Peers with a queued or running job. The core may repeat its request meanwhile."""
@@ -73,7 +84,7 @@ class SnapshotSender:
         """Lower `through` so that the log keeps the entries that snapshot recipients need."""
         if not self._catching_up:
             return through
-        peers = {peer.member: peer for peer in self._member.replica.driver.status().peers}
+        peers = {peer.member: peer for peer in self._driver.status().peers}
         kept, since = through, now - CATCH_UP_SILENCE_SECONDS
         with self._lock:
             for recipient, index in list(self._catching_up.items()):
@@ -89,20 +100,20 @@ class SnapshotSender:
         with self._lock:
             if wanted.member in self._sending:
                 return
-            if self._member.maintainer.submit(lambda: self._run(wanted)):
+            if self._maintainer.submit(lambda: self._run(wanted)):
                 self._sending.add(wanted.member)
 
     def _run(self, wanted: SnapshotWanted) -> None:
-        member, recipient = self._member, wanted.member
-        index, sent = member.tables.applied_index, None
+        recipient = wanted.member
+        index, sent = self._storage.tables.applied_index, None
         with self._lock:
             self._catching_up[recipient] = index
         try:
-            may_stream = member.applier.machine.cluster_version >= SNAPSHOT_STREAMS
+            may_stream = self._applier.machine.cluster_version >= SNAPSHOT_STREAMS
             sent = self._send_stream(recipient) if may_stream else self._send_file(recipient)
             if sent is not None:
-                index, sender = sent.index, member.replica.fence.member
-                member.replica.peers.send(
+                index, sender = sent.index, self._fence.member
+                self._peers.send(
                     InstallSnapshotRequest(sender=sender, recipient=recipient, term=wanted.term, meta=sent)
                 )
         except (MemberUnreachableError, StorageFullError):
@@ -113,29 +124,28 @@ class SnapshotSender:
                 if sent is None:
                     self._catching_up.pop(recipient, None)
         ok = sent is not None
-        peer = member.replica.peers.peer(recipient)
+        peer = self._peers.peer(recipient)
         if peer is not None:
             peer.snapshots_sent += ok
             peer.snapshots_failed += not ok
-        member.replica.driver.snapshot_sent(recipient, index, ok)
+        self._driver.snapshot_sent(recipient, index, ok)
 
     def _send_stream(self, recipient: MemberId) -> SnapshotMeta | None:
         """Returns the snapshot that the recipient has built; None if it refused."""
-        member = self._member
         with (
-            closing(parts_of(member.tables, member.cluster.upkeep.quota_bytes)) as parts,
+            closing(parts_of(self._storage.tables, self._storage.quota_bytes)) as parts,
             closing(read_ahead(parts)) as later,
         ):
             # Nothing is read ahead for a recipient that refuses the first part.
             for chunk in self._chunks(recipient, chain(islice(parts, 1), later)):
-                answer = member.links.call(recipient, Kind.STREAM_CHUNK, encode(chunk), CHUNK_SECONDS)
+                answer = self._links.call(recipient, Kind.STREAM_CHUNK, encode(chunk), CHUNK_SECONDS)
                 reply = decode_stream_chunk_reply(answer)
                 if not reply.is_taken or reply.complete is not None:
                     return reply.complete
         return None
 
     def _chunks(self, recipient: MemberId, parts: Iterable[Part]) -> Iterator[StreamChunk]:
-        fence = self._member.replica.fence
+        fence = self._fence
         self._streams += 1
         heading = fence.cluster, fence.member, fence.incarnation, recipient, self._streams
         number = checksum = 0
@@ -148,14 +158,14 @@ class SnapshotSender:
 
     def _send_file(self, recipient: MemberId) -> SnapshotMeta | None:
         """As `_send_stream`."""
-        file = self._member.tables.export_snapshot(self._member.directory.path / "outgoing")
+        file = self._storage.tables.export_snapshot(self._storage.directory.path / "outgoing")
         try:
             return file.meta if self._send_chunks(recipient, file) else None
         finally:
             file.path.unlink(missing_ok=True)
 
     def _send_chunks(self, recipient: MemberId, file: SnapshotFile) -> bool:
-        fence = self._member.replica.fence
+        fence = self._fence
         offset = 0
         with file.path.open("rb") as source:
             while offset < file.size_bytes:
@@ -171,7 +181,7 @@ class SnapshotSender:
                     offset,
                     source.read(SNAPSHOT_CHUNK_BYTES),
                 )
-                answer = self._member.links.call(recipient, Kind.SNAPSHOT_CHUNK, encode(chunk), CHUNK_SECONDS)
+                answer = self._links.call(recipient, Kind.SNAPSHOT_CHUNK, encode(chunk), CHUNK_SECONDS)
                 reply = decode_snapshot_chunk_reply(answer)
                 if reply.next_offset == offset or not 0 <= reply.next_offset <= file.size_bytes:
                     return False
