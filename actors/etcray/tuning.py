@@ -1,11 +1,12 @@
-"""The public import path of `etcray.protocol.tuning`."""
+"""The public import path of `etcray.protocol.tuning` and `etcray.config.tuning_options`."""
 
 from collections.abc import Iterable
 from typing import Final
 
+from etcray.config.tuning_options import *  # noqa: F403
+from etcray.config.tuning_options import unused_choices
 from etcray.errors import OptionsError
 from etcray.protocol.tuning import *  # noqa: F403
-from etcray.protocol.tuning import unused_choices
 
 # The rest is for programs written when the transport was a part of the tuning.
 TRANSPORTS: Final = ("streams", "calls", "ray", "direct")

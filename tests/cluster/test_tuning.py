@@ -11,18 +11,10 @@ import pytest
 from etcray.cli.cluster.screen import deviations
 from etcray.config.option_table import OPTIONS
 from etcray.config.options import LaunchOptions, check_options, timed
+from etcray.config.tuning_options import parse_numbers, tuned, unused_choices
 from etcray.errors import OptionsError
 from etcray.protocol.spec import ClusterSpec, Timing, compose_members, derive_cluster_id
-from etcray.protocol.tuning import (
-    DEFAULT_TUNING,
-    KNOBS,
-    WRITTEN_WARNING,
-    Durability,
-    Tuning,
-    parse_numbers,
-    tuned,
-    unused_choices,
-)
+from etcray.protocol.tuning import DEFAULT_TUNING, KNOBS, WRITTEN_WARNING, Durability, Tuning
 from etcray.runtime import state_file
 from etcray_storage.errors import DataDirectoryError
 

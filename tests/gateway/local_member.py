@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Awaitable, Sequence
 
-from etcray.member.consensus.reconfiguration import LeaderView, objection
+from etcray.member.consensus.reconfiguration import LeaderView, check_change
 from etcray.member.feeds.event_ring import NO_EVENTS, EventRing, columns_of
 from etcray.member.feeds.history import read_history
 from etcray.member.leases.renewals import renewal_errors
@@ -159,7 +159,7 @@ class LocalMember:
             match_index=self.matched,
             connected=frozenset(member.id for member in self.machine.members if member.is_started),
         )
-        refused = objection(batch.kinds[0], batch.requests[0], view)
+        refused = check_change(batch.kinds[0], batch.requests[0], view)
         if refused is None:
             return self.apply(encoded, EntryKind.MEMBERSHIP)
         return commands.BatchAnswer(

@@ -36,7 +36,7 @@ def test_pieces_end_with_whole_revisions_wherever_the_rows_are(tmp_path: Path, w
         workload.run(150)
         (member,) = cluster.board.members.values()
         if where != "in memory":
-            member._require_open().flush()
+            member._require_open().storage.flush()
         if where == "after a restart":
             cluster.stop(member.spec.id)
             cluster.start(member.spec.id)
@@ -124,23 +124,23 @@ def test_a_copy_that_is_not_heard_of_for_long_is_not_waited_for() -> None:
     assert progress.read_through == 0
     now += 1
     assert progress.read_through == NOTHING_UNREAD
-    progress.tell(7)
+    progress.report(7)
     assert progress.read_through == 7
-    progress.tell(3)
+    progress.report(3)
     assert progress.read_through == 3
 
 
 def test_rows_are_kept_for_the_slowest_live_copy_and_for_the_last_ones_while_all_are_silent() -> None:
     now = 5.0
     progress = CopyProgress(lambda: now)
-    progress.tell(3)
-    progress.tell(9, copy=2)
+    progress.report(3)
+    progress.report(9, copy=2)
     assert progress.read_through == 3
     now += COPY_LIVE_SECONDS + 1
     assert progress.read_through == 3
-    progress.tell(12, copy=2)
+    progress.report(12, copy=2)
     assert progress.read_through == 12
-    progress.tell(3)
+    progress.report(3)
     assert progress.read_through == 3
 
 

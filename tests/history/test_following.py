@@ -104,8 +104,8 @@ def test_what_is_compacted_while_it_is_away_comes_from_a_member_that_was_not_res
         restarted = [cluster.leader().spec.id]
         restarted += [member for member in cluster.board.members if member not in restarted][:1]
         for member in restarted:
-            cluster.leader()._require_open().flush()
-            cluster.board.members[member]._require_open().flush()
+            cluster.leader()._require_open().storage.flush()
+            cluster.board.members[member]._require_open().storage.flush()
             cluster.stop(member)
             cluster.start(member)
         cluster.wait_until_equal()

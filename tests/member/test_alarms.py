@@ -171,7 +171,7 @@ def test_an_alarm_that_is_taken_back_by_hand_while_there_is_no_room_comes_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("etcray.member.storage.DISK_POLL_SECONDS", 0.1)
-    monkeypatch.setattr("etcray.member.consensus.own_commands.REPEAT_SECONDS", 0.1)
+    monkeypatch.setattr("etcray.member.consensus.internal_commands.REPEAT_SECONDS", 0.1)
     with LocalCluster(tmp_path) as cluster:
         puts = Puts(cluster)
         member = cluster.spec.members[0].id
@@ -188,7 +188,7 @@ def test_a_full_member_that_dies_holds_nobody_up_and_reports_anew_when_it_is_bac
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, who: str
 ) -> None:
     monkeypatch.setattr("etcray.member.storage.DISK_POLL_SECONDS", 0.1)
-    monkeypatch.setattr("etcray.member.maintenance.alarms.BELIEVED_SECONDS", 0.5)
+    monkeypatch.setattr("etcray.member.maintenance.alarms.REPORT_VALID_SECONDS", 0.5)
     with LocalCluster(tmp_path) as cluster:
         puts = Puts(cluster)
         leader = cluster.leader().spec.id
@@ -209,7 +209,7 @@ def test_an_alarm_that_is_taken_back_by_hand_stays_away_while_there_is_some_room
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("etcray.member.storage.DISK_POLL_SECONDS", 0.1)
-    monkeypatch.setattr("etcray.member.consensus.own_commands.REPEAT_SECONDS", 0.0)
+    monkeypatch.setattr("etcray.member.consensus.internal_commands.REPEAT_SECONDS", 0.0)
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         puts = Puts(cluster)
         member = cluster.spec.members[0].id

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcray.member import opened as opened_module
+from etcray.member import storage
 from etcray.member.storage import MemberStorage
 from etcray.protocol.member import BackupRequest, HashKVRequest, HistoryRowsRequest, encode
 from etcray.protocol.spec import Upkeep
@@ -46,7 +47,7 @@ def many_long_keys(writer):
     ids=["1 MB keys, deleted", "30 kB keys", "50 MB in a session"],
 )
 def test_what_was_accepted_goes_through_every_operation(tmp_path, monkeypatch, write, version):
-    monkeypatch.setattr(opened_module, "LOG_CATCH_UP_ENTRIES", 0)
+    monkeypatch.setattr(storage, "LOG_CATCH_UP_ENTRIES", 0)
     writer = Writer(tmp_path, version)
     with writer.cluster as cluster:
         write(writer)
@@ -81,7 +82,7 @@ def test_a_directory_that_2d906fa4_could_not_open_serves(tmp_path, name, listed)
 
 
 def test_small_entries_that_copy_large_values_wait_for_the_tables(tmp_path, monkeypatch):
-    monkeypatch.setattr(opened_module, "UNFLUSHED_BYTES_MAX", 2_000_000)
+    monkeypatch.setattr(storage, "UNFLUSHED_BYTES_MAX", 2_000_000)
     monkeypatch.setattr(MemberStorage, "is_flush_due", lambda _: False)
     writer = Writer(tmp_path, versions.NEWEST)
     with writer.cluster:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcray.member.consensus.reconfiguration import LeaderView, objection
+from etcray.member.consensus.reconfiguration import LeaderView, check_change
 from etcray_storage.commands import (
     CommandKind,
     MemberAdd,
@@ -41,17 +41,17 @@ def view(
 
 def add(seen: LeaderView, *, learner: bool = False) -> EtcdError | None:
     command = MemberAdd(NEW, "", ("new",), learner)
-    return objection(CommandKind.MEMBER_ADD, encode_member_command(command), seen)
+    return check_change(CommandKind.MEMBER_ADD, encode_member_command(command), seen)
 
 
 def promote(seen: LeaderView, member: int = 50) -> EtcdError | None:
     command = MemberPromote(MemberId(member))
-    return objection(CommandKind.MEMBER_PROMOTE, encode_member_command(command), seen)
+    return check_change(CommandKind.MEMBER_PROMOTE, encode_member_command(command), seen)
 
 
 def remove(seen: LeaderView, member: int) -> EtcdError | None:
     command = MemberRemove(MemberId(member))
-    return objection(CommandKind.MEMBER_REMOVE, encode_member_command(command), seen)
+    return check_change(CommandKind.MEMBER_REMOVE, encode_member_command(command), seen)
 
 
 def some(*members: int) -> frozenset[int]:
@@ -105,9 +105,9 @@ def test_what_the_state_machine_knows_better_is_left_to_it() -> None:
     assert promote(seen, member=77) is None
     assert remove(seen, 77) is None
     update = encode_member_command(MemberUpdate(MemberId(77), ("url",)))
-    assert objection(CommandKind.MEMBER_UPDATE, update, seen) is None
+    assert check_change(CommandKind.MEMBER_UPDATE, update, seen) is None
     for kind in CommandKind:
-        assert objection(kind, b"\xc1", seen) is None
+        assert check_change(kind, b"\xc1", seen) is None
 
 
 @given(st.integers(1, 7), st.sets(st.integers(2, 7)), st.integers(1, 7))

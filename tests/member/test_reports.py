@@ -32,45 +32,45 @@ def test_equal_members_are_left_alone_whatever_their_pace() -> None:
     _, reports = leader_at(100)
     assert not reports.heard(SECOND, Index(100), hash_of(100))
     assert not reports.heard(THIRD, Index(3), hash_of(3))
-    assert reports.odd_ones(LEADER, THREE) == frozenset()
+    assert reports.diverged_members(LEADER, THREE) == frozenset()
 
 
 def test_the_first_report_that_differs_calls_for_a_look_at_once_and_names_its_sender() -> None:
     _, reports = leader_at(100)
     reports.heard(SECOND, Index(97), hash_of(97))
     assert reports.heard(THIRD, Index(95), hash_of(95, 1))
-    assert reports.odd_ones(LEADER, THREE) == {THIRD}
+    assert reports.diverged_members(LEADER, THREE) == {THIRD}
 
 
 def test_a_leader_that_differs_from_a_majority_names_itself() -> None:
     _, reports = leader_at(100)
     for member in (SECOND, THIRD):
         reports.heard(member, Index(99), hash_of(99, 1))
-    assert reports.odd_ones(LEADER, THREE) == {LEADER}
+    assert reports.diverged_members(LEADER, THREE) == {LEADER}
 
 
 def test_of_two_members_nobody_can_tell_who_is_wrong() -> None:
     _, reports = leader_at(100)
     reports.heard(SECOND, Index(99), hash_of(99, 1))
-    assert reports.odd_ones(LEADER, (LEADER, SECOND)) == {NOBODY}
+    assert reports.diverged_members(LEADER, (LEADER, SECOND)) == {NOBODY}
 
 
 def test_a_silent_member_is_waited_for_if_its_word_decides() -> None:
     _, reports = leader_at(100)
     reports.heard(SECOND, Index(99), hash_of(99, 1))
-    assert reports.odd_ones(LEADER, THREE) == frozenset()
+    assert reports.diverged_members(LEADER, THREE) == frozenset()
     reports.heard(THIRD, Index(99), hash_of(99))
-    assert reports.odd_ones(LEADER, THREE) == {SECOND}
+    assert reports.diverged_members(LEADER, THREE) == {SECOND}
 
 
 def test_a_report_ahead_of_the_leader_is_compared_when_the_leader_is_there() -> None:
     own, reports = leader_at(10)
     reports.heard(SECOND, Index(10), hash_of(10))
     assert not reports.heard(THIRD, Index(11), hash_of(11, 1))
-    assert reports.odd_ones(LEADER, THREE) == frozenset()
+    assert reports.diverged_members(LEADER, THREE) == frozenset()
     own.applied(Index(11), hash_of(11))
     reports.heard(SECOND, Index(11), hash_of(11))
-    assert reports.odd_ones(LEADER, THREE) == {THIRD}
+    assert reports.diverged_members(LEADER, THREE) == {THIRD}
 
 
 def test_what_is_not_known_is_never_compared() -> None:
@@ -80,7 +80,7 @@ def test_what_is_not_known_is_never_compared() -> None:
     assert not reports.heard(SECOND, Index(11), hash_of(11))
     own.applied(Index(10 + STATE_HASHES_MAX), hash_of(10 + STATE_HASHES_MAX))
     assert not reports.heard(THIRD, Index(10), hash_of(10, 1))
-    assert reports.odd_ones(LEADER, THREE) == frozenset()
+    assert reports.diverged_members(LEADER, THREE) == frozenset()
 
 
 def test_what_a_member_says_of_its_room_is_its_newest_word_and_counts_for_a_while() -> None:
@@ -101,9 +101,9 @@ def test_an_agreement_from_before_the_difference_says_nothing() -> None:
     reports.heard(SECOND, Index(99), hash_of(99))
     reports.heard(THIRD, Index(99), hash_of(99))
     reports.heard(SECOND, Index(100), hash_of(100, 1))
-    assert reports.odd_ones(LEADER, THREE) == frozenset()
+    assert reports.diverged_members(LEADER, THREE) == frozenset()
     reports.heard(THIRD, Index(100), hash_of(100, 1))
-    assert reports.odd_ones(LEADER, THREE) == {LEADER}
+    assert reports.diverged_members(LEADER, THREE) == {LEADER}
 
 
 class Diverging(NamedTuple):
@@ -149,7 +149,7 @@ def test_only_who_is_not_with_the_majority_is_named_and_all_of_them_once_everybo
         for index in member.reported:
             reports.heard(member_id, Index(index), member.hash_at(index))
             if common:
-                assert reports.odd_ones(LEADER, ids) <= odd
+                assert reports.diverged_members(LEADER, ids) <= odd
     for member_id, member in list(zip(ids, members, strict=True))[1:]:
         reports.heard(member_id, Index(100), member.hash_at(100))
-    assert reports.odd_ones(LEADER, ids) == (odd if common or len(groups) == 1 else {NOBODY})
+    assert reports.diverged_members(LEADER, ids) == (odd if common or len(groups) == 1 else {NOBODY})

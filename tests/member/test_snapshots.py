@@ -200,7 +200,7 @@ def test_a_stream_that_was_given_up_is_removed(
 ) -> None:
     *first, last = pair.stream()[:sent]
     pair.send(*first)
-    pair.follower.installer.look()
+    pair.follower.installer.poll()
     assert pair.building()
     monkeypatch.setattr(snapshot_installer, "ABANDONED_SECONDS", 0.0)
     assert pair.send(last).is_taken

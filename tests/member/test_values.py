@@ -8,6 +8,7 @@ import threading
 import pytest
 
 from etcray.member import opened as opened_module
+from etcray.member import storage
 from etcray.member.snapshots import sender
 from etcray.member.storage import MemberStorage
 from etcray.protocol.member import WatchPoll, encode
@@ -146,7 +147,7 @@ def test_a_pin_keeps_compacted_rows_until_it_is_released(tmp_path):
 
 
 def test_apply_waits_for_the_tables_instead_of_filling_the_memory(tmp_path, monkeypatch):
-    monkeypatch.setattr(opened_module, "UNFLUSHED_BYTES_MAX", 2_000_000)
+    monkeypatch.setattr(storage, "UNFLUSHED_BYTES_MAX", 2_000_000)
     monkeypatch.setattr(MemberStorage, "is_flush_due", lambda _: False)
     with started(tmp_path, 1) as cluster:
         (opened,) = all_opened(cluster)
@@ -156,7 +157,7 @@ def test_apply_waits_for_the_tables_instead_of_filling_the_memory(tmp_path, monk
 
 
 def test_writes_during_a_snapshot_do_not_make_another_one_necessary(tmp_path, monkeypatch):
-    monkeypatch.setattr(opened_module, "LOG_CATCH_UP_ENTRIES", 2)
+    monkeypatch.setattr(storage, "LOG_CATCH_UP_ENTRIES", 2)
     exported, may_send = [], threading.Event()
 
     def late_parts(tables, quota_bytes):

@@ -80,7 +80,7 @@ class ServedCluster(StreamCluster):
 
     def slow_disk(self, member: MemberId, seconds: float) -> None:
         """Each write to its log takes so much longer."""
-        log = self.board.members[member]._require_open().log
+        log = self.board.members[member]._require_open().storage.log
         append = log.append
 
         def append_slowly(*arguments: Any) -> None:

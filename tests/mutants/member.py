@@ -132,7 +132,7 @@ MUTANTS = (
     Mutant(
         "an earlier incarnation is heard again",
         "G1",
-        (Edit("Fence.admits", "if letter.sender_incarnation < heard or ", "if "),),
+        (Edit("Fence.admits", "if message.sender_incarnation < heard or ", "if "),),
         (_ZOMBIES + "an_earlier_incarnation_is_not_heard_once_a_later_one_has_spoken",),
     ),
     Mutant(
@@ -141,8 +141,8 @@ MUTANTS = (
         (
             Edit(
                 "Fence.admits",
-                "        heard = self._heard.get(letter.sender, Incarnation(0))\n",
-                "        heard = self._heard.pop(letter.sender, Incarnation(0))\n",
+                "        heard = self._heard.get(message.sender, Incarnation(0))\n",
+                "        heard = self._heard.pop(message.sender, Incarnation(0))\n",
             ),
         ),
         (_ZOMBIES + "an_earlier_incarnation_is_not_heard_once_a_later_one_has_spoken",),
@@ -150,19 +150,19 @@ MUTANTS = (
     Mutant(
         "a removed member is heard",
         "B1,R17",
-        (Edit("Fence.admits", " or self.is_removed(letter.sender):", ":"),),
+        (Edit("Fence.admits", " or self.is_removed(message.sender):", ":"),),
         (_ZOMBIES + "only_letters_of_this_cluster_to_this_member_from_who_was_not_removed_are_heard",),
     ),
     Mutant(
         "letters of another cluster are heard",
         "R24",
-        (Edit("Fence.admits", "letter.cluster != self.cluster or letter", "letter"),),
+        (Edit("Fence.admits", "message.cluster != self.cluster or message", "message"),),
         (_ZOMBIES + "only_letters_of_this_cluster_to_this_member_from_who_was_not_removed_are_heard",),
     ),
     Mutant(
         "letters for another member are heard",
         "R24",
-        (Edit("Fence.admits", " or letter.recipient != self.member:", ":"),),
+        (Edit("Fence.admits", " or message.recipient != self.member:", ":"),),
         (_ZOMBIES + "only_letters_of_this_cluster_to_this_member_from_who_was_not_removed_are_heard",),
     ),
     Mutant(
@@ -267,7 +267,7 @@ MUTANTS = (
         "L3",
         (
             Edit(
-                "LeaseKeeper._leads",
+                "LeaseManager._leads",
                 "        return state.role is Role.LEADER and state.term == self._term\n",
                 "        return True\n",
             ),
@@ -348,7 +348,7 @@ MUTANTS = (
         "S20",
         (
             Edit(
-                "PeerReports.odd_ones",
+                "PeerReports.diverged_members",
                 "        if len(with_leader) >= majority:\n",
                 "        if True:\n",
             ),
@@ -366,7 +366,7 @@ MUTANTS = (
         "S20",
         (
             Edit(
-                "PeerReports.odd_ones",
+                "PeerReports.diverged_members",
                 "for member, index in agreed.items() if index >= everywhere}",
                 "for member, index in agreed.items()}",
             ),

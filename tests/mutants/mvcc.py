@@ -397,7 +397,7 @@ MUTANTS = (
     Mutant(
         "a rewrite takes the last room on the disk",
         "S6",
-        (Edit("check_free_space", "    if free < needed:\n", "    if False:\n"),),
+        (Edit("disk_space.check_free_space", "    if free < needed:\n", "    if False:\n"),),
         ("tests/storage/test_tables_full_disk.py::test_a_rewrite_without_room_leaves_some_to_others",),
     ),
     Mutant(

@@ -47,7 +47,7 @@ MUTANTS = (
         "S25",
         (Edit("_is_quick", "        and state.now >= progress.slow_until\n", ""),),
         (
-            "tests/raft/test_carriers.py::test_a_slow_follower_is_sent_everything_at_once_until_it_is_trusted_again",
+            "tests/raft/test_preferred.py::test_a_slow_follower_is_sent_everything_at_once_until_it_is_trusted_again",
         ),
     ),
     Mutant(
@@ -56,11 +56,11 @@ MUTANTS = (
         (
             Edit(
                 "leader.next_deadline",
-                "        deadline = min(deadline, lacks_since + state.config.append_patience_s)\n",
+                "        deadline = min(deadline, lacks_since + state.config.append_delay_s)\n",
                 "        pass\n",
             ),
         ),
-        ("tests/raft/test_carriers.py::test_a_silent_follower_costs_one_wait",),
+        ("tests/raft/test_preferred.py::test_a_silent_follower_costs_one_wait",),
     ),
     Mutant(
         "a new term is not written before it is answered for",
@@ -129,7 +129,7 @@ MUTANTS = (
         (
             Edit(
                 "Progress.acknowledge",
-                "        if is_news:\n            self.match_index",
+                "        if has_advanced:\n            self.match_index",
                 "        if match:\n            self.match_index",
             ),
         ),

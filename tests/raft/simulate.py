@@ -52,7 +52,7 @@ class Simulation:
             apply_bytes_max=rng.choice((10, 1000)),
             uncommitted_bytes_max=rng.choice((60, 1000)),
             log_cache_bytes=rng.choice((200, 2000, 100_000)),
-            append_patience_s=0.0 if seed % 3 else HEARTBEAT_S / 4,
+            append_delay_s=0.0 if seed % 3 else HEARTBEAT_S / 4,
         )
         self.checker = SafetyChecker(self.cluster)
         self.counts: Counter[str] = Counter()

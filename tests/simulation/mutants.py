@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from etcray.member.consensus.driver import Driver
-from etcray.member.leases.expiry import LeaseKeeper
+from etcray.member.leases.expiry import LeaseManager
 from etcray.raft import leader, membership
 from etcray.raft.messages import AppendResponse, Message, VoteResponse
 from etcray.raft.read_index import ReadState
@@ -102,10 +102,10 @@ def _index_apart_from_data(replacements: Replacements) -> None:
 
 def _expiry_by_a_follower(replacements: Replacements) -> None:
     """A follower ends leases when its own clock says so."""
-    correct = LeaseKeeper.do_round
+    correct = LeaseManager.do_round
     seen: dict[tuple[int, int], float] = {}
 
-    def do_round(self: LeaseKeeper) -> None:
+    def do_round(self: LeaseManager) -> None:
         correct(self)
         with self._applier.state:
             machine = self._applier.machine
@@ -116,7 +116,7 @@ def _expiry_by_a_follower(replacements: Replacements) -> None:
                 if self._clock() > since + known.ttl_seconds:
                     machine.leases.revoke(lease, machine._clock.time_ms)
 
-    replacements.set(LeaseKeeper, "do_round", do_round)
+    replacements.set(LeaseManager, "do_round", do_round)
 
 
 def _two_changes_at_once(replacements: Replacements) -> None:
@@ -150,7 +150,7 @@ def _core_learns_late_of_compaction(replacements: Replacements) -> None:
 
 
 def _dead_are_believed(replacements: Replacements) -> None:
-    replacements.limit("BELIEVED_SECONDS", 1e9)
+    replacements.limit("REPORT_VALID_SECONDS", 1e9)
 
 
 MUTANTS: dict[str, Planted] = {

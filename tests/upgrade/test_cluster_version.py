@@ -52,7 +52,7 @@ def test_the_version_rises_only_when_every_member_supports_it_and_then_stays(tmp
             cluster.change_leader()
         cluster.put(1, 1, b"key", b"value")
         cluster.wait_until_equal()
-        cluster.leader()._require_open().replica.look()
+        cluster.leader()._require_open().replica.poll()
         cluster.put(1, 2, b"key", b"behind whatever that look has proposed")
         assert versions_of(cluster) == {1}
         old_names.clear()
@@ -81,7 +81,7 @@ def test_the_leader_refuses_a_command_above_the_version_and_applies_the_rest(tmp
         for _ in range(2):
             answer = cluster.propose(batch).answer
             assert (answer.errors, answer.revisions) == ([NOT_CAPABLE.number, 0], [1, 2])
-        log = cluster.leader()._require_open().log
+        log = cluster.leader()._require_open().storage.log
         (entry,) = log.entries(log.last_index, log.last_index, 1 << 20)
         assert decode_batch(decode_payload(entry.data).batches[0]).kinds == b"\0" + put.kinds
         assert versions_of(cluster) == {1}

@@ -60,7 +60,7 @@ def test_waiting_poll_is_woken_by_an_event_and_by_the_end() -> None:
 
     def apply() -> None:
         ring.append(news, 2, -1)
-        ring.tell()
+        ring.notify()
 
     acts: list[Callable[[], None]] = [apply, ring.close]
     for act in acts:
@@ -91,9 +91,9 @@ def test_waiting_poll_holds_no_thread_and_is_answered_by_who_tells_it() -> None:
             found.append(end.value)
 
     waiter.then(go_on)
-    ring.tell()
+    ring.notify()
     assert list(map(plain, found)) == [(2, -1, False, fields(news))]
-    ring.tell()
+    ring.notify()
 
 
 def test_poll_that_was_answered_for_lack_of_news_is_forgotten() -> None:

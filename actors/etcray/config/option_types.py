@@ -8,9 +8,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from etcray.config.tuning_options import parse_numbers
 from etcray.errors import OptionsError
 from etcray.protocol.spec import DEFAULT_UPKEEP, Transport
-from etcray.protocol.tuning import parse_numbers
 from etcray.support.quantities import (
     OFF,
     parse_bytes,

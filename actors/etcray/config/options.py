@@ -16,6 +16,7 @@ from etcray.config.gateways import extra_addresses, parse_client_urls, parse_lis
 from etcray.config.option_table import BLANK_SPEC, OPTIONS, value_of
 from etcray.config.option_table import LaunchOptions as LaunchOptions
 from etcray.config.restore_options import BackupMoment, RestoreOptions
+from etcray.config.tuning_options import tuned, unused_choices
 from etcray.errors import OptionsError
 from etcray.protocol.spec import (
     DEFAULT_TIMING,
@@ -27,7 +28,7 @@ from etcray.protocol.spec import (
     Timing,
     Transport,
 )
-from etcray.protocol.tuning import DEFAULT_TUNING, tuned, unused_choices
+from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray.supervisor.gateways.gateway_plan import GATEWAYS_MAX
 from etcray.support.job_paths import lasting
 from etcray.support.quantities import OFF, settled

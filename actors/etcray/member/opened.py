@@ -21,8 +21,8 @@ from etcray.member.event_notes import EventNotes
 from etcray.member.feeds.row_feed import RowFeed
 from etcray.member.feeds.watching import WatchServer
 from etcray.member.maintenance.flusher import Flusher, Maintainer
-from etcray.member.recovery import RecoveredMember, founders_of, hold_to_minimum, open_directory, recover
-from etcray.member.replica import Replica, Surroundings
+from etcray.member.recovery import RecoveredMember, enforce_minimum, founders_of, open_directory, recover
+from etcray.member.replica import Dependencies, Replica
 from etcray.member.snapshots.backups import Backups
 from etcray.member.snapshots.installer import SnapshotInstaller
 from etcray.member.snapshots.sender import SnapshotSender
@@ -42,7 +42,7 @@ from etcray_storage.progress import Job
 from etcray_storage.proto.rpc_pb2 import CORRUPT
 from etcray_storage.types import MemberId
 
-APPEND_PATIENCE_SECONDS: Final = {Transport.DIRECT: 0.025, Transport.RAY: 0.075}
+APPEND_DELAY_SECONDS: Final = {Transport.DIRECT: 0.025, Transport.RAY: 0.075}
 """`RaftConfig.append_delay_s` for each transport. After a late response, every entry goes to all followers
 for a second. On `ray` that doubles the leader's calls, and a busy follower often takes 25 ms."""
 
@@ -72,7 +72,7 @@ class OpenMember:
         self.directory = open_directory(cluster, spec)
         try:
             recovered = recover(self.directory, cluster, opening)
-            hold_to_minimum(recovered, spec)
+            enforce_minimum(recovered, spec)
         except BaseException:
             self.directory.close()
             raise
@@ -123,7 +123,7 @@ class OpenMember:
         )
         self.storage: MemberStorage = storage
         self.maintainer = Maintainer(storage.maintain, self.fail)
-        self.flusher = Flusher(storage.flush, storage.is_flush_due, self._look, self.fail)
+        self.flusher = Flusher(storage.flush, storage.is_flush_due, self._poll, self.fail)
         self.sender: SnapshotSender = SnapshotSender(storage, replica, self.links, self.maintainer)
         self.installer: SnapshotInstaller = SnapshotInstaller(
             storage, replica.fence, driver, self.maintainer, self._notes.snapshot_refused
@@ -153,11 +153,11 @@ class OpenMember:
             member=self._spec.id,
             election_s=cluster.timing.election_seconds,
             heartbeat_s=cluster.timing.heartbeat_seconds,
-            append_patience_s=APPEND_PATIENCE_SECONDS[cluster.transport],
+            append_delay_s=APPEND_DELAY_SECONDS[cluster.transport],
             append_bytes_max=cluster.tuning.append_bytes,
             appends_in_flight_max=cluster.tuning.appends_in_flight,
         )
-        surroundings = Surroundings(
+        dependencies = Dependencies(
             clock=self.clock,
             time_ms=self.time_ms,
             rng=random.Random(os.urandom(16)),
@@ -183,7 +183,7 @@ class OpenMember:
             recovered.log.hard_state,
             recovered.tables.membership,
             recovered.machine,
-            surroundings,
+            dependencies,
         )
 
     @property
@@ -208,17 +208,17 @@ class OpenMember:
         self.storage.cluster = cluster
         self.replica.set_upkeep(cluster.upkeep)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """The flusher's short periodic jobs. Ownership is checked first: if the directory was replaced, it
         belongs to another member, and nothing may be created in it."""
         self.directory.check_owned()
         self.storage.maintain_log()
         self._leader_log.write(self._name_of)
         self._notes.write()
-        self.backups.look()
-        self.installer.look()
+        self.backups.poll()
+        self.installer.poll()
         self.storage.check_free_space()
-        self.replica.look()
+        self.replica.poll()
 
     def _name_of(self, member: MemberId) -> str:
         names = {one.id: one.name for one in self.storage.cluster.members}

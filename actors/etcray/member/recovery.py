@@ -120,7 +120,7 @@ def open_directory(cluster: ClusterSpec, spec: MemberSpec) -> DataDirectory:
     )
 
 
-def hold_to_minimum(recovered: RecoveredMember, spec: MemberSpec) -> None:
+def enforce_minimum(recovered: RecoveredMember, spec: MemberSpec) -> None:
     """Refuse a log that lacks acknowledged entries, and give up the vote in every term in which another copy
     may have cast it. Raises OperatingError; nothing stays open then."""
     log, minimum = recovered.log, spec.minimum

@@ -24,10 +24,10 @@ from etcray.member.consensus.cluster_version import PeerVersions
 from etcray.member.consensus.driver import Driver, RecordWriter
 from etcray.member.consensus.exchange import Exchange
 from etcray.member.consensus.fence import Fence, SelfReport
-from etcray.member.consensus.own_commands import OwnCommands
+from etcray.member.consensus.internal_commands import InternalCommands
 from etcray.member.consensus.peers import Peers, Streams
-from etcray.member.leases.expiry import LeaseKeeper
-from etcray.member.maintenance.alarms import AlarmKeeper
+from etcray.member.leases.expiry import LeaseManager
+from etcray.member.maintenance.alarms import AlarmMonitor
 from etcray.member.maintenance.compactor import Compactor
 from etcray.member.maintenance.reports import PeerReports, StateHashes
 from etcray.protocol.envelope import Envelope
@@ -53,7 +53,7 @@ from etcray_storage.types import (
 
 
 @dataclass(frozen=True, kw_only=True)
-class Surroundings:
+class Dependencies:
     """The clocks, I/O and callbacks that a replica is given."""
 
     clock: Callable[[], float]
@@ -98,67 +98,67 @@ class Replica:
         hard_state: HardState,
         membership: Membership,
         machine: StateMachine,
-        surroundings: Surroundings,
+        dependencies: Dependencies,
     ) -> None:
         """`membership` and `machine` must both be as of the tables' applied index."""
         self.member = config.member
-        self._on_state = surroundings.on_state
+        self._on_state = dependencies.on_state
         self.free_bytes = 0
         """Free space on the member's disk. `MemberStorage` sets it, first before `begin`."""
-        self._writer = surroundings.writer
+        self._writer = dependencies.writer
         self.hashes = StateHashes()
         self.hashes.applied(machine.applied_index, machine.state_hash)
         self.reports = PeerReports(self.hashes)
         self._versions = PeerVersions()
         self._told_removed = False
-        self._clock = clock = surroundings.clock
-        on_failure = surroundings.on_failure
+        self._clock = clock = dependencies.clock
+        on_failure = dependencies.on_failure
         self.fence = Fence(cluster, config.member, incarnation, self._is_removed, self._self_report)
         self.applier = Applier(
             machine,
             self._applied,
             self._membership_applied,
             on_failure,
-            surroundings.on_slow_apply,
-            surroundings.throttle,
+            dependencies.on_slow_apply,
+            dependencies.throttle,
         )
-        self.driver = self._make_driver(config, log, hard_state, membership, surroundings)
-        sequences = count(surroundings.rng.getrandbits(56) + 1)
-        self.leases = LeaseKeeper(
+        self.driver = self._make_driver(config, log, hard_state, membership, dependencies)
+        sequences = count(dependencies.rng.getrandbits(56) + 1)
+        self.leases = LeaseManager(
             self.applier,
             self.driver,
             clock,
-            surroundings.time_ms,
+            dependencies.time_ms,
             extend_seconds=config.election_s,
             sequences=sequences,
             on_failure=on_failure,
         )
-        self._commands = OwnCommands(self.driver, clock, surroundings.time_ms, sequences)
-        self.alarms = AlarmKeeper(
+        self._commands = InternalCommands(self.driver, clock, dependencies.time_ms, sequences)
+        self.alarms = AlarmMonitor(
             self.applier,
             self._commands,
             self.reports,
             self.member,
             lambda: self.free_bytes,
-            surroundings.live_bytes,
-            surroundings.upkeep.quota_bytes,
+            dependencies.live_bytes,
+            dependencies.upkeep.quota_bytes,
             clock,
         )
-        self._upkeep = surroundings.upkeep
+        self._upkeep = dependencies.upkeep
         self._compactor = Compactor(self._upkeep, clock())
         self.peers = Peers(
-            self.fence, self._replied, self.driver.peer_unreachable, on_failure, surroundings.streams
+            self.fence, self._replied, self.driver.peer_unreachable, on_failure, dependencies.streams
         )
-        self.exchange = Exchange(self.fence, self.driver, self._heard, surroundings.hold_back)
+        self.exchange = Exchange(self.fence, self.driver, self._heard, dependencies.hold_back)
         self.calls = Calls(
             self.member,
             self.applier,
             self.driver,
             self.leases,
             clock,
-            surroundings.time_ms,
+            dependencies.time_ms,
             config.election_s,
-            surroundings.on_request_failed,
+            dependencies.on_request_failed,
         )
 
     def _make_driver(
@@ -167,7 +167,7 @@ class Replica:
         log: LogReader,
         hard_state: HardState,
         membership: Membership,
-        surroundings: Surroundings,
+        dependencies: Dependencies,
     ) -> Driver:
         raft = Raft(
             config,
@@ -175,20 +175,20 @@ class Replica:
             hard_state,
             membership,
             self.applier.machine.applied_index,
-            surroundings.rng,
-            surroundings.clock(),
+            dependencies.rng,
+            dependencies.clock(),
         )
         return Driver(
             raft,
-            surroundings.writer,
+            dependencies.writer,
             hard_state,
             self.applier,
-            surroundings.clock,
-            surroundings.on_snapshot_wanted,
-            surroundings.on_snapshot,
-            surroundings.on_failure,
-            surroundings.on_leader,
-            surroundings.streams.mutex,
+            dependencies.clock,
+            dependencies.on_snapshot_wanted,
+            dependencies.on_snapshot,
+            dependencies.on_failure,
+            dependencies.on_leader,
+            dependencies.streams.mutex,
         )
 
     def settle(self, write_seconds_max: float) -> None:
@@ -202,7 +202,7 @@ class Replica:
         """Start taking part in consensus. Starts no thread."""
         self.driver.begin(self.peers)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Periodic work, mostly the leader's. Call often, from one thread."""
         self.alarms.do_round()
         self.calls.held.expire()
@@ -212,7 +212,7 @@ class Replica:
         at = self._compactor.due(self._clock(), machine.revision, machine.compact_revision)
         if at is not None and self._commands.leads:
             request = CompactionRequest(revision=at).SerializeToString()
-            self._commands.give("compaction", CommandKind.COMPACT, request)
+            self._commands.propose("compaction", CommandKind.COMPACT, request)
 
     def set_upkeep(self, upkeep: Upkeep) -> None:
         """Change the quota and compaction settings, from any thread. The next `poll` acts on them."""
@@ -226,14 +226,16 @@ class Replica:
             peers = [member.id for member in machine.members if member.id != self.member]
             version = min(self._upkeep.cluster_version, self._versions.supported(peers, self._clock()))
             if version > machine.cluster_version:
-                self._commands.give("version", CommandKind.CLUSTER_VERSION, encode_cluster_version(version))
+                self._commands.propose(
+                    "version", CommandKind.CLUSTER_VERSION, encode_cluster_version(version)
+                )
 
     def _limit_prefixes(self, machine: StateMachine) -> None:
         """Replicate the configured prefix quotas."""
         quotas = tuple((prefix.encode(), size) for prefix, size in self._upkeep.prefix_quotas)
         if quotas != tuple(one[::2] for one in machine.prefix_quotas) and self._commands.leads:
             wanted = encode_prefix_quotas(PrefixQuotas(quotas))
-            self._commands.give("prefix quotas", CommandKind.PREFIX_QUOTAS, wanted)
+            self._commands.propose("prefix quotas", CommandKind.PREFIX_QUOTAS, wanted)
 
     @property
     def is_removed(self) -> bool:

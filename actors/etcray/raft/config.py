@@ -30,7 +30,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     a leader steps down after `election_s` without a majority."""
     heartbeat_s: float
     """A peer that was sent nothing for this long is sent an empty append."""
-    append_patience_s: float = 0.0
+    append_delay_s: float = 0.0
     """How long an entry may be held back from followers that are not preferred, and how long a preferred
     follower may take to respond. 0 sends every entry to all followers immediately. See preferred.py."""
     append_bytes_max: int = limits.APPEND_BYTES_MAX

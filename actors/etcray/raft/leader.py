@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from math import inf
 
-from etcray.raft import carriers, transfer
+from etcray.raft import preferred, transfer
 from etcray.raft.errors import DropReason, ProposalDroppedError
 from etcray.raft.messages import AppendRequest, AppendResponse
 from etcray.raft.progress import Progress, ProgressState
@@ -77,13 +77,13 @@ def flush(state: State, leading: Leadership) -> None:
     reads.close_round()
     if not leading.voter_progress:
         _confirm_reads(state, leading)
-    carriers.choose(state, leading)
+    preferred.choose(state, leading)
     for peer, progress in leading.progress.items():
         if progress.is_next:
             _send_entries(state, leading, peer, progress)
             if progress.heartbeat_due or (progress.read_sequence_sent < reads.sequence and not reads.is_idle):
                 _send_heartbeat(state, leading, peer, progress)
-        carriers.note_wait(state, leading, progress)
+        preferred.note_wait(state, leading, progress)
     transfer.advance(state, leading)
 
 
@@ -159,7 +159,7 @@ def handle_append_response(state: State, leading: Leadership, message: AppendRes
     progress = leading.progress.get(message.sender)
     if progress is None or message.match > state.log.last_index:
         return  # The sender is not a member, or acknowledges an entry that this leader never had.
-    progress.heard(state.now, state.config.append_patience_s, carriers.DISTRUST_SECONDS)
+    progress.heard(state.now, state.config.append_delay_s, preferred.SLOW_PEER_SECONDS)
     progress.known_commit = max(progress.known_commit, message.commit)
     _note_read_echo(state, leading, progress, message.read_sequence)
     if message.rejected:
@@ -169,7 +169,7 @@ def handle_append_response(state: State, leading: Leadership, message: AppendRes
 
 
 def _handle_acknowledgement(state: State, leading: Leadership, progress: Progress, match: Index) -> None:
-    is_news = progress.acknowledge(match)
+    has_advanced = progress.acknowledge(match)
     progress.end_timing(state.now)
     if progress.state is ProgressState.PROBE:
         # A peer that is installing a snapshot acknowledges less than the probed index.
@@ -178,7 +178,7 @@ def _handle_acknowledgement(state: State, leading: Leadership, progress: Progres
     elif progress.state is ProgressState.SNAPSHOT and progress.match_index >= state.log.base_index:
         progress.become_replicate()
     leading.flush_due = True
-    if is_news:
+    if has_advanced:
         maybe_commit(state, leading)
 
 
@@ -247,7 +247,7 @@ def tick(state: State, leading: Leadership) -> None:
             progress.heartbeat_due = True
             progress.probe_sent = False
             if leading.transfer is not None and leading.transfer.target == peer:
-                leading.transfer.is_told = False
+                leading.transfer.timeout_now_sent = False
     flush(state, leading)
 
 
@@ -258,9 +258,9 @@ def next_deadline(state: State, leading: Leadership) -> float:
     for progress in leading.progress.values():
         deadline = min(deadline, progress.sent_at)
     deadline += state.config.heartbeat_s
-    if state.config.append_patience_s:
+    if state.config.append_delay_s:
         lacks_since = min((progress.lacks_since for progress in leading.progress.values()), default=inf)
-        deadline = min(deadline, lacks_since + state.config.append_patience_s)
+        deadline = min(deadline, lacks_since + state.config.append_delay_s)
     if leading.voter_progress:
         deadline = min(deadline, state.quorum_heard_at() + state.config.election_s)
     if leading.transfer is not None:

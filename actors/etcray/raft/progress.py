@@ -92,10 +92,10 @@ class Progress:
         self.sent_at = now
         self.asked_at = min(self.asked_at, now)
 
-    def heard(self, now: float, patience_s: float, distrust_s: float) -> None:
+    def heard(self, now: float, delay_s: float, slow_s: float) -> None:
         """Record a response from the peer."""
-        if now > self.asked_at + patience_s:
-            self.slow_until = now + distrust_s
+        if now > self.asked_at + delay_s:
+            self.slow_until = now + slow_s
         self.heard_at = now
         self.asked_at = inf
 
@@ -144,15 +144,15 @@ class Progress:
 
     def acknowledge(self, match: Index) -> bool:
         """The peer has all entries up to `match`. Returns whether the match index advanced."""
-        is_news = match > self.match_index
-        if is_news:
+        has_advanced = match > self.match_index
+        if has_advanced:
             self.match_index = match
             if self.next_index <= match:
                 self.next_index = Index(match + 1)
         in_flight = self._in_flight
         while in_flight and in_flight[0][0] <= match:
             self._in_flight_bytes -= in_flight.popleft()[1]
-        return is_news
+        return has_advanced
 
     def is_rejection_current(self, rejected: Index) -> bool:
         """False for a stale or duplicate rejection. While probing, only a rejection of the probed index is

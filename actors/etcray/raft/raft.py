@@ -21,7 +21,7 @@ from etcray.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from etcray.raft.ready import UNSAID, Cause, PeerStatus, Ready, ReadyRecord, Role, SoftState, Status
+from etcray.raft.ready import NO_CAUSE, Cause, PeerStatus, Ready, ReadyRecord, Role, SoftState, Status
 from etcray.raft.state import Leadership, State
 from etcray.raft.well_formed import is_well_formed
 from etcray_storage.types import (
@@ -285,7 +285,7 @@ class Raft:
         soft_state = None
         if self._is_soft_state_new():
             soft_state = self._handed_soft_state = self._soft_state()
-            state.cause = UNSAID
+            state.cause = NO_CAUSE
         ready = Ready(
             snapshot=snapshot,
             record=self._take_record(entries, snapshot is not None),

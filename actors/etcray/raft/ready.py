@@ -47,7 +47,7 @@ class Cause(NamedTuple):
         return f"{self.what} {name(self.member)}" if self.member != NOBODY else self.what
 
 
-UNSAID: Final = Cause("")
+NO_CAUSE: Final = Cause("")
 
 
 class SoftState(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,7 +56,7 @@ class SoftState(msgspec.Struct, frozen=True, kw_only=True):
     role: Role
     leader: MemberId
     term: Term
-    cause: Cause = UNSAID
+    cause: Cause = NO_CAUSE
     """The reason, if this state results from a leader change."""
 
 

@@ -19,20 +19,20 @@ from etcray.raft.messages import Message
 from etcray.raft.progress import Progress
 from etcray.raft.quorum import Number
 from etcray.raft.read_index import ReadRounds, ReadState
-from etcray.raft.ready import UNSAID, Role, SnapshotWanted
+from etcray.raft.ready import NO_CAUSE, Role, SnapshotWanted
 from etcray_storage.types import NOBODY, HardState, Index, MemberId, Membership, SnapshotMeta, Term
 
 
 class Transfer:
     """A leadership transfer in progress (thesis 3.10)."""
 
-    __slots__ = ("deadline", "is_told", "target")
+    __slots__ = ("deadline", "target", "timeout_now_sent")
 
     def __init__(self, target: MemberId, deadline: float) -> None:
         self.target = target
         """A voter; or NOBODY for any voter, if this leader was removed."""
         self.deadline = deadline
-        self.is_told = False
+        self.timeout_now_sent = False
         """Reset with each heartbeat, so that `TimeoutNow` is repeated."""
 
 
@@ -100,7 +100,7 @@ class State:
         """Handed out for apply up to here; <= commit and <= the log's stable index."""
         self.role = Role.FOLLOWER
         self.leader = NOBODY
-        self.cause = UNSAID
+        self.cause = NO_CAUSE
         """The reason for a leader change that is not handed out yet. Set by the code that changes
         the leader."""
         self.leader_heard_at = now

@@ -61,9 +61,9 @@ def advance(state: State, leading: Leadership) -> None:
         return
     if leading.removed_at:
         _advance_removal(state, leading)
-    elif not transfer.is_told and _has_whole_log(state, leading, transfer.target):
-        transfer.is_told = True
-        _tell(state, transfer.target)
+    elif not transfer.timeout_now_sent and _has_whole_log(state, leading, transfer.target):
+        transfer.timeout_now_sent = True
+        _send_timeout_now(state, transfer.target)
 
 
 def _advance_removal(state: State, leading: Leadership) -> None:
@@ -78,7 +78,7 @@ def _advance_removal(state: State, leading: Leadership) -> None:
     ]
     if ready:
         successor = max(ready, key=lambda voter: leading.progress[voter].heard_at)
-        _tell(state, successor)
+        _send_timeout_now(state, successor)
         state.cause = Cause("removed, and handed over to", successor)
         state.become_follower(state.term, NOBODY)
 
@@ -87,7 +87,7 @@ def _has_whole_log(state: State, leading: Leadership, peer: MemberId) -> bool:
     return leading.progress[peer].match_index == state.log.last_index
 
 
-def _tell(state: State, successor: MemberId) -> None:
+def _send_timeout_now(state: State, successor: MemberId) -> None:
     state.send(TimeoutNow(state.member, successor, state.term, state.log.last_index))
 
 

@@ -12,7 +12,7 @@ Every carrier may lose a message, and fail a call that has run. None retries, an
 restarted member has a higher incarnation (`member.envelope`), so its former process is not heard.
 
 `calls` has all of the logic, and says how it saves calls: a batch of writes takes one from the gateway to
-the leader, and one to each follower that a quorum needs (`raft.carriers`). `ray` and `memory` only make a
+the leader, and one to each follower that a quorum needs (`raft.preferred`). `ray` and `memory` only make a
 call. The simulation runs on `calls`. `large_replies` keeps Ray's calls out of its object store.
 `addresses` keeps the name under which a socket address is pickled.
 """

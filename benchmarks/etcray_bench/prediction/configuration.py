@@ -6,9 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any, Final
 
+from etcray.config.tuning_options import tuned
 from etcray.errors import OptionsError
 from etcray.protocol.spec import DEFAULT_TIMING
-from etcray.protocol.tuning import DEFAULT_TUNING, KNOBS, Tuning, tuned
+from etcray.protocol.tuning import DEFAULT_TUNING, KNOBS, Tuning
 from etcray.support.quantities import OFF
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.network import VARIABLES, Network, network_of

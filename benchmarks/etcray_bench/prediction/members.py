@@ -8,7 +8,7 @@ from functools import lru_cache, partial
 from math import inf
 from typing import Final
 
-from etcray.member.opened import APPEND_PATIENCE_SECONDS
+from etcray.member.opened import APPEND_DELAY_SECONDS
 from etcray.protocol.spec import DEFAULT_TIMING, Transport
 from etcray.raft.config import RaftConfig
 from etcray.raft.messages import AppendRequest, Message
@@ -52,7 +52,7 @@ def _elected(chosen: Configuration) -> list[Raft]:
             member=member,
             election_s=_NO_ELECTION_SECONDS,
             heartbeat_s=DEFAULT_TIMING.heartbeat_seconds,
-            append_patience_s=APPEND_PATIENCE_SECONDS[Transport(chosen.transport)],
+            append_delay_s=APPEND_DELAY_SECONDS[Transport(chosen.transport)],
             append_bytes_max=chosen.tuning.append_bytes,
             appends_in_flight_max=chosen.tuning.appends_in_flight,
             uncommitted_bytes_max=_UNLIMITED,

@@ -367,10 +367,10 @@ class Applier:
             self._on_membership(entry.index, membership)
         self.settled_index = max(self.settled_index, entry.index)
         if changes <= EVENTS_FIRST_MAX:
-            self.events.tell()
+            self.events.notify()
         for waiter, answer in resolved:
             waiter.resolve(answer)
         for read in applied:
             read.resolve(True)
         if changes > EVENTS_FIRST_MAX:
-            self.events.tell()
+            self.events.notify()

@@ -24,8 +24,8 @@ from typing import Final
 from etcray.member.consensus import cluster_version
 from etcray.member.consensus.applier import Applier, BatchId
 from etcray.member.consensus.driver import Driver
-from etcray.member.consensus.reconfiguration import LeaderView, objection, unwrap
-from etcray.member.leases.expiry import LeaseKeeper, Renewed
+from etcray.member.consensus.reconfiguration import LeaderView, check_change, unwrap
+from etcray.member.leases.expiry import LeaseManager, Renewed
 from etcray.member.leases.renewals import renewal_errors
 from etcray.member.leases.token_table import TokenTable
 from etcray.member.reads.answers import Answers, Columns
@@ -99,7 +99,7 @@ class Calls:
         member: MemberId,
         applier: Applier,
         driver: Driver,
-        leases: LeaseKeeper,
+        leases: LeaseManager,
         clock: Callable[[], float],
         time_ms: Callable[[], int],
         election_seconds: float,
@@ -208,12 +208,12 @@ class Calls:
         yield Wait(waiter, ANSWER_TIMEOUT_SECONDS)
         if waiter.value is None:
             return self._propose_reply(Outcome.NOT_LEADER)
-        wish = unwrap(batch)
+        change = unwrap(batch)
         with self._applier.state:
             machine = self._applier.machine
-            if wish is None or machine.remembers(batch.session, batch.sequence):
+            if change is None or machine.remembers(batch.session, batch.sequence):
                 return None
-            if machine.read(ReadKind.AS_USER, wish.may).error:
+            if machine.read(ReadKind.AS_USER, change.may).error:
                 return None  # the state machine will deny it
             members, revision = machine.members, machine.revision
         status = self._driver.status()
@@ -225,7 +225,7 @@ class Calls:
             {peer.member: peer.match_index for peer in status.peers},
             frozenset({self._member, *(peer.member for peer in status.peers if peer.heard_at >= lately)}),
         )
-        refused = objection(wish.kind, wish.request, view)
+        refused = check_change(change.kind, change.request, view)
         if refused is None:
             return None
         answer = BatchAnswer(batch.session, batch.sequence, [revision], [refused.number], [b""])

@@ -52,14 +52,14 @@ class Fence:
         """One item for each member that ever existed. No other IDs appear, because only the members' own
         processes know this cluster's ID."""
 
-    def admits(self, letter: Envelope | SnapshotChunk | StreamChunk) -> bool:
+    def admits(self, message: Envelope | SnapshotChunk | StreamChunk) -> bool:
         """Whether the message is addressed to this member, and its sender is not fenced off."""
-        if letter.cluster != self.cluster or letter.recipient != self.member:
+        if message.cluster != self.cluster or message.recipient != self.member:
             return False
-        heard = self._heard.get(letter.sender, Incarnation(0))
-        if letter.sender_incarnation < heard or self.is_removed(letter.sender):
+        heard = self._heard.get(message.sender, Incarnation(0))
+        if message.sender_incarnation < heard or self.is_removed(message.sender):
             return False
-        self._heard[letter.sender] = letter.sender_incarnation
+        self._heard[message.sender] = message.sender_incarnation
         return True
 
     def expect(self, member: MemberId, incarnation: Incarnation) -> None:

@@ -64,7 +64,7 @@ class LeaderView(NamedTuple):
         return [member for member in self.members if not member.is_learner]
 
 
-class Wish(NamedTuple):
+class MembershipChange(NamedTuple):
     """A requested membership change."""
 
     kind: int
@@ -74,7 +74,7 @@ class Wish(NamedTuple):
     leader's view."""
 
 
-def unwrap(batch: Batch) -> Wish | None:
+def unwrap(batch: Batch) -> MembershipChange | None:
     """None for a malformed request, which the state machine rejects."""
     by = ByUser(OWN if batch.session == INTERNAL_SESSION else "", 0, 0, 0, batch.kinds[0], batch.requests[0])
     if by.kind == CommandKind.RECONFIGURE_AS_USER:
@@ -84,10 +84,10 @@ def unwrap(batch: Batch) -> Wish | None:
             return None
     check = encode_auth(PermissionCheck(Right.ADMIN))
     asked = msgspec.structs.replace(by, kind=int(ReadKind.MAY), request=check)
-    return Wish(by.kind, by.request, encode_auth(asked))
+    return MembershipChange(by.kind, by.request, encode_auth(asked))
 
 
-def objection(kind: int, request: bytes, view: LeaderView) -> EtcdError | None:
+def check_change(kind: int, request: bytes, view: LeaderView) -> EtcdError | None:
     """The error that refuses the change, or None. A malformed request passes; the state machine
     rejects it."""
     check = _CHECKS.get(kind)

@@ -117,15 +117,15 @@ class EventRing:
             self._bytes = 0
             self._floor = self._revision = revision
             self._compact_revision = compact_revision
-        self.tell()
+        self.notify()
 
     def close(self) -> None:
         """End all waiting polls."""
         with self._changing:
             self._closed = True
-        self.tell()
+        self.notify()
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         """Wake the polls that now have events. They may continue on this thread."""
         if not self._waiting:
             return

@@ -57,21 +57,25 @@ class CopyProgress:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._started_at = clock()
-        self._told: dict[int, tuple[int, float]] = {}
+        self._positions: dict[int, tuple[int, float]] = {}
         """For each copy, its position and the time of that report."""
         self._lock = threading.Lock()
 
-    def tell(self, through: int, copy: int = 0) -> None:
+    def report(self, through: int, copy: int = 0) -> None:
         """Record a copy's position. It may decrease if the copy was lost and starts over."""
         with self._lock:
             now = self._clock()
-            live = {other: told for other, told in self._told.items() if told[1] >= now - COPY_LIVE_SECONDS}
-            self._told = live | {copy: (through, now)}
+            live = {
+                other: position
+                for other, position in self._positions.items()
+                if position[1] >= now - COPY_LIVE_SECONDS
+            }
+            self._positions = live | {copy: (through, now)}
 
     @property
     def read_through(self) -> int:
         """The revision that all live copies have read, for `Tables.maintain`."""
-        positions, times = zip(*self._told.values() or [(0, self._started_at)], strict=True)
+        positions, times = zip(*self._positions.values() or [(0, self._started_at)], strict=True)
         return (
             NOTHING_UNREAD if self._clock() > max(times) + HISTORY_UNREAD_SECONDS_MAX else int(min(positions))
         )
@@ -101,7 +105,7 @@ class RowFeed:
         A member without a leader replies NOT_LEADER: it may be partitioned, and miss new revisions.
         """
         request = decode_history_rows_request(encoded_request)
-        self.progress.tell(request.base_revision or request.after_revision, request.copy)
+        self.progress.report(request.base_revision or request.after_revision, request.copy)
         if not request.bytes_max:
             return self._none(Outcome.ANSWERED)
         if not self._calls.acquire(blocking=False):

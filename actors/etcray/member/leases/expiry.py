@@ -75,7 +75,7 @@ class Renewed(NamedTuple):
     """The granted TTL of each lease; 0 if it has expired."""
 
 
-class LeaseKeeper:
+class LeaseManager:
     """Expires and renews leases while this member leads."""
 
     def __init__(
@@ -109,7 +109,7 @@ class LeaseKeeper:
         self._sequences = sequences
         """Sequence numbers for session 0. They must differ between leaders, as a renewal may wait for one."""
         self._closed = threading.Event()
-        self._runner = threading.Thread(target=self._run, name="lease-keeper", daemon=True)
+        self._runner = threading.Thread(target=self._run, name="leases", daemon=True)
 
     def start(self) -> None:
         self._runner.start()

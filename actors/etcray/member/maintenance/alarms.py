@@ -9,7 +9,7 @@ returns while the disk is still full, as in etcd, but not between the two thresh
 An alarm affects every client, so it lasts only while its member confirms it:
 
 1. A member without space dies. Nothing is written to its disk, so its NOSPACE is cleared after
-   `BELIEVED_SECONDS` of silence.
+   `REPORT_VALID_SECONDS` of silence.
 2. It restarts. Its first message reports its free space, and if the disk is still full the alarm returns.
 3. If it is removed or replaced instead, all its alarms are cleared, however they were raised.
 """
@@ -21,7 +21,7 @@ from collections.abc import Callable
 from typing import Final
 
 from etcray.member.consensus.applier import Applier
-from etcray.member.consensus.own_commands import OwnCommands
+from etcray.member.consensus.internal_commands import InternalCommands
 from etcray.member.maintenance.reports import PeerReports
 from etcray.protocol.member import QUOTA_ENOUGH_PERCENT
 from etcray_storage.commands import CommandKind, SpaceReport, encode_member_command
@@ -29,18 +29,18 @@ from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest
 from etcray_storage.types import MemberId
 
-BELIEVED_SECONDS: Final = 5.0
+REPORT_VALID_SECONDS: Final = 5.0
 """How long a member's report of its free space stays valid."""
 
 
-class AlarmKeeper:
+class AlarmMonitor:
     """Raises and clears alarms while this member leads. The flusher calls `do_round` ten times a second;
     other threads call it as soon as a state hash differs."""
 
     def __init__(
         self,
         applier: Applier,
-        commands: OwnCommands,
+        commands: InternalCommands,
         reports: PeerReports,
         member: MemberId,
         free_bytes: Callable[[], int],
@@ -68,12 +68,12 @@ class AlarmKeeper:
         machine = self._applier.machine
         members = {member.id for member in machine.members}
         raised = {(kind, member) for member, kind in machine.alarms}
-        for odd in self._reports.odd_ones(self._member, members):
-            if (CORRUPT, odd) not in raised:
-                self._raise_corrupt(odd)
+        for diverged in self._reports.diverged_members(self._member, members):
+            if (CORRUPT, diverged) not in raised:
+                self._raise_corrupt(diverged)
         for kind, member in raised:
             if machine.is_removed(member):
-                self._take_away(kind, member)
+                self._clear(kind, member)
         for member in members:
             low = self._is_low(member)
             if low and (NOSPACE, member) not in raised:
@@ -99,19 +99,19 @@ class AlarmKeeper:
         having space, since nothing writes to its disk."""
         if member == self._member:
             return self._free_bytes()
-        since = self._clock() - BELIEVED_SECONDS
+        since = self._clock() - REPORT_VALID_SECONDS
         free = self._reports.free_bytes(member, since)
         return math.inf if free is None and self._leads_since < since else free
 
     def _raise_corrupt(self, member: MemberId) -> None:
         request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member, alarm=CORRUPT)
-        self._commands.give((CORRUPT, member, True), CommandKind.ALARM, request.SerializeToString())
+        self._commands.propose((CORRUPT, member, True), CommandKind.ALARM, request.SerializeToString())
 
-    def _take_away(self, kind: int, member: MemberId) -> None:
+    def _clear(self, kind: int, member: MemberId) -> None:
         request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=member)
         request.alarm = kind  # type: ignore[assignment]
-        self._commands.give((kind, member, False), CommandKind.ALARM, request.SerializeToString())
+        self._commands.propose((kind, member, False), CommandKind.ALARM, request.SerializeToString())
 
     def _report_space(self, member: MemberId, *, low: bool) -> None:
         report = encode_member_command(SpaceReport(member, low))
-        self._commands.give((NOSPACE, member, low), CommandKind.SPACE, report)
+        self._commands.propose((NOSPACE, member, low), CommandKind.SPACE, report)

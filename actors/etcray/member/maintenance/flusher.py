@@ -35,12 +35,12 @@ class Flusher:
         self,
         flush: Callable[[], None],
         is_due: Callable[[], bool],
-        look: Callable[[], None],
+        poll: Callable[[], None],
         on_failure: Callable[[BaseException], None],
     ) -> None:
         self._flush = flush
         self._is_due = is_due
-        self._look = look
+        self._poll = poll
         self._on_failure = on_failure
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flusher", daemon=True)
@@ -58,7 +58,7 @@ class Flusher:
         try:
             rounds = 0
             while not self._closed.wait(LOG_MAINTAIN_SECONDS):
-                self._look()
+                self._poll()
                 rounds += 1
                 if rounds * LOG_MAINTAIN_SECONDS >= FLUSH_INTERVAL_SECONDS or self._is_due():
                     rounds = 0

@@ -95,7 +95,7 @@ class PeerReports:
         self._reports.pop(member, None)
         self._room.pop(member, None)
 
-    def odd_ones(self, leader: MemberId, members: Collection[MemberId]) -> frozenset[MemberId]:
+    def diverged_members(self, leader: MemberId, members: Collection[MemberId]) -> frozenset[MemberId]:
         """The members to raise CORRUPT for, by the rules above; empty if all agree or it is not yet clear."""
         agreed: dict[MemberId, Index] = {}
         differs: dict[MemberId, Index] = {}

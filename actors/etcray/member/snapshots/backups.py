@@ -97,7 +97,7 @@ class Backups:
         if not self._making.acquire(blocking=False):
             return self._reply(Outcome.BUSY)
         try:
-            self.look()
+            self.poll()
             if len(self._backups) >= BACKUPS_MAX:
                 return self._reply(Outcome.BUSY)
             number = self._make()
@@ -108,12 +108,12 @@ class Backups:
             self._making.release()
         return self._read(number, 0, request.bytes_max)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Release idle files. Call periodically."""
         with self._lock:
             since = self._clock() - BACKUP_IDLE_SECONDS
             for number in [number for number, backup in self._backups.items() if backup.asked_at < since]:
-                self._let_go(number)
+                self._release(number)
 
     def close(self) -> None:
         with self._lock:
@@ -121,7 +121,7 @@ class Backups:
             if self._saving is not None:
                 self._saving.kill()
             for number in list(self._backups):
-                self._let_go(number)
+                self._release(number)
 
     def _make(self) -> int:
         self._storage.flush()
@@ -163,13 +163,13 @@ class Backups:
                     Outcome.ANSWERED, problem="the client did not request the next chunk in time"
                 )
             if bytes_max <= 0:
-                self._let_go(number)
+                self._release(number)
                 return self._reply(Outcome.ANSWERED)
             backup.asked_at = self._clock()
             piece = os.pread(backup.descriptor, min(bytes_max, PIECE_BYTES_MAX), offset)
             return self._reply(Outcome.ANSWERED, number=number, size_bytes=backup.size_bytes, piece=piece)
 
-    def _let_go(self, number: int) -> None:
+    def _release(self, number: int) -> None:
         os.close(self._backups.pop(number).descriptor)
 
     def _reply(

@@ -119,7 +119,7 @@ class SnapshotInstaller:
         self._streams.discard()
         self._files.discard()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Discard a snapshot that its sender has abandoned. Call often."""
         if time.monotonic() >= self._abandoned_at and self._lock.acquire(blocking=False):
             try:

@@ -6,18 +6,18 @@ from collections import deque
 
 import pytest
 
-from etcray.raft.carriers import BEHIND_MAX, DISTRUST_SECONDS
 from etcray.raft.messages import AppendRequest
+from etcray.raft.preferred import BEHIND_MAX, SLOW_PEER_SECONDS
 from etcray_storage.types import Index
 
 from .cluster import HEARTBEAT_S, Cluster
 
-PATIENCE_S = 0.02
+DELAY_S = 0.02
 
 
 def led(voters: int = 3, learners: tuple[int, ...] = ()) -> Cluster:
     """A cluster whose members all have the same log, led by 1."""
-    cluster = Cluster(range(1, voters + 1), learners, append_patience_s=PATIENCE_S)
+    cluster = Cluster(range(1, voters + 1), learners, append_delay_s=DELAY_S)
     cluster.elect(1)
     cluster.wait(2 * HEARTBEAT_S)
     return cluster
@@ -54,7 +54,7 @@ def test_what_nobody_needs_any_more_is_sent_a_little_later() -> None:
     begun = cluster.now
     assert cluster[3].raft.state.log.last_index == index - 1
     cluster.tick(1)
-    assert cluster.now == begun + PATIENCE_S
+    assert cluster.now == begun + DELAY_S
     assert sent(cluster) == {3: 1, 4: 1}
 
 
@@ -66,13 +66,13 @@ def test_a_silent_follower_costs_one_wait() -> None:
     cluster.settle()
     begun = cluster.now
     cluster.tick(1)
-    assert cluster.now == begun + PATIENCE_S
+    assert cluster.now == begun + DELAY_S
     cluster.settle()
     for data in (b"b", b"c"):
         index = cluster.propose(1, data)
         cluster.settle()
         assert cluster[1].raft.state.commit == index
-    assert cluster.now == begun + PATIENCE_S
+    assert cluster.now == begun + DELAY_S
 
 
 def test_a_slow_follower_is_sent_everything_at_once_until_it_is_trusted_again() -> None:
@@ -80,14 +80,14 @@ def test_a_slow_follower_is_sent_everything_at_once_until_it_is_trusted_again() 
     cluster[2].stalled = True
     cluster.propose(1, b"a")
     cluster.settle()
-    cluster.now += 2 * PATIENCE_S
+    cluster.now += 2 * DELAY_S
     cluster.tick_due()
     cluster[2].stalled = False
     cluster.settle()  # it has answered, late
     cluster.propose(1, b"b")
     assert sent(cluster) == {2: 1, 3: 1}
     cluster.settle()
-    cluster.wait(DISTRUST_SECONDS)
+    cluster.wait(SLOW_PEER_SECONDS)
     cluster.propose(1, b"c")
     assert sent(cluster) == {2: 1}
 

@@ -24,7 +24,7 @@ REPEAT_SECONDS: Final = 2.0
 """The minimum interval before a command whose effect is missing is proposed again."""
 
 
-class OwnCommands:
+class InternalCommands:
     """Used by the flusher, and by any thread that finds a differing state hash."""
 
     def __init__(
@@ -38,7 +38,7 @@ class OwnCommands:
         self._clock = clock
         self._time_ms = time_ms
         self._sequences = sequences
-        self._given_at: dict[Hashable, float] = {}
+        self._proposed_at: dict[Hashable, float] = {}
         """When each command was last proposed. There are only a few keys for each member."""
 
     @property
@@ -46,18 +46,18 @@ class OwnCommands:
         """Whether this member is the leader, and so may propose."""
         if self._driver.soft_state.role is Role.LEADER:
             return True
-        self._given_at.clear()
+        self._proposed_at.clear()
         return False
 
-    def give(self, what: Hashable, kind: CommandKind, request: bytes) -> None:
+    def propose(self, what: Hashable, kind: CommandKind, request: bytes) -> None:
         """Propose a command, unless one with the same `what` was proposed within `REPEAT_SECONDS`."""
         now = self._clock()
-        last = self._given_at.get(what)
+        last = self._proposed_at.get(what)
         if last is not None and now < last + REPEAT_SECONDS:
             return
-        self._given_at[what] = now
+        self._proposed_at[what] = now
         batch = Batch(INTERNAL_SESSION, next(self._sequences), 0, bytes([kind]), [request])
         try:
             self._driver.propose(encode_payload(Payload(self._time_ms(), [encode_batch(batch)])))
         except (NotLeaderError, ProposalDroppedError):
-            self._given_at.pop(what, None)  # another thread may have cleared it
+            self._proposed_at.pop(what, None)  # another thread may have cleared it

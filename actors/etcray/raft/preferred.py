@@ -27,7 +27,7 @@ from etcray.raft.state import Leadership, State
 BEHIND_MAX: Final = 8
 """Maximum number of entries that a peer may lack while it waits for its turn."""
 
-DISTRUST_SECONDS: Final = 1.0
+SLOW_PEER_SECONDS: Final = 1.0
 """How long a peer is not preferred after a late response."""
 
 NEAR_FACTOR: Final = 2.0
@@ -38,17 +38,17 @@ NEAR_SECONDS: Final = 0.005
 def choose(state: State, leading: Leadership) -> None:
     """Set each peer's `is_next`, which allows the current flush to send to it."""
     peers = leading.progress.values()
-    patience_s = state.config.append_patience_s
-    if not patience_s or not state.is_voter or leading.transfer is not None:
+    delay_s = state.config.append_delay_s
+    if not delay_s or not state.is_voter or leading.transfer is not None:
         for progress in peers:
             progress.is_next = True
         return
     for progress in peers:
-        progress.is_next = not _may_wait(state, leading, progress, patience_s)
+        progress.is_next = not _may_wait(state, leading, progress, delay_s)
     missing = quorum.majority(len(state.membership.voters)) - 1
-    carriers = _near([each for each in leading.voter_progress if _is_quick(state, each, patience_s)], missing)
-    free = [each for each in carriers if not has_all(state, leading, each)]
-    missing -= len(carriers) - len(free)
+    preferred = _near([each for each in leading.voter_progress if _is_quick(state, each, delay_s)], missing)
+    free = [each for each in preferred if not has_all(state, leading, each)]
+    missing -= len(preferred) - len(free)
     if missing > 0:
         free.sort(key=lambda progress: progress.next_index)
         for progress in free[:missing]:
@@ -81,18 +81,18 @@ def _near(quick: list[Progress], needed: int) -> list[Progress]:
     return [each for each in quick if each.round_trip_s <= limit]
 
 
-def _is_quick(state: State, progress: Progress, patience_s: float) -> bool:
+def _is_quick(state: State, progress: Progress, delay_s: float) -> bool:
     return (
         progress.state is ProgressState.REPLICATE
         and state.now >= progress.slow_until
-        and state.now < progress.asked_at + patience_s
+        and state.now < progress.asked_at + delay_s
     )
 
 
-def _may_wait(state: State, leading: Leadership, progress: Progress, patience_s: float) -> bool:
+def _may_wait(state: State, leading: Leadership, progress: Progress, delay_s: float) -> bool:
     return (
-        _is_quick(state, progress, patience_s)
+        _is_quick(state, progress, delay_s)
         and not progress.heartbeat_due
         and state.log.last_index - progress.next_index < BEHIND_MAX
-        and state.now < progress.lacks_since + patience_s
+        and state.now < progress.lacks_since + delay_s
     )
