@@ -1,36 +1,26 @@
 """Everything that etcray stores on disk, and what is computed from it. Usable without Ray.
 
-Layers, from the disk up
-------------------------
+Layers, from the disk up:
+
+- `files`: atomic replacement, locks, syncing, free space, and a member's data directory.
 - `engine`: the wrapper around DuckDB, with the settings and workarounds that everything else relies on.
-- `data_directory`: ownership of a directory: identity, lock, incarnation. `disk_space` checks free space, and
-  `syncing` fsyncs files and directories.
 - `log`: the durable Raft log: a journal, segments in DuckDB, a checksum chain and a high-water mark.
 - `mvcc`: the revisions of all keys: the in-memory index, and the tables that hold old values.
 - `machine`: the replicated state machine, without I/O. `loading` restores it from the tables.
 - `history`: the revisions that outlive compaction. `extents` compares the revisions of its copies, and
   `lineage` says which clusters they come from.
 - `query`: users' SQL over the history, in sandboxed processes whose entry point is `query_worker`.
-  `query_limits` has what a query may use.
 - `backup`: copies of the history's files, and restoring a cluster from them.
 - `bbolt`: etcd's snapshot format. `kubernetes`: the objects that Kubernetes stores, decoded to JSON.
-- `commands`, `types`, `errors`, `file_errors`, `limits`, `wire`, `proto`: shared definitions. `progress`
-  reports the progress of long jobs, `gil` yields the GIL during them, and `histogram` records
-  durations. `versions` says which commands and formats each cluster version has.
 
-`recover` turns one member's directory into a one-member cluster after the loss of a quorum. `compiled` tells
-whether this installation has the compiled modules. `child_environment` is what child processes inherit,
-and `allocator` tunes jemalloc.
+`commands`, `types`, `errors`, `limits`, `versions`, `wire` and `proto` are shared definitions. `recover`
+turns one member's directory into a one-member cluster after the loss of a quorum.
 
-The log and the tables
-----------------------
-The log is the truth: an entry that is in the log of a majority has happened. The tables are a copy of
-what applying the log gives, written in the background, each time together with the index of the last
-entry that they include. After a crash the entries after that index are applied again; apply is
-deterministic, so the result is the same. The log may drop an entry only once the tables include it.
+The log is the truth: an entry that is in the log of a majority has happened. The tables hold the result of
+applying the log. They are written in the background, each time together with the index of the last entry that
+they include. After a crash the entries after that index are applied again; apply is deterministic, so the
+result is the same. The log may drop an entry only once the tables include it.
 
-Failures
---------
 A failed fsync, a file that DuckDB rejects, a log shorter than its high-water mark, a broken checksum chain:
 each becomes one of the exceptions in `errors`, grouped by what an operator can do about it. A member whose
 log is damaged must not vote, because it may have forgotten a vote or an acknowledgement.

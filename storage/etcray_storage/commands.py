@@ -1,17 +1,16 @@
-"""What travels from a gateway into the log, and the answer that comes back.
+"""The commands and reads that gateways send to the state machine, and its answers.
 
-A gateway gathers client requests into a `Batch`; the leader puts the batches that arrived since its
-last proposal into one log entry's `Payload`, without decoding them. So the costs of consensus are
-paid once for many requests, and a request is decoded once by each member, when it is applied.
+A gateway gathers client requests into a `Batch`, which the leader puts into a log entry's `Payload` without
+decoding the requests. So consensus is paid once for many requests, and each member decodes a request once,
+when it applies it.
 
-Exactly once: a batch is named by (session, sequence). The state machine remembers the answers of a
-session's batches until the gateway says, in `Batch.acknowledged`, that it has received them. A batch
-that arrives again gets the remembered answer and changes nothing. A session must be opened (sequence
-0, no commands) before it is used; a batch of an unknown session is refused as a whole, because nobody
-can tell any more whether it was applied before.
+Exactly once: a batch is identified by (session, sequence). The state machine remembers a session's answers
+until the gateway confirms them in `Batch.acknowledged`. A repeated batch gets the remembered answer and
+changes nothing. A session must be opened (sequence 0, no commands) before it is used; a batch of an unknown
+session is refused as a whole, because it may have been applied before.
 
-Everything here is decoded from bytes that came over the network: a malformed one raises
-`msgspec.DecodeError`, which a gateway or a leader answers as an error *before* it enters the log.
+These messages come from the network. A malformed one raises `msgspec.DecodeError`, and is rejected *before*
+it enters the log.
 """
 
 from __future__ import annotations
@@ -52,13 +51,13 @@ class CommandKind(IntEnum):
     SPACE = 15
     """A `SpaceReport`: decided by the leader, never sent by a client."""
     AS_USER = 16
-    """A `ByUser` around any command but a change of members."""
+    """A `ByUser` around any command except a membership change."""
     AUTH_ENABLE = 17
     """An `AuthEnable`."""
     AUTH_DISABLE = 18
     USER_ADD = 19
-    """etcd's AuthUserAddRequest, in which the gateway has put bcrypt's text into `hashedPassword`, as base64
-    like etcd, and nothing into `password`."""
+    """etcd's AuthUserAddRequest with an empty `password`, and the bcrypt hash in `hashedPassword`, in base64
+    as in etcd."""
     USER_DELETE = 20
     USER_CHANGE_PASSWORD = 21
     """As with USER_ADD."""
@@ -69,7 +68,7 @@ class CommandKind(IntEnum):
     ROLE_GRANT_PERMISSION = 26
     ROLE_REVOKE_PERMISSION = 27
     RECONFIGURE_AS_USER = 28
-    """A `ByUser` around a change of members: consensus has to know these without a look inside."""
+    """A `ByUser` around a membership change, which the leader must recognize without decoding it."""
     PREFIX_QUOTAS = 29
     """A `PrefixQuotas`, from the leader itself."""
     CLUSTER_VERSION = 30
@@ -85,8 +84,8 @@ RECONFIGURATIONS: Final = frozenset(
         CommandKind.RECONFIGURE_AS_USER,
     )
 )
-"""Each is alone in its batch, and the batch in an entry of kind `EntryKind.MEMBERSHIP`: so consensus
-knows which entries to wait for before the next one. Anywhere else it is refused as malformed."""
+"""The membership changes. Each must be alone in its batch, in an `EntryKind.MEMBERSHIP` entry, so that Raft
+can allow one at a time. Anywhere else it is refused as malformed."""
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -100,9 +99,9 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
     acknowledged: int
     """Every batch up to this sequence is answered: its answer may be forgotten."""
     kinds: bytes
-    """One `CommandKind` a command."""
+    """One `CommandKind` for each command."""
     requests: list[bytes]
-    """etcd's own request messages, one a command, validated by the gateway."""
+    """etcd's request message for each command, validated by the gateway."""
     takes_pieces: bool = False
     """The gateway can fetch large answers in pieces. The state machine ignores it."""
 
@@ -122,12 +121,12 @@ class BatchAnswer(msgspec.Struct, frozen=True, array_like=True, gc=False):
     session: int
     sequence: int
     revisions: list[int]
-    """The store's revision after each command: what the response header says."""
+    """The store's revision after each command, for the response header."""
     errors: list[int]
     """0, or the number of an `errors.EtcdError`."""
     bodies: list[bytes]
-    """The response message without its header; empty where there is an error. A header is put
-    in front by whoever answers the client, because it names the member and the term."""
+    """Each response message without its header; empty for an error. The gateway prepends the header, which
+    names the member and the term."""
 
 
 class ReadKind(IntEnum):
@@ -139,28 +138,29 @@ class ReadKind(IntEnum):
     MEMBER_LIST = 3
     ALARMS = 4
     LEASE_TIME_TO_LIVE = 5
-    """The answer's TTL is what the state machine knows (granted or checkpointed); the leader puts its
-    own clock's remaining seconds in its place."""
+    """The state machine answers with the granted or checkpointed TTL; the leader replaces it by the remaining
+    time."""
     LEASE_LEASES = 6
     KEY = 7
-    """A range of one key, without options: see `machine.plain`. Answered in moments."""
+    """A range of one key, without options, which takes the fast path: see `machine.plain`."""
     AS_USER = 8
     """A `ByUser` around any read but a KEY."""
     AUTH_STATUS = 9
-    """Answered to everybody."""
+    """Needs no permission."""
     USER_GET = 10
     USER_LIST = 11
     ROLE_GET = 12
     ROLE_LIST = 13
     CREDENTIALS = 14
-    """A user's name as UTF-8; answered with `Credentials`, and to `OWN` alone while users and roles count."""
+    """A user's name as UTF-8, answered with `Credentials`. With authentication enabled, only `OWN`
+    may ask."""
     MAY = 15
-    """A `PermissionCheck`, inside AS_USER; answered with an empty body, or the error that says no. For what
-    is neither a command nor a read itself: watches, snapshots, the state of a member."""
+    """A `PermissionCheck` inside AS_USER, answered with an empty body or the denial. Authorizes calls that
+    are neither commands nor reads: watches, snapshots, a member's status."""
     READABLE = 16
     """No bytes, inside AS_USER; answered with `Readable`."""
     KEY_AS_USER = 17
-    """A `ByUser` around a KEY, as quickly answered."""
+    """A `ByUser` around a KEY; it takes the fast path too."""
     CHILDREN = 18
     """A `Level`; answered with `Children`."""
 
@@ -174,8 +174,8 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class LeaseExpiry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Leases that ended, by the leader's clock. Each is revoked as if by LeaseRevoke, in this order;
-    one that is gone already is passed over, and so is one that was granted after `seen_index`."""
+    """Leases that expired by the leader's clock. Each is revoked as by LeaseRevoke, in this order. A lease
+    that no longer exists, or was granted after `seen_index`, is skipped."""
 
     leases: list[int]
     seen_index: int
@@ -183,7 +183,7 @@ class LeaseExpiry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class LeaseCheckpoint(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What leases have left, so that the next leader neither cuts them short nor starts over."""
+    """The remaining times of leases, so that the next leader neither shortens nor restarts them."""
 
     leases: list[int]
     remaining_ms: list[int]
@@ -195,29 +195,29 @@ class MemberAdd(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A new member. It has no name until it has started and published itself."""
 
     id: MemberId
-    """Chosen by whoever proposes it, who must never choose the same twice: a removed id stays refused."""
+    """Chosen by the proposer. It must be new: a removed ID is refused for ever."""
     name: str
-    """Usually empty; whoever starts the member at once may give it here."""
+    """Usually empty; a caller that starts the member itself may set it."""
     peer_urls: tuple[str, ...]
     is_learner: bool
     is_replica: bool = False
-    """A learner that never votes, and answers reads where it is."""
+    """A read replica: a permanent learner that serves local reads."""
 
 
 class MemberPromote(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A learner becomes a voter. That it has caught up is for the leader to know, before it proposes this."""
+    """Promotes a learner to voter. The leader checks that it has caught up before proposing this."""
 
     id: MemberId
 
 
 class MemberRemove(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A member leaves, for ever."""
+    """Removes a member permanently."""
 
     id: MemberId
 
 
 class MemberUpdate(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A member is reached at other peer URLs."""
+    """Changes a member's peer URLs."""
 
     id: MemberId
     peer_urls: tuple[str, ...]
@@ -232,53 +232,54 @@ class MemberPublish(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SpaceReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A member's disk has little room (raise NOSPACE for it), or enough again (take that back)."""
+    """Raises NOSPACE for a member whose disk is low on space, or clears it."""
 
     member: MemberId
     low: bool
 
 
 class ByUser(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Who sends a command or a read. The state machine decides whether he may, in the order of the log, so
-    that a change of rights counts for everybody from one moment on. Without authentication it changes
-    nothing, except that the rows of a command name their author."""
+    """A command or read with its sender. The state machine checks permissions in log order, so a permission
+    change takes effect for all clients at one index. With authentication disabled, it only records the author
+    in the command's rows."""
 
     user: str
-    """Empty: nobody said who."""
+    """Empty for an anonymous client."""
     credentials: int
-    """`Credentials.credentials` of when his token was made: one from before a new password is refused. 0: no
-    such token; he showed a certificate, or a JWT."""
+    """The user's `Credentials.credentials` when the simple token was issued; a token from before a password
+    change is refused. 0 for a certificate or a JWT."""
     auth_revision: int
-    """What a JWT claims: refused if users and roles have changed since. 0: no JWT."""
+    """The auth revision in a JWT, which is refused if users or roles have changed since. 0 without a JWT."""
     refusal: int
-    """0, or the number of the error that is the answer while authentication is on: his token is no good."""
+    """0, or the error number for an invalid token, which is the answer while authentication is enabled."""
     kind: int
     """The `CommandKind` or `ReadKind` of `request`."""
     request: bytes
 
 
 OWN: Final = "\0etcray"
-"""The cluster's own parts, as a user who may everything. Gateways refuse this name from anybody outside."""
+"""The internal user of the cluster's own components, with all permissions. Gateways refuse it from
+clients."""
 
 
 By = tuple[str, int, int, int]
-"""Somebody: the first four fields of a `ByUser`."""
+"""A sender's identity: the first four fields of a `ByUser`."""
 
 
 def command_by(by: By, kind: int, request: bytes) -> tuple[CommandKind, bytes]:
-    """The command as sent by somebody."""
+    """Wrap a command with its sender."""
     wrapper = CommandKind.RECONFIGURE_AS_USER if kind in RECONFIGURATIONS else CommandKind.AS_USER
     return wrapper, encode_auth(ByUser(*by, kind, request))
 
 
 def read_by(by: By, kind: int, request: bytes) -> tuple[ReadKind, bytes]:
-    """The read as sent by somebody, like `command_by`."""
+    """Wrap a read with its sender."""
     wrapper = ReadKind.KEY_AS_USER if kind == ReadKind.KEY else ReadKind.AS_USER
     return wrapper, encode_auth(ByUser(*by, kind, request))
 
 
 def inner_kinds(kinds: bytes, requests: Sequence[bytes]) -> bytes:
-    """Of each read its `ReadKind`, or the one inside its AS_USER; 0 for bytes that are no `ByUser`."""
+    """Each read's `ReadKind`, looking inside AS_USER; 0 for a malformed `ByUser`."""
     if ReadKind.AS_USER not in kinds:
         return kinds
     found = bytearray(kinds)
@@ -295,10 +296,10 @@ SECRET_BYTES: Final = 32
 
 
 class AuthEnable(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """From now on users, roles and permissions count."""
+    """Enables authentication."""
 
     secret: bytes
-    """SECRET_BYTES random ones, for `Credentials.secret`. Not taken if authentication is on already."""
+    """SECRET_BYTES random bytes, for `Credentials.secret`. Ignored if authentication is already enabled."""
 
 
 class Credentials(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -307,18 +308,18 @@ class Credentials(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_enabled: bool
     exists: bool
     has_password: bool
-    """False for users that come by certificate only, and for unknown ones."""
+    """False for an unknown user, and for one that authenticates only by certificate."""
     password_hash: bytes
-    """bcrypt's text."""
+    """The bcrypt hash."""
     credentials: int
-    """Above 0, and larger after each change of the password, also for a user who is made anew."""
+    """A positive number that grows with each password change, and when the user is recreated."""
     auth_revision: int
     secret: bytes
-    """Signs simple tokens at all gateways. Another one each time that authentication is enabled."""
+    """Signs simple tokens at all gateways. Replaced each time that authentication is enabled."""
 
 
 class PrefixQuotas(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """All quotas of prefixes that hold from now on."""
+    """Replaces all prefix quotas."""
 
     quotas: tuple[tuple[bytes, int], ...]
     """Prefixes, and the bytes that their keys and values may take."""
@@ -334,13 +335,13 @@ class Right(IntEnum):
     ADMIN = 3
     """To do what only users with the role root may."""
     SIGNED_IN = 4
-    """To be somebody at all: enough for the state of a member, its alarms, and a lease."""
+    """To be authenticated, which suffices for a member's status, alarms and granting a lease."""
     RENEW = 5
     """To renew a lease: to write all keys that it has."""
 
 
 class PermissionCheck(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """May he?"""
+    """Asks whether the sender has a right."""
 
     right: int
     """A `Right`."""
@@ -352,16 +353,16 @@ class PermissionCheck(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Readable(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a user may read."""
+    """The keys that a user may read."""
 
     is_all: bool
     intervals: tuple[tuple[bytes, bytes], ...]
-    """[start, end) each, apart from each other and in order; an empty end is open. Empty if `is_all`."""
+    """Disjoint, sorted [start, end) intervals; an empty end is unbounded. Empty if `is_all`."""
     auth_revision: int
 
 
 class Level(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Asks for a piece of the tree that keys make where a delimiter divides them."""
+    """Asks for one level of the tree that a delimiter makes of the keys."""
 
     prefix: bytes
     delimiter: bytes
@@ -370,39 +371,38 @@ class Level(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The first key of interest."""
     limit: int
     intervals: tuple[tuple[bytes, bytes], ...] = ((b"", b""),)
-    """[start, end) of the keys that count, apart from each other and in order; an empty end is open."""
+    """The keys to include, as disjoint, sorted [start, end) intervals; an empty end is unbounded."""
 
 
 class Child(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A key, or all keys that have the same beginning up to a delimiter."""
+    """A key, or all keys that share a prefix up to a delimiter."""
 
     name: bytes
-    """The key or that beginning, whole."""
+    """The full key or prefix."""
     is_prefix: bool
     keys: int
     size: int
-    """Of keys and values, in bytes."""
+    """Bytes of keys and values."""
     is_exact: bool
-    """Otherwise `size` is estimated from a part of the keys."""
+    """False if `size` is estimated from a sample of the keys."""
     mod_revision: int
-    """Of a key; 0 for a prefix."""
+    """The key's mod revision; 0 for a prefix."""
 
 
 class Children(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One level, or as much of it as was asked for."""
 
     keys: int
-    """With the prefix of the level, however many were asked for."""
+    """The number of keys with the level's prefix, regardless of the limit."""
     children: list[Child]
     next: bytes
-    """What to start with for more; empty: that was all."""
+    """The `start` of the next page; empty on the last one."""
     intervals: tuple[tuple[bytes, bytes], ...] = ()
-    """Where these keys are, and others would be that may be read: as in `Level`, but with the prefix."""
+    """The readable intervals within the level's prefix, in the form of `Level.intervals`."""
 
 
 INTERNAL_SESSION = 0
-"""The session of batches that the leader proposes itself. They are not remembered: what they do is
-harmless if it is done twice."""
+"""The session of the leader's own batches. They are idempotent, so their answers are not remembered."""
 
 encode_batch = msgspec.msgpack.Encoder().encode
 decode_batch = msgspec.msgpack.Decoder(Batch).decode

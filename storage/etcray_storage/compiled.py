@@ -9,5 +9,5 @@ from etcray_storage import wire
 
 
 def is_compiled() -> bool:
-    """All modules that can be are, or none is."""
+    """Either all compilable modules are compiled, or none is."""
     return not wire.__file__.endswith(".py")

@@ -1,31 +1,29 @@
-"""DuckDB, behind one door: the only module that imports it.
+"""The wrapper around DuckDB for a member's files.
 
-What the rest of storage relies on, and what it would have to know otherwise:
+The rest of storage relies on these rules and workarounds:
 
-- One `Engine` is one connection; threads do not share one. `cursor()` opens another connection to
-  the same instance for another thread.
-- Memory and threads are bounded, because several members share a machine; DuckDB's defaults are 80 %
-  of the memory and all cores for each instance. Nothing is spilled to the disk, which may be full just when
-  a member has to start. What the WAL holds is in memory until the next checkpoint.
-- The memory limit bounds DuckDB's cache, and fails no statement. A read that needs more goes on with a higher
-  limit. A write cannot be repeated like that, since DuckDB gives up a file whose checkpoint failed: so there
-  is no limit while anything writes. Its callers bound how much that is.
-- Checkpoints happen when they are asked for, never at DuckDB's own threshold, which would stall any
-  commit for 85 ms.
-- A checkpoint leaves row groups as they are, and begins a new one for what follows. DuckDB would join small
-  ones until they are full; but it reads and writes 2,048 values at once, so that their size matters as well.
-- A failed statement aborts its transaction, and a COMMIT of an aborted transaction *succeeds* while
-  rolling back. So `transaction` rolls back explicitly on any exception, and durability is only ever
-  inferred from a commit whose every statement returned.
-- After an I/O error nothing is known about the files: it becomes `StorageFatalError`, and the process
-  has to end. A full disk is told apart (`StorageFullError`), because it can be waited out, and so is damage
-  (`StorageCorruptError`), because it cannot. `file_errors` knows DuckDB's words for them.
-- Files are written for the oldest DuckDB that `pyproject.toml` allows, whatever wrote them: so the newer
-  version can be taken back.
-- DuckDB never syncs a directory. Whoever creates, renames or removes a file here calls
-  `syncing.sync_directory` afterwards.
-- DuckDB's lock on a file is lost when the process opens and closes that file by other means. So
-  nobody opens a live database file; the fence is the data directory's own lock file.
+- One `Engine` is one connection; threads do not share one. `cursor()` opens another connection to the same
+  instance for another thread.
+- Memory and threads are bounded, because several members share a machine; DuckDB's defaults are 80 % of the
+  memory and all cores for each instance. Nothing is spilled to the disk, which may be full just when a member
+  has to start. The WAL's content stays in memory until the next checkpoint.
+- The memory limit bounds DuckDB's cache, and fails no statement. A read that needs more is repeated with a
+  higher limit. A write cannot be repeated, since DuckDB invalidates a file whose checkpoint failed, so the
+  limit is lifted during writes. Callers bound their size.
+- Checkpoints happen only on request, never at DuckDB's own threshold, which would stall a commit for 85 ms.
+- A checkpoint leaves row groups as they are, and begins a new one. DuckDB would merge small ones until they
+  are full; but it reads and writes 2,048 values at once, so their size in bytes matters too.
+- A failed statement aborts its transaction, and a COMMIT of an aborted transaction *succeeds* while rolling
+  back. So `transaction` rolls back explicitly on any exception, and only a commit whose every statement
+  returned counts as durable.
+- After an I/O error the files' state is unknown: it becomes `StorageFatalError`, and the process must exit. A
+  full disk (`StorageFullError`) can be waited out, and damage (`StorageCorruptError`) cannot. `file_errors`
+  recognizes DuckDB's messages for them.
+- Files are written in the format of the oldest DuckDB that `pyproject.toml` allows, so that a DuckDB upgrade
+  can be rolled back.
+- DuckDB never syncs a directory. Call `syncing.sync_directory` after creating, renaming or removing a file.
+- DuckDB's lock on a file is lost when the process opens and closes that file by other means. So never open a
+  live database file; the data directory's own lock file is what excludes other processes.
 """
 
 from __future__ import annotations
@@ -51,15 +49,15 @@ _Batch = TypeVar("_Batch", list[Row], pa.RecordBatch)
 
 
 def configure_arrow() -> None:
-    """Make Arrow small in this process, which lives long and has many threads.
+    """Reduce Arrow's memory use in a long-lived process with many threads.
 
-    It takes memory from the system's allocator: its own keeps what a thread once had and another one gave
-    back. A leader that a history followed through 1,000,000 puts had 545 MiB in it, none of them in use.
-    Where that allocator is jemalloc, it is also tuned for large values: see `allocator`.
+    Arrow uses the system's allocator, because its own keeps memory that one thread allocated and another
+    freed: 545 MiB on a leader after 1,000,000 puts. If that allocator is jemalloc, it is also tuned for large
+    values: see `allocator`.
 
-    It forgoes pandas, where that is installed and nobody imported it yet. Arrow looks for it once, when it
-    makes its first array, to know a DataFrame if it is given one. That import costs 0.3 s of CPU and tens of
-    MiB, in each member, and nobody gives a member a DataFrame. Others may import pandas as before."""
+    Arrow is also kept from importing pandas, which it would do for its first array, at a cost of 0.3 s of CPU
+    and tens of MiB in each member. Other code may still import pandas.
+    """
     pa.set_memory_pool(pa.system_memory_pool())
     reuse_freed_memory()
     if "pandas" not in sys.modules:
@@ -78,23 +76,23 @@ class _PandasIsAbsent(MetaPathFinder):
 
 
 MEMORY_LIMIT_MIB: Final = 80
-"""Of an idle instance. DuckDB fills its limit with blocks that the operating system caches anyway, so the
-limit is low, and raised for what needs more."""
+"""The limit of an idle instance. DuckDB fills it with blocks that the operating system caches anyway, so it
+is low, and raised for statements that need more."""
 
 MEMORY_LIMIT_MIB_MAX: Final = 1 << 24
 """More than any machine has. A read that fails at this limit was refused memory by the system."""
 
 LONG_WRITE_SECONDS: Final = 0.5
-"""Scans wait for a write that takes longer: all that they read meanwhile would stay in the cache."""
+"""Scans wait for a write that takes longer, since the cache is unlimited meanwhile."""
 
 BATCH_ROWS: Final = 64
-"""So many rows become Python objects at once, unless somebody knows that they are small."""
+"""The default number of rows that are converted to Python objects at once."""
 
 ROW_GROUP_ROWS: Final = 122_880
-"""DuckDB's own choice."""
+"""DuckDB's default."""
 
 STORAGE_VERSION: Final = "v2.0.0"
-"""Of DuckDB, for which files are written."""
+"""The DuckDB storage version in which files are written."""
 
 _COMMON_SETTINGS: Final = (
     "SET python_enable_replacements = false",
@@ -136,9 +134,9 @@ class _Memory:
         """Guards the fields. Notified when the last write has ended."""
         self.base_mib = base_mib or MEMORY_LIMIT_MIB_MAX
         self.granted_mib = 0
-        """Beyond the base, to the reads under way."""
+        """Memory above the base that running reads were granted."""
         self.writes = int(base_mib is None)
-        """Blocks of `Engine.writing` under way; one more if the instance never has a limit."""
+        """The number of active `Engine.writing` blocks; one more if the instance never has a limit."""
         self.writing_since = 0.0
 
 
@@ -159,16 +157,15 @@ class Engine:
         checkpoint_on_close: bool = True,
         row_group_rows: int = ROW_GROUP_ROWS,
     ) -> Engine:
-        """Open or create the database at `path`; None gives one in memory, to attach others to.
+        """Open or create the database at `path`; None opens one in memory, to attach others to.
 
-        `memory_limit_mib` may be None for an instance that only writes.
-        `scratch` is for a file that is built in bulk and counts only once it is complete: nothing is
-        synced (its builder calls `sync_file` after `close`), and it has no WAL.
-        Without `checkpoint_on_close`, neither closing nor detaching ever rewrites a file: what is
-        suspicious stays as it was found. `row_group_rows`, a multiple of 2,048, counts for what is written
-        from now on: a file may hold row groups of any size.
-        Raises StorageCorruptError for a damaged file, StorageBusyError for one that somebody else has open,
-        and what else `file_errors.refusal` knows.
+        `memory_limit_mib` may be None for an instance that only writes. `scratch` is for a file that is built
+        in bulk and used only once complete: it has no WAL, and its builder calls `sync_file` after `close`.
+        Without `checkpoint_on_close`, neither closing nor detaching rewrites a file, so a suspect one stays
+        as it was. `row_group_rows`, a multiple of 2,048, applies to new row groups only.
+
+        Raises StorageCorruptError for a damaged file, StorageBusyError for one that another process has open,
+        or another error of `file_errors.refusal`.
         """
         config: dict[str, str | bool | int | float | list[str]] = {
             "threads": 1,
@@ -192,7 +189,7 @@ class Engine:
         if path is not None:
             try:
                 with engine.writing():
-                    # Only ATTACH can be told of row groups.
+                    # Only ATTACH accepts a row group size.
                     engine.attach(path, "file", row_group_rows, [NO_WAL] if scratch else [])
                     engine.execute("USE file")
                     engine.detach("memory")  # so that cursors find the file's tables, too
@@ -221,8 +218,8 @@ class Engine:
         self.execute(f"DETACH {name}")
 
     def execute(self, sql: str, parameters: Sequence[object] = ()) -> None:
-        """Run a statement whose result nobody wants. Outside of `transaction` it commits, durably,
-        before it returns."""
+        """Run a statement and discard its result. Outside `transaction` it commits durably before
+        it returns."""
         with translated(sql), self.writing():
             self._connection.execute(sql, parameters)
 
@@ -248,8 +245,8 @@ class Engine:
     def query_batches(
         self, sql: str, parameters: Sequence[object] = (), rows_per_batch: int = BATCH_ROWS
     ) -> Iterator[list[Row]]:
-        """Run a statement that gives its rows always in the same order, and fetch it piece by piece; the
-        connection is busy until the end. See `_with_enough_memory`."""
+        """Fetch a query's rows in batches; the connection is busy until the end. The row order must be
+        deterministic: see `_with_enough_memory`."""
 
         def read() -> Iterator[list[Row]]:
             result = self._connection.execute(sql, parameters)
@@ -260,7 +257,7 @@ class Engine:
             yield from self._with_enough_memory(read)
 
     def stream(self, sql: str, rows_per_batch: int) -> Generator[pa.RecordBatch, None, None]:
-        """The same as Arrow batches."""
+        """As `query_batches`, but yields Arrow batches."""
 
         def read() -> Iterator[pa.RecordBatch]:
             with self._connection.sql(sql).to_arrow_reader(rows_per_batch) as reader:
@@ -313,7 +310,7 @@ class Engine:
                 memory.writes += 1
                 if memory.writes == 1:
                     memory.writing_since = time.monotonic()
-                    with suppress(duckdb.Error):  # of an instance that is given up: the write will say so
+                    with suppress(duckdb.Error):  # an invalidated instance: the write will report it
                         self._connection.execute(f"SET memory_limit = '{_NO_LIMIT}'")
             yield
         finally:
@@ -331,11 +328,11 @@ class Engine:
                 memory.changed.wait()
 
     def _limit_memory(self) -> None:
-        """Set the limit to what is granted now, or higher if more is in use that cannot be dropped, such as
-        the rows of the WAL. Under the memory's lock."""
+        """Set the limit to the granted amount, or higher if more cannot be evicted, such as the WAL's rows.
+        Call under the memory's lock."""
         memory = self._memory
         limit_mib = memory.base_mib + memory.granted_mib
-        with suppress(duckdb.Error):  # of an instance that is closed or given up
+        with suppress(duckdb.Error):  # the instance is closed or invalidated
             while not memory.writes:  # ends when the limit exceeds what is in use
                 with suppress(duckdb.OutOfMemoryException):
                     self._connection.execute(f"SET memory_limit = '{limit_mib}MiB'")
@@ -363,8 +360,8 @@ class Engine:
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        """Commit at the end of the block, roll back on any exception out of it. DuckDB has what is written in
-        memory about three times until the end."""
+        """Commit at the end of the block, or roll back on an exception. Until then DuckDB holds about three
+        copies of the written data in memory."""
         with self.writing():
             self.execute("BEGIN TRANSACTION")
             try:
@@ -385,15 +382,15 @@ class Engine:
         try:
             yield
         finally:
-            with suppress(duckdb.Error):  # of a file that is not usable any more
+            with suppress(duckdb.Error):  # the file is invalidated
                 for setting in _COMMIT_TO_WAL:
                     self._connection.execute(setting)
 
     def drop_cache(self) -> None:
-        """Forget all blocks that can be read from the disk again, in the whole instance.
+        """Evict all clean blocks of the whole instance, so that they are read from disk again.
 
-        The caller makes sure that no other connection to it is in a statement: that one would find
-        no memory. What cannot be dropped, because it is not on the disk yet, stays."""
+        No other connection may be running a statement, since it would find no memory.
+        """
         with translated("drop the cache"):
             try:
                 with suppress(duckdb.OutOfMemoryException):
@@ -403,8 +400,8 @@ class Engine:
                     self._limit_memory()
 
     def is_usable(self) -> bool:
-        """False if DuckDB has given up the file of `open`, as it does when a checkpoint finds no room. It
-        is as it was, and has to be opened again."""
+        """False if DuckDB has invalidated the file, as after a checkpoint on a full disk. The file is intact,
+        and must be reopened."""
         try:
             self._connection.execute("USE file")
         except (duckdb.FatalException, duckdb.IOException):
@@ -420,7 +417,7 @@ class Engine:
 
 
 def _beyond(batches: Iterator[_Batch], count: int) -> Iterator[_Batch]:
-    """Without the first rows."""
+    """Skip the first `count` rows."""
     for batch in batches:
         known = min(count, len(batch))
         count -= known
@@ -441,8 +438,8 @@ def _quoted(path: Path) -> str:
 
 @contextmanager
 def translated(what: str) -> Iterator[None]:
-    """Raise DuckDB's and the operating system's errors as ours, if they are about files or memory. After a
-    StorageFullError of a checkpoint, see `Engine.is_usable`."""
+    """Translate DuckDB's and the operating system's file and memory errors to those of `errors`. After a
+    StorageFullError in a checkpoint, see `Engine.is_usable`."""
     try:
         yield
     except (duckdb.Error, OSError) as e:

@@ -1,14 +1,14 @@
-"""Every error that etcray gives, in two families.
+"""The storage's errors, in two families.
 
-`EtcdError` is an answer of the API: a gRPC code and etcd's own text, because Go clients tell errors
-apart by text. The table below is the only place that maps an error to a code. An error that apply
-decides is part of the replicated answer, so it travels as its number in the table: numbers are never
-reused and never change their meaning.
+`EtcdError` is an API response: a gRPC code and etcd's own text, because Go clients distinguish errors by
+text. The table below is the only place that maps an error to a code. An error from apply is part of the
+replicated answer, so it is sent as its number in the table: numbers are never reused and never change their
+meaning.
 
-`OperatingError` is for the person who runs a member: a directory that cannot be used, a damaged file.
-Its subclasses are told apart by what that person can do about it, and each message says what to do.
+`OperatingError` is for the operator: an unusable directory, a damaged file. Each subclass stands for one
+remedy, which its messages state.
 
-A programmer's error is neither: it is an `assert`, is never caught, and ends the process.
+A programming error is neither: it is an `assert`, is never caught, and ends the process.
 """
 
 from __future__ import annotations
@@ -187,8 +187,7 @@ TOO_MUCH_DELETED: Final = _define(
 
 
 class OperatingError(Exception):
-    """Something about this machine, this directory or this file stops a member. Never raise the
-    base itself: the subclass says what the operator can do."""
+    """A problem with a machine, directory or file. Raise a subclass, which implies the operator's remedy."""
 
 
 class DataDirectoryError(OperatingError):
@@ -201,8 +200,7 @@ class DataDirectoryInUseError(DataDirectoryError):
 
 
 class StorageBusyError(OperatingError):
-    """Somebody else has what is needed: the lock of a file, or the last file descriptor. Nothing was changed,
-    and trying again is enough once he lets go of it."""
+    """A file's lock is held elsewhere, or file descriptors ran out. Nothing was changed; retry later."""
 
 
 class StorageCorruptError(OperatingError):
@@ -211,8 +209,8 @@ class StorageCorruptError(OperatingError):
 
 
 class QuarantinedError(StorageCorruptError):
-    """The directory has lost, or may have lost, what its member promised: no member may ever vote from
-    it again. Replace the member by one with a new id and an empty directory."""
+    """The directory may have lost votes or acknowledged entries, so no member may vote from it again. Replace
+    the member by one with a new ID and an empty directory."""
 
 
 class StorageFatalError(OperatingError):
@@ -233,8 +231,8 @@ class StorageFullError(OperatingError):
 
 
 class ForeignFileError(OperatingError):
-    """A file that another program wrote is not what it should be, or is damaged. Nothing was changed. The
-    message says what is wrong with it, and leaves its name to whoever opened it."""
+    """Another program's file is invalid or damaged. Nothing was changed. The message describes the problem;
+    the caller adds the file's name."""
 
 
 class ListenError(OperatingError):

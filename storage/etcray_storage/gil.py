@@ -1,8 +1,8 @@
-"""How compiled code lets other threads run.
+"""Lets compiled code yield the GIL.
 
-Interpreted code looks, every few instructions, whether another thread wants Python's lock. Compiled code
-never does, and keeps the lock until it returns: a loop over a million keys would hold up the heartbeats of
-consensus for as long as it takes. But it may call a function that is interpreted, which looks when it begins.
+Interpreted code checks every few instructions whether another thread wants the GIL. Compiled code never does,
+so a loop over a million keys would delay Raft's heartbeats until it ends. Calling an interpreted function
+triggers that check.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 EVERY: Final = 1_024
-"""Items of a long loop between two calls: fewer than half a millisecond."""
+"""Loop iterations between two calls of `yield_gil`: less than half a millisecond."""
 
 
 def yield_gil() -> None:

@@ -1,8 +1,8 @@
 # etcray: pure, compiled
-"""How long things took, as Prometheus wants to know it: a count for each range of durations.
+"""A Prometheus-style histogram of durations.
 
-Noting one takes no lock. One thread at a time should note; if two ever do, a
-count may be lost. Whoever reads may find a duration counted whose seconds are not in the sum yet.
+Recording takes no lock. One thread at a time should record; otherwise a count may be lost. A reader may see a
+duration counted that is not in the sum yet.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from bisect import bisect_left
 
 
 class Histogram:
-    """Its ranges double: up to `first` seconds, up to twice as much, and so on; the last has no bound."""
+    """The bucket bounds double, starting at `first` seconds; the last bucket is unbounded."""
 
     __slots__ = ("_bounds", "counts", "first", "seconds")
 
@@ -22,11 +22,11 @@ class Histogram:
         self.seconds = 0.0
 
     def note(self, seconds: float, times: int = 1) -> None:
-        """`times`: of how many things this one is a sample."""
+        """Record a duration, `times` times if it is a sample."""
         self.counts[bisect_left(self._bounds, seconds)] += times
         self.seconds += seconds * times
 
 
 def disk_histogram() -> Histogram:
-    """With etcd's ranges for writes: 1 ms to 8 s."""
+    """A histogram with etcd's buckets for disk writes: 1 ms to 8 s."""
     return Histogram(0.001, 14)

@@ -23,7 +23,7 @@ HTTP_BODY_BYTES_MAX: Final = 2 * GRPC_RECEIVE_BYTES_MAX
 in JSON."""
 
 HTTP_DROPPED_BYTES_MAX: Final = 256 * MIB
-"""So much of a request that is refused is still read, so that its client comes to read the refusal."""
+"""The most of a refused request that is still read, so that its client gets to read the refusal."""
 
 # --- gateway ----------------------------------------------------------------------------------
 PROPOSALS_PENDING_MAX: Final = 20_000
@@ -33,8 +33,7 @@ READS_PENDING_MAX: Final = 20_000
 """Reads of one gateway that wait for their answer; above it: too many requests."""
 
 PENDING_BYTES_MAX: Final = 256 * MIB
-"""Requests of the commands, and again of the reads, that wait in one gateway; above it: too many
-requests."""
+"""The limit on one gateway's pending commands, and separately on its reads; above it: too many requests."""
 
 STREAM_MESSAGES_PENDING_MAX: Final = 128
 """Messages of one client stream that the gateway holds; above it HTTP/2 flow control stops the client."""
@@ -50,12 +49,11 @@ KEEP_ALIVE_LEASES_MAX: Final = 1_024
 # --- watches ----------------------------------------------------------------------------------
 
 WATCH_POLL_SECONDS: Final = 1.0
-"""How long a gateway waits at a member for its next event. Short, because the answer is also how it learns
-that its member
-still has a leader."""
+"""A gateway's long-poll timeout. It is short, because the reply also confirms that the member has a
+leader."""
 
 WATCH_POLLS_MAX: Final = 64
-"""Gateways that wait at one member for its next event: all that a cluster may have."""
+"""The most gateways that poll one member: as many as a cluster may have."""
 
 WATCH_STREAM_RESPONSES_MAX: Final = 128
 WATCH_STREAM_BYTES_MAX: Final = 1 * MIB
@@ -87,7 +85,7 @@ STREAM_ANSWER_BYTES_MAX: Final = 2048 * MIB - 1
 """Largest frame that they read from a member: a range may be as large as the store."""
 
 STREAM_HANDSHAKE_BYTES_MAX: Final = 1 * KIB
-"""Largest frame of somebody who has not proved yet that he belongs to the cluster."""
+"""Largest frame from a connection that is not yet authenticated."""
 
 STREAM_CONNECT_SECONDS: Final = 0.5
 """How long a dialled member may take to answer, the handshake included."""
@@ -110,18 +108,18 @@ LOG_RECORD_BYTES_MAX: Final = 16 * MIB
 """Entries that one commit of the log may group."""
 
 DISK_FREE_LOW_BYTES: Final = 128 * MIB
-"""With less room than this on a member's disk the NOSPACE alarm is raised: enough for what is under way
-(a checkpoint, a segment, a flush) until the alarm is applied everywhere."""
+"""Below this much free space NOSPACE is raised. It suffices for work in progress (a checkpoint, a segment, a
+flush) until the alarm is applied everywhere."""
 
 DISK_FREE_ENOUGH_BYTES: Final = 192 * MIB
-"""With more room than this the alarm is taken back, if it was the lack of room that had raised it."""
+"""Above this much free space an automatically raised NOSPACE is cleared."""
 
 MAINTENANCE_RETRY_SECONDS: Final = 30.0
-"""After there was no room for it."""
+"""The delay before retrying maintenance that lacked disk space."""
 
 BALLAST_BYTES: Final = 16 * MIB
-"""A file of zeros beside a member's data. It is given up when the disk is full after all, so that the
-entry which raises the alarm can be written, and made again when there is room."""
+"""The size of the ballast file. It is released on a full disk, so that the alarm's entry can be written, and
+recreated when there is space."""
 
 CACHE_BYTES: Final = 128 * MIB
 """Values that a member keeps in memory: the default of `--cache-bytes`."""
@@ -130,17 +128,16 @@ LOG_CACHE_BYTES: Final = 16 * MIB
 """Newest entries kept in memory, so that followers are served without reading the disk."""
 
 FLUSH_ROWS: Final = 61_440
-"""The tables are written once so many rows wait for it: a row group, which goes straight into the file,
-compressed, in place of first into a WAL. That takes less CPU, and half as much reaches the disk. It is half
-of what DuckDB would choose, because it is in memory three times until then; smaller ones leave more of the
-file unused. After a crash as much is applied again."""
+"""A flush is due at this many rows: one row group, which goes compressed into the file and skips the WAL.
+That takes less CPU, and halves the bytes written. It is half of DuckDB's default, because the rows are in
+memory three times until then; smaller groups waste more of the file. A crash replays up to this many."""
 
 FLUSH_INTERVAL_SECONDS: Final = 10.0
-"""Or after so long. A flush costs 4 to 8 ms of CPU, however few its rows are."""
+"""The longest interval between flushes. A flush costs 4 to 8 ms of CPU, however few rows it has."""
 
 VERIFY_STEP_ROWS: Final = 4_096
 VERIFY_STEP_BYTES: Final = 4 * MIB
-"""What the background check of a member's files reads in one step: about 10 ms."""
+"""The limits of one scrubbing step, which takes about 10 ms."""
 
 SNAPSHOT_CHUNK_BYTES: Final = 1 * MIB
 """One piece of a snapshot on its way to a lagging member."""
@@ -148,9 +145,8 @@ SNAPSHOT_CHUNK_BYTES: Final = 1 * MIB
 # --- history ----------------------------------------------------------------------------------
 HISTORY_UNREAD_BYTES_MAX: Final = 1024 * MIB
 HISTORY_UNREAD_SECONDS_MAX: Final = 24 * 3600
-"""So much of what was compacted does a member keep for a history that has not read it yet, and for so long
-after it last heard of that history. Beyond it the history has a gap. On a disk that is short of room nothing
-is kept for it."""
+"""A member keeps at most this many compacted bytes for a history that has not read them, and for at most this
+long after its last request. Beyond that the history has a gap. A disk that is low on space keeps none."""
 
 HISTORY_TAIL_ROWS_MAX: Final = 131_072
 HISTORY_TAIL_BYTES_MAX: Final = 64 * MIB
@@ -162,8 +158,8 @@ the file does not grow by them."""
 
 HISTORY_MERGE_PARTS: Final = 32
 HISTORY_MERGE_BYTES: Final = 32 * MIB
-"""So many parts are read side by side, to find what retention keeps and what a base has lost; or fewer, if
-their largest row groups together have more bytes. Reading takes about five times as much memory."""
+"""The most parts that are merged at once, for retention and for comparing a base; fewer if their largest row
+groups exceed the bytes. Reading takes about five times as much memory."""
 
 HISTORY_QUERY_WORKERS: Final = 3
 """Processes that run users' SQL, and so queries that run at once."""
@@ -176,11 +172,11 @@ HISTORY_QUERY_SQL_BYTES_MAX: Final = 64 * KIB
 
 HISTORY_QUERY_MILLISECONDS: Final = 30_000
 HISTORY_QUERY_MILLISECONDS_MAX: Final = 600_000
-"""How long a query may take if it does not say so, and the most that it may say."""
+"""A query's default timeout, and the highest that it may request."""
 
 HISTORY_RESULT_ROWS: Final = 100_000
 HISTORY_RESULT_ROWS_MAX: Final = 10_000_000
-"""Rows of a result if the query does not say so, and the most that it may say."""
+"""A result's default row limit, and the highest that a query may request."""
 
 HISTORY_RESULT_BYTES_MAX: Final = 128 * MIB
 """Bytes of a result. It is held in memory in three processes."""

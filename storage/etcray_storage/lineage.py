@@ -1,9 +1,9 @@
 # etcray: pure
-"""Whose revisions a history has. Clients and the cluster's spec use this too, so it needs no Arrow.
+"""The ancestry of a cluster's revisions. Clients and the cluster's spec use this too, so it needs no Arrow.
 
-A revision number means something only within one cluster ID. A restore or a recovery makes a new ID, whose
-revisions are those of its *ancestor* up to some revision, and its own after that. Whoever keeps a position
-(an export, a change feed) keeps the ID with it, and compares it with the lineage in each result.
+A revision number has meaning only within one cluster ID. A restore or a recovery creates a new ID, whose
+revisions are those of its *ancestor* up to some revision, and its own after that. An export or a change feed
+stores the ID with its position, and compares it with the lineage in each result.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ class Ancestor(msgspec.Struct, frozen=True):
     cluster_id: str
     """Empty for a snapshot file, which does not name its cluster."""
     revision: int
-    """The last one that both have."""
+    """The last revision that both clusters share."""
     known_ms: int
-    """What the ancestor held between this time and the next is unknown."""
+    """The ancestor's state between this time and `restored_ms` is unknown."""
     restored_ms: int
 
 

@@ -1,4 +1,4 @@
-"""From the tables on disk to the state machine in memory: the one place where the two meet at a start."""
+"""Loads the state machine from the tables."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from etcray_storage.progress import Job
 def load_machine(
     tables: Tables, founders: Sequence[ListedMember], job: Job | None = None, cache_bytes: int = CACHE_BYTES
 ) -> StateMachine:
-    """The state machine as the tables have it: the in-memory index is built anew. `founders` are the
-    members of a store that has not stored any. `job` is told how far it is."""
+    """Load the state machine and rebuild its index, reporting the progress to `job`. `founders` are the
+    members if the tables store none."""
     job = job or Job()
     machine = StateMachine(tables, founders, cache_bytes)
     machine.restore(
@@ -24,14 +24,14 @@ def load_machine(
         tables.applied_term,
         tables.revision,
         tables.compact_revision,
-        _told(job, tables, cache_bytes),
+        _with_progress(job, tables, cache_bytes),
         tables.load_items(),
     )
     return machine
 
 
-def _told(job: Job, tables: Tables, cache_bytes: int) -> Iterator[LoadedRows]:
-    """Rows come about as they were written, so the revision of one says how far it is."""
+def _with_progress(job: Job, tables: Tables, cache_bytes: int) -> Iterator[LoadedRows]:
+    """Rows arrive roughly in revision order, so their revision measures the progress."""
     job.begin_share("loads keys", tables.revision)
     for rows in tables.load(cache_bytes):
         for newest in rows.mains[-1:]:

@@ -1,8 +1,7 @@
-"""How far a long job is, for whoever waits for it: a start on large tables, or on a machine that is busy.
+"""Progress reports of a long job, such as a start on large tables or on a busy machine.
 
-Steps say what is being done, and how much of it if that can be counted. Not everything can: DuckDB tells
-nothing while it opens a file. So the processor time of the job's thread is told, too. A job that works,
-however slowly, gets more of it; one that is stuck gets none.
+A job has named steps, some of them counted. DuckDB reports nothing while it opens a file, so the CPU time of
+the job's thread is reported too: it grows for a slow job, but not for a stuck one.
 """
 
 from __future__ import annotations
@@ -17,27 +16,27 @@ import msgspec
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """What a job has told."""
+    """A job's progress at one moment."""
 
     doing: str
-    """For people, as in "reads its tables, 40 %"."""
+    """Human-readable, as in "reads its tables, 40 %"."""
     step: int
-    """Counts what was begun."""
+    """The number of steps begun."""
     done: int
-    """Of the current step, in some unit; 0 if it is not counted."""
+    """The progress within the current step, in any unit; 0 if it is not counted."""
     worked_seconds: int
-    """Processor time, for everything until now."""
+    """The job's CPU time so far."""
 
 
 class _Step(NamedTuple):
     number: int
-    look: Callable[[], int]
+    read_done: Callable[[], int]
     """How much is done."""
     describe: Callable[[int], str]
 
 
 class Job:
-    """Made and told by the thread that does it; asked by any."""
+    """Created and updated by the thread that does the job; any thread may read it."""
 
     def __init__(self) -> None:
         self._thread_clock = time.pthread_getcpuclockid(get_ident())
@@ -45,11 +44,11 @@ class Job:
         self._reached = 0
 
     def begin(self, doing: str) -> None:
-        """A step that nobody can count."""
+        """Begin a step without a count."""
         self._begin(lambda: 0, lambda done: doing)
 
     def begin_share(self, doing: str, total: int) -> None:
-        """A step of which `reach` tells how far it is; shown in percent."""
+        """Begin a step whose progress is set by `reach`, and shown in percent."""
         self._reached = 0
         self._begin(lambda: self._reached, lambda done: f"{doing}, {100 * done // max(total, 1)} %")
 
@@ -57,7 +56,7 @@ class Job:
         self._reached = max(self._reached, done)
 
     def begin_counted(self, doing: str, total: int, unit: str, count: Callable[[], int]) -> None:
-        """A step that other threads do; `count` looks how far they are."""
+        """Begin a step that other threads perform; `count` returns their progress."""
         self._begin(count, lambda done: f"{doing}, {done:,} of {total:,} {unit}")
 
     def _begin(self, count: Callable[[], int], describe: Callable[[int], str]) -> None:
@@ -66,7 +65,7 @@ class Job:
     @property
     def progress(self) -> Progress:
         step = self._step
-        done = step.look()
+        done = step.read_done()
         worked = 0.0
         with suppress(OSError):  # the thread has ended
             worked = time.clock_gettime(self._thread_clock)

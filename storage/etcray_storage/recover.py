@@ -1,19 +1,20 @@
-"""A cluster that lost its majority, made to go on from one of its members: offline, on the files.
+"""Offline recovery of a cluster that lost its quorum, from one surviving member's directory.
 
-Two questions. Which survivor knows most? The one whose last entry has the highest term, and of those the
-highest index: by the rule of elections it has every entry that any other survivor could have been asked to
-keep. What may be lost? Nothing at all, if so few voters are lost that every majority had a survivor in it.
-Otherwise what the lost ones had acknowledged among themselves, after the survivor's last entry.
+The best survivor is the one whose last entry has the highest term, and then the highest index, as in an
+election. No acknowledged write is lost if every quorum included a survivor. Otherwise the lost members may
+have committed entries after the survivor's last one.
 
-The survivor then becomes the only member, in ways that it knows already:
-1. Every entry of its log is applied, also those that were never known to be committed: the lost ones may
-   have committed them.
-2. Entries of a new term are applied after them that promote it, if it was a learner, and remove each
-   other member, one by one. So their ids are among the removed ones for ever.
-3. The tables are written, and the log begins anew behind them, as after a snapshot.
-4. The directory moves to another cluster id. Members of the old one that come back are not heard.
-A crash between any two of these leaves a directory on which the same can be done again: 1 and 2 find less
-to do. It cannot be opened as a member meanwhile, because the cluster file was changed before 1.
+The survivor then becomes the only member:
+
+1. Every entry of its log is applied, even those not known to be committed: the lost members may have
+   committed them.
+2. Entries of a new term promote it, if it was a learner, and remove each other member, so that their IDs are
+   refused for ever.
+3. The tables are written, and the log is reset, as after a snapshot.
+4. The directory gets a new cluster ID, so that returning members of the old cluster are ignored.
+
+After a crash between any two steps, the procedure can be repeated. Meanwhile the directory cannot be opened
+as a member, because the cluster file was changed before step 1.
 """
 
 from __future__ import annotations
@@ -49,31 +50,32 @@ from etcray_storage.types import NOBODY, ClusterId, Entry, EntryKind, HardState,
 
 
 class Survivor(NamedTuple):
-    """One member's directory, and how far it goes."""
+    """The state of one surviving member's directory."""
 
     path: Path
     name: str
     member_id: MemberId
     problem: str
-    """Why it cannot be used; what follows means nothing then."""
+    """Why it cannot be used. If set, the fields below are meaningless."""
     epoch: int = 0
-    """How many recoveries its cluster had had when it was last a member."""
+    """The number of recoveries that the cluster had been through when this member last ran."""
     last_term: Term = Term(0)
     last_index: Index = Index(0)
     commit: Index = Index(0)
-    """What it knew to be committed."""
+    """The highest index that it knew to be committed."""
     revision: int = 0
-    """After all its entries."""
+    """The revision after applying all its entries."""
     time_ms: int = 0
     """When its last entry was written, by the leader's clock; 0 if it has none in its log."""
     members: tuple[ListedMember, ...] = ()
-    """After all its entries."""
+    """The members after applying all its entries."""
     committed_revision: int = 0
     """The revision at `commit`. Up to here it cannot differ from any other member."""
 
     @property
     def reach(self) -> tuple[int, int, int]:
-        """Who has the highest knows most. Terms of different epochs cannot be compared."""
+        """The sort key for choosing a survivor. The epoch comes first, as terms of two epochs are not
+        comparable."""
         return self.epoch, self.last_term, self.last_index
 
 
@@ -81,19 +83,20 @@ class Loss(NamedTuple):
     """What a recovery from a survivor may lose."""
 
     lost_voters: tuple[ListedMember, ...]
-    """Nobody can ask them."""
+    """The voters without a usable directory."""
     is_possible: bool
     """A majority of the voters may have acknowledged writes that the survivor never saw."""
     unconfirmed: int
-    """Entries that it has and did not know to be committed. They are kept: clients may have been told that
-    they succeeded, or that nobody knows."""
+    """The survivor's entries that it did not know to be committed. They are kept, since they may have been
+    acknowledged."""
 
 
 def survey(path: Path, cluster_ids: list[ClusterId], founders: list[ListedMember]) -> Survivor:
-    """Look at one member's directory: applies its entries in memory, and changes nothing but the count of
-    its openings. `cluster_ids` by epoch: the ids that this cluster had and has.
+    """Inspect one member's directory. Applies its entries in memory, and changes only its incarnation.
+    `cluster_ids` are the cluster's IDs by epoch.
 
-    Raises DataDirectoryInUseError if the member runs: nobody recovers from a majority that is not lost."""
+    Raises DataDirectoryInUseError if the member is running.
+    """
     name, member_id = path.name, NOBODY
     try:
         identity = read_identity(path)
@@ -142,13 +145,13 @@ def _look(directory: DataDirectory, founders: list[ListedMember]) -> Survivor:
 
 
 def choose(survivors: list[Survivor]) -> Survivor | None:
-    """Who knows most; None if nobody can be used."""
+    """The most up-to-date survivor; None if none is usable."""
     usable = [survivor for survivor in survivors if not survivor.problem]
     return max(usable, key=lambda survivor: survivor.reach, default=None)
 
 
 def loss_of(chosen: Survivor, survivors: list[Survivor]) -> Loss:
-    """What going on from `chosen` may lose."""
+    """What a recovery from `chosen` may lose."""
     here = {survivor.member_id for survivor in survivors if not survivor.problem}
     voters = [member for member in chosen.members if not member.is_learner]
     lost = tuple(voter for voter in voters if voter.id not in here)
@@ -160,9 +163,10 @@ def loss_of(chosen: Survivor, survivors: list[Survivor]) -> Loss:
 def make_sole_member(
     path: Path, old: ClusterId, new: ClusterId, cluster_name: str, founders: list[ListedMember]
 ) -> None:
-    """Make the member of this directory the only one of cluster `new`. Done already, it does nothing.
+    """Make this directory's member the only one of cluster `new`. Idempotent.
 
-    Raises OperatingError; the same call finishes what was begun."""
+    Raises OperatingError; repeating the call finishes the work.
+    """
     identity = read_identity(path)
     if identity is None:
         raise DataDirectoryError(f"{path} is not a member's data directory")
@@ -207,7 +211,7 @@ class _Opened:
         self.tables.close()
 
     def apply_all(self) -> int:
-        """Apply what the log has beyond the tables. The time of the last entry that has one."""
+        """Apply the entries that the tables lack. Returns the newest entry time."""
         log, machine = self.log, self.machine
         if log.is_new or log.base_index > machine.applied_index:
             raise StorageCorruptError(
@@ -228,7 +232,7 @@ class _Opened:
         return time_ms
 
     def _flush(self) -> None:
-        """Into the staging area only, where reads find it; nothing is on disk before `store`."""
+        """Stage the changes, so that reads find them. Nothing is on disk before `store`."""
         flush = self.machine.take_flush()
         if flush is not None:
             self.tables.stage(flush)
@@ -254,7 +258,7 @@ class _Opened:
         assert answer.errors == [0], f"{kind.name} was refused with error {answer.errors}"
 
     def store(self) -> None:
-        """Durably: the tables, then the log."""
+        """Durably write the tables, then reset the log."""
         self._flush()
         self.tables.write()
         machine = self.machine

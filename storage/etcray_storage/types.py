@@ -1,7 +1,7 @@
-"""Words of the Raft paper and of etcd, as types. Units and meanings are in the names.
+"""Types for the terms of the Raft paper and of etcd.
 
-All of these are plain integers or frozen structs: they can be compared, hashed, encoded with msgpack
-and sent anywhere. `MemberId` 0 means nobody, `Index` 0 means before the first entry.
+All are plain integers or frozen structs, so they can be compared, hashed and encoded with msgpack. `MemberId`
+0 means no member, and `Index` 0 is before the first entry.
 """
 
 from __future__ import annotations
@@ -29,8 +29,7 @@ class EntryKind(IntEnum):
     """An encoded `commands.Payload`. Empty data is the no-op that opens a leader's term."""
 
     MEMBERSHIP = 1
-    """The same with one batch of one command, which changes the membership. The new one counts from the
-    moment at which the entry is applied."""
+    """A payload with one batch of one membership change, which takes effect when the entry is applied."""
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -55,7 +54,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Membership(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Who votes and who only listens. Both sorted, disjoint."""
+    """The voters and the learners; both are sorted, and they are disjoint."""
 
     voters: tuple[MemberId, ...] = ()
     learners: tuple[MemberId, ...] = ()

@@ -1,15 +1,14 @@
 # etcray: compiled
-"""Protobuf by hand, for the few messages that are assembled from parts that are bytes already.
+"""Hand-written protobuf encoding for the hottest messages.
 
-A stored pair is kept as the serialized `mvccpb.KeyValue`, so an answer is a concatenation: no message
-objects, no second copy of a value. What makes it work is a rule of protobuf's encoding: serialized
-fields, and so serialized messages, may be concatenated in any order. That is also why an answer's
-body travels without its header: whoever answers puts `response_header` in front.
+A pair is stored as a serialized `mvccpb.KeyValue`, so a response is a concatenation, without message objects
+or a second copy of a value. Protobuf allows serialized fields to be concatenated in any order. That is also
+why a body travels without its header: the gateway prepends `response_header`.
 
 As in proto3, a field with its default value is not written.
 
-Requests that come by the thousand are read by hand, too, if they have nothing but what nearly all have:
-`plain_put`, `plain_get`, `plain_watch`, `plain_lease`.
+Frequent requests are also decoded by hand if they have no options: `plain_put`, `plain_get`, `plain_watch`,
+`plain_lease`.
 """
 
 from __future__ import annotations
@@ -24,10 +23,10 @@ _SHORT_END: Final = 1 << 14
 _LONG_END: Final = 1 << 28
 _SHORT: Final = tuple(bytes((n,)) if n < 128 else bytes((n & 0x7F | 0x80, n >> 7)) for n in range(_SHORT_END))
 _MORE: Final = tuple(bytes((n & 0x7F | 0x80, n >> 7 | 0x80)) for n in range(_SHORT_END))
-"""Whole numbers of up to 14 bits, and the first 14 bits of longer ones. Looked up, because computing them
-byte by byte costs three times as much."""
+"""Lookup tables for varints of up to 14 bits, and for the first 14 bits of longer ones. Computing them byte
+by byte costs three times as much."""
 _MORE_FOLLOW: Final = 128
-"""A byte of a number from here on is not its last."""
+"""A varint's continuation bit."""
 _PLAIN_PUT_MIN: Final = 6
 """Two fields of a byte, each with its tag and its size."""
 _PLAIN_WATCH_MIN: Final = 5
@@ -36,10 +35,10 @@ _PLAIN_LEASE_MAX: Final = 10
 """A tag, and the nine bytes of the largest number that is not negative."""
 
 SUCCEEDED: Final = b"\x10\x01"
-"""With this the body of a TxnResponse begins if its compares held."""
+"""The start of a TxnResponse body whose compares succeeded."""
 
 EMPTY_HEADER: Final = b"\x0a\x00"
-"""Field 1 of a response: a header that is present and says nothing (an inner transaction's)."""
+"""An empty response header, as a nested transaction has."""
 
 
 def varint(n: int) -> bytes:
@@ -61,8 +60,7 @@ def varint_field(number: int, n: int) -> bytes:
 
 
 def bytes_field(number: int, content: bytes) -> bytes:
-    """A field that holds bytes, a string or a serialized message. Written even when empty: the
-    caller decides whether an empty one is there."""
+    """A field of bytes, a string or a serialized message. It is written even if it is empty."""
     return varint(number << 3 | 2) + varint(len(content)) + content
 
 
@@ -93,7 +91,7 @@ def response_header(cluster_id: int, member_id: int, revision: int, term: int) -
 
 
 def header_around(start: bytes, revision: i64, end: bytes) -> bytes:
-    """The same, of fields that are encoded already: those before the revision, and those behind it."""
+    """As `response_header`, given the encoded fields before and after the revision."""
     writer = BytesWriter()
     write_number(writer, 0x0A, len(start) + (number_bytes(revision) if revision else 0) + len(end))
     writer.write(start)
@@ -119,7 +117,7 @@ def write_key_value(
     writer: BytesWriter, key: bytes, create_revision: i64, mod_revision: i64, version: i64, value: bytes,
     lease: i64,
 ) -> bytes:  # fmt: skip
-    """The same. What the writer holds is replaced: one for many pairs is cheaper than one for each."""
+    """As `key_value`, but reuses `writer`, which is cheaper for many pairs."""
     writer.truncate(0)
     write_number(writer, 0x0A, len(key))
     writer.write(key)
@@ -140,7 +138,7 @@ def put_event(pair: bytes) -> bytes:
 
 
 def delete_event(key: bytes, main: int) -> bytes:
-    """A serialized `mvccpb.Event` of a deletion, which knows only the key and when it was."""
+    """A serialized `mvccpb.Event` of a deletion, which has only the key and the revision."""
     return b"\x08\x01" + bytes_field(2, bytes_field(1, key) + varint_field(3, main))
 
 
@@ -169,8 +167,8 @@ def txn_response(succeeded: bool, responses: list[bytes]) -> bytes:
 
 
 def plain_put(data: bytes) -> i64:
-    """Where the key ends in a serialized PutRequest that has a key, a value and nothing else, as nearly all
-    have; 0 for any other, and for what is longer than two bytes can say, or said in more than it takes."""
+    """The offset of the key's end in a serialized PutRequest that has only a key and a value. 0 for any other
+    request, including one with a length that is not minimally encoded or needs more than two bytes."""
     size: i64 = len(data)
     if size < _PLAIN_PUT_MIN or data[0] != 0x0A:
         return 0
@@ -202,14 +200,14 @@ def plain_put_keys(requests: list[bytes], position: i64, end: i64) -> list[bytes
 
 
 def plain_value(data: bytes) -> bytes:
-    """Of a `plain_put`."""
+    """The value of a `plain_put`."""
     size_at: i64 = data[1] + 3
     return data[size_at + (1 if data[size_at] < _MORE_FOLLOW else 2) :]
 
 
 def plain_watch(data: bytes) -> tuple[bytes, bytes]:
-    """Key and range end of a serialized WatchRequest that creates a watcher and has no further wish. Any
-    other, and what is longer than one byte can say, has an empty key."""
+    """The key and range end of a serialized WatchRequest that creates a watcher without options. The key is
+    empty for any other request, and for one whose length needs more than one byte."""
     size: i64 = len(data)
     if size < _PLAIN_WATCH_MIN or data[0] != 0x0A or data[1] != size - 2 or size - 2 >= _MORE_FOLLOW:
         return b"", b""
@@ -241,8 +239,8 @@ def plain_lease(data: bytes) -> i64:
 
 
 def plain_get(data: bytes) -> i64:
-    """Where the key ends in a serialized RangeRequest that has a key, and says at most that it is
-    serializable; 0 for any other, and for a longer key than a byte can say."""
+    """The offset of the key's end in a serialized RangeRequest whose only option is `serializable`. 0 for any
+    other request, and for a key whose length needs more than one byte."""
     size: i64 = len(data)
     if size < 3 or data[0] != 0x0A:
         return 0
@@ -255,13 +253,13 @@ def plain_get(data: bytes) -> i64:
 
 
 def found_pair(pair: bytes) -> bytes:
-    """The body of a RangeResponse with one pair, which is all there is: as `range_response` has it."""
+    """The body of a RangeResponse with exactly one pair; a faster `range_response`."""
     return b"".join((b"\x12", varint(len(pair)), pair, b"\x20\x01"))
 
 
 def write_number(writer: BytesWriter, tag: i64, n: i64) -> None:
-    """A tag, and a number or size. Computed, unlike a `varint`: revisions of old keys would be looked up
-    all over its tables, which the processor's cache does not hold."""
+    """Write a tag and a number. Unlike `varint` it uses no lookup table, where old revisions would miss the
+    CPU cache."""
     writer.append(u8(tag))
     if n < 0:
         writer.write(varint(n))
@@ -273,7 +271,7 @@ def write_number(writer: BytesWriter, tag: i64, n: i64) -> None:
 
 
 def number_bytes(n: i64) -> i64:
-    """How many `write_number` writes for one that is not negative."""
+    """The bytes that `write_number` writes for a non-negative number."""
     size: i64 = 2
     while n >= _MORE_FOLLOW:
         size += 1

@@ -158,7 +158,7 @@ MUTANTS = (
         (
             Edit(
                 "Journal.append",
-                "                self.trim()  # an error of this ends the log, a full disk does not\n",
+                "                self.trim()  # a failure here is fatal, unlike a full disk\n",
                 "",
             ),
         ),

@@ -11,7 +11,13 @@ from hypothesis import strategies as st
 from etcray_storage import wire
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.columns import CHUNK_BYTES, CHUNK_ROWS, Rows, RowWriter
-from etcray_storage.mvcc.memory.change import COPIED_BYTES_MAX, LOOKS_MAX, Change, ChangeWriter, RecentChanges
+from etcray_storage.mvcc.memory.change import (
+    COPIED_BYTES_MAX,
+    SCANNED_CHANGES_MAX,
+    Change,
+    ChangeWriter,
+    RecentChanges,
+)
 from etcray_storage.mvcc.rows import Point, RevisionRow
 from etcray_storage.mvcc.tables.staged import as_arrow
 from etcray_storage.proto.kv_pb2 import KeyValue
@@ -124,5 +130,8 @@ def test_recent_changes_are_bounded_in_bytes_and_in_looks() -> None:
     assert known == list(range(known[0], 1_000))
     assert 100 < len(known) < 200
     assert (recent.replaced(b"k", 999), recent.replaced(b"other", 999)) == (b"999", b"")
-    recent.append(packed(Change(1_000, n, 0, b"%d" % n, b"", b"old") for n in range(LOOKS_MAX + 1)))
-    assert [recent.replaced(b"%d" % n, 1_000) for n in (LOOKS_MAX - 1, LOOKS_MAX)] == [b"old", b""]
+    recent.append(packed(Change(1_000, n, 0, b"%d" % n, b"", b"old") for n in range(SCANNED_CHANGES_MAX + 1)))
+    assert [recent.replaced(b"%d" % n, 1_000) for n in (SCANNED_CHANGES_MAX - 1, SCANNED_CHANGES_MAX)] == [
+        b"old",
+        b"",
+    ]

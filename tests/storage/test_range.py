@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcray_storage import errors
-from etcray_storage.mvcc.memory.change import LOOKS_MAX
+from etcray_storage.mvcc.memory.change import SCANNED_CHANGES_MAX
 from etcray_storage.mvcc.memory.store import RECENT_BYTES
 from etcray_storage.mvcc.rows import Point
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
@@ -269,16 +269,18 @@ def test_later_pages_of_a_list_need_no_disk_for_what_was_changed_meanwhile() -> 
 def test_what_a_large_deletion_ended_is_read_from_rows_whether_they_are_flushed_or_not() -> None:
     """To look for each key among all changes of the deletion would take the square of their number."""
     driver = MachineDriver()
-    count = 3 * LOOKS_MAX
+    count = 3 * SCANNED_CHANGES_MAX
     for number in range(count):
         driver.put(b"k%04d" % number, b"%d" % number)
-        if number == 2 * LOOKS_MAX - 1:
+        if number == 2 * SCANNED_CHANGES_MAX - 1:
             driver.flush()
     before = driver.read(RangeRequest(key=ALL, range_end=ALL))
     driver.delete(ALL, ALL)
     assert driver.read(RangeRequest(key=ALL, range_end=ALL, revision=count + 1)).kvs == before.kvs
-    assert driver.tables.calls == [[Point(b"k%04d" % n, n + 2) for n in range(LOOKS_MAX, 2 * LOOKS_MAX)]]
-    assert len(driver.flush().rows) == LOOKS_MAX + count
+    assert driver.tables.calls == [
+        [Point(b"k%04d" % n, n + 2) for n in range(SCANNED_CHANGES_MAX, 2 * SCANNED_CHANGES_MAX)]
+    ]
+    assert len(driver.flush().rows) == SCANNED_CHANGES_MAX + count
 
 
 def test_reads_of_pending_rows_leave_them_in_one_chunk() -> None:

@@ -1,12 +1,12 @@
 # etcray: pure
-"""What etcd keeps in which bucket, and in which form.
+"""The buckets of etcd's database, and their encodings.
 
-key              every revision of every key, by main and sub revision; a tombstone's key is a byte longer
-meta             how far the log was applied, at which revisions it was compacted, who votes
-lease, alarm     by id; what the lease was granted for. Of an alarm all is in the key
-members          as JSON, by id; `members_removed` has the ids that may never come back
-auth             whether users count, and how often they have changed; `authUsers` and `authRoles`, by name
-cluster          which version all members have. etcd expects this bucket, and does without what is in it
+key            every revision of every key, by main and sub revision; a tombstone's key is a byte longer
+meta           the applied index, the compact revisions, the voters
+lease, alarm   leases by ID, with their TTLs; an alarm is encoded in its key
+members        JSON, by ID; `members_removed` has the removed IDs
+auth           whether authentication is enabled, and its revision; `authUsers` and `authRoles`, by name
+cluster        the cluster version. etcd requires this bucket, but not its content
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ AUTH_ROLES: Final = b"authRoles"
 CLUSTER: Final = b"cluster"
 
 STORAGE_VERSION: Final = "3.6.0"
-"""Of the buckets' form, which etcd 3.7 did not change. Named so, 3.6 takes the file as well, and older ones
-do not look."""
+"""The storage version, which etcd 3.7 did not change. With this value 3.6 accepts the file too, and older
+releases ignore it."""
 
 _CONSISTENT_INDEX: Final = b"consistent_index"
 _TERM: Final = b"term"
@@ -70,7 +70,7 @@ class Change(NamedTuple):
     main: int
     sub: int
     pair: KeyValue
-    """Of a tombstone, only with its key."""
+    """For a tombstone, only the key is set."""
     tombstone: bool
 
 
@@ -78,7 +78,7 @@ class Change(NamedTuple):
 
 
 def revision_key(main: int, sub: int, tombstone: bool = False) -> bytes:
-    """Ascends as revisions do."""
+    """The key of a revision in the bucket `key`; keys sort like revisions."""
     key = _REVISION.pack(main, _SEPARATOR, sub)
     return key + _TOMBSTONE if tombstone else key
 
@@ -106,7 +106,7 @@ def meta_pairs(
 
 
 def lease_pairs(leases: Iterable[tuple[int, Lease]]) -> list[tuple[bytes, bytes]]:
-    """What a checkpoint left of a lease is rounded up, because 0 would mean the whole TTL."""
+    """A checkpointed remaining time is rounded up, because 0 would mean the whole TTL."""
     pairs = []
     for number, lease in leases:
         remaining = max(1, -(-lease.remaining_ms // 1000))
@@ -117,12 +117,12 @@ def lease_pairs(leases: Iterable[tuple[int, Lease]]) -> list[tuple[bytes, bytes]
 
 
 def alarm_pairs(alarms: Iterable[tuple[MemberId, int]]) -> list[tuple[bytes, bytes]]:
-    """Of each alarm, member and kind."""
+    """`alarms` are (member, kind) pairs."""
     return sorted((wire.varint_field(1, member) + wire.varint_field(2, kind), b"") for member, kind in alarms)
 
 
 def member_pairs(members: Iterable[ListedMember]) -> list[tuple[bytes, bytes]]:
-    """A field that says nothing is left out, as Go does it."""
+    """Empty fields are omitted, as Go's encoder does."""
     pairs = []
     for member in members:
         content: dict[str, object] = {"id": member.id, "peerURLs": member.peer_urls}
@@ -170,8 +170,8 @@ def read_change(key: bytes, value: bytes) -> Change:
 
 
 def compact_revision(meta: Mapping[bytes, bytes]) -> int:
-    """The oldest revision that can be read; -1 if there was no compaction. One that was begun counts: etcd
-    goes on with it when it starts."""
+    """The oldest readable revision; -1 if there was no compaction. An unfinished compaction counts, since
+    etcd resumes it at start."""
     compactions = [meta[name] for name in (_FINISHED_COMPACTION, _SCHEDULED_COMPACTION) if name in meta]
     return max((read_change(key, b"").main for key in compactions), default=-1)
 

@@ -1,15 +1,15 @@
 # etcray: pure
-"""How a bbolt file is laid out: its pages, and how each kind of them is written and read.
+"""The page layout of a bbolt file, and the encoding of each kind of page.
 
-A file is a row of pages of one size. Each begins with a header of 16 bytes: its own number, its kind, how
-many elements it has, and how many further pages its content runs over. Numbers are little-endian.
+A file is an array of equal-sized pages. Each begins with a 16-byte header: its number, its kind, its element
+count, and its number of overflow pages. Numbers are little-endian.
 
-    meta       two of them, pages 0 and 1: where the tree of buckets begins, and how many pages count. The one
-               with the higher transaction that is whole is the one that holds
-    freelist   pages that are in no tree; etcd does not write it, and finds them again when it opens the file
-    branch     keys, each with the page on which the keys from there on are
-    leaf       keys with their values. In the tree of buckets a value says where the tree of a bucket begins,
-               or holds the only page of a small bucket itself
+    meta       pages 0 and 1: the root of the tree of buckets, and the number of pages in use. The intact
+               one with the higher transaction is valid
+    freelist   the pages in no tree; etcd does not write it, and rebuilds it when it opens the file
+    branch     keys, each with the child page that starts at it
+    leaf       keys with their values. In the tree of buckets, a value names a bucket's root page, or
+               holds a small bucket's only page inline
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from etcray_storage.errors import ForeignFileError
 
 PAGE_BYTES: Final = 4096
-"""Of files that are written here."""
+"""The page size of the files that etcray writes."""
 PAGE_BYTES_MIN: Final = 512
 PAGE_BYTES_MAX: Final = 64 * 1024
 
@@ -40,15 +40,14 @@ VERSION: Final = 2
 PAGE_HEADER: Final = Struct("<QHHI")
 HEADER_BYTES: Final = PAGE_HEADER.size
 ELEMENT_BYTES: Final = 16
-"""Of a branch and of a leaf alike, without key and value."""
+"""The size of a branch or leaf element, without its key and value."""
 _LEAF_ELEMENT: Final = Struct("<IIII")
 _BRANCH_ELEMENT: Final = Struct("<IIQ")
 _META: Final = Struct("<IIIIQQQQQ")
 _CHECKSUM: Final = Struct("<Q")
 META_BYTES: Final = HEADER_BYTES + _META.size + _CHECKSUM.size
 BUCKET_HEADER: Final = Struct("<QQ")
-"""Where the tree of a bucket begins, 0 if its only page follows here; and a counter that etcd does not
-use."""
+"""A bucket's root page, 0 if its only page follows inline; and a counter that etcd does not use."""
 
 _FNV_OFFSET: Final = 0xCBF29CE484222325
 _FNV_PRIME: Final = 0x100000001B3
@@ -60,10 +59,10 @@ class Meta(NamedTuple):
 
     page_bytes: int
     root: int
-    """The first page of the tree of buckets."""
+    """The root page of the tree of buckets."""
     freelist: int
     pages: int
-    """So many count; what is behind them is room."""
+    """The number of pages in use; the rest of the file is preallocated."""
     transaction: int
 
 
@@ -76,7 +75,7 @@ class Element(NamedTuple):
 
 
 class Page(NamedTuple):
-    """A page with everything it runs over."""
+    """A page, including its overflow pages."""
 
     number: int
     kind: int
@@ -93,7 +92,7 @@ def checksum(content: bytes) -> int:
 
 
 def meta_page(meta: Meta) -> bytes:
-    """Its number follows from its transaction."""
+    """Encode a meta page. Its page number follows from its transaction."""
     content = _META.pack(
         MAGIC, VERSION, meta.page_bytes, 0, meta.root, 0, meta.freelist, meta.pages, meta.transaction
     )
@@ -147,7 +146,7 @@ def branch_page(number: int, children: Sequence[tuple[bytes, int]], page_bytes: 
 
 
 def freelist_page(number: int, page_bytes: int) -> bytes:
-    """An empty one."""
+    """Encode an empty freelist page."""
     return _page(number, FREELIST, 0, b"", page_bytes)
 
 

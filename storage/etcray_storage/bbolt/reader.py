@@ -1,10 +1,10 @@
 """Reads an untrusted bbolt file.
 
-bbolt itself trusts its files, and ends the process where a page is not what it should be. Here each page that
-is read is checked: that it is one, of the right kind, within the file, in no other place of a tree, and that
-the keys ascend over all of them. Whatever is wrong is a ForeignFileError.
+bbolt itself trusts its files, and panics on an invalid page. This reader checks every page: it must be of the
+right kind, lie within the file and occur only once in the trees, and keys must ascend across pages. Any
+violation is a ForeignFileError.
 
-The file is read piece by piece, each page once.
+The file is read incrementally, each page once.
 """
 
 from __future__ import annotations
@@ -40,17 +40,16 @@ DEPTH_MAX: Final = 32
 
 _SHA256_BYTES: Final = 32
 _SECTOR_BYTES: Final = 512
-"""A snapshot is so many of these, and the checksum of its content."""
+"""A snapshot's size is a multiple of this, plus its SHA-256."""
 _READ_BYTES: Final = 1024 * 1024
 
 
 class Database:
-    """An open file. Every method raises ForeignFileError for what is damaged, OSError for what cannot be
-    read."""
+    """An open bbolt file. Every method raises ForeignFileError for damage, and OSError for a failed read."""
 
     def __init__(self, path: Path) -> None:
-        """Finds out whether it is a whole database. That takes as long as reading it once, if it is a
-        snapshot with a checksum."""
+        """Open the file and check that it is complete. For a snapshot with a checksum, that reads
+        all of it."""
         self._file = path.open("rb", buffering=0)
         try:
             size = self._file.seek(0, 2)
@@ -68,7 +67,7 @@ class Database:
             self._seen = bytearray(self.meta.pages)
             """Which pages were read."""
             self.buckets = self._read_buckets()
-            """By name, where the tree of each begins, or its only page."""
+            """Each bucket's root page number, or its inline page, by name."""
         except BaseException:
             self._file.close()
             raise
@@ -83,7 +82,7 @@ class Database:
 
     @property
     def descriptor(self) -> int:
-        """Of the open file."""
+        """The open file's descriptor."""
         return self._file.fileno()
 
     def pairs(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -135,7 +134,7 @@ class Database:
         return buckets
 
     def _elements(self, root: int) -> Iterator[Element]:
-        """Those of all leaves of a tree, from left to right."""
+        """The elements of all leaves of a tree, in order."""
         waiting = [iter([(b"", root)])]
         while waiting:
             child = next(waiting[-1], None)
@@ -151,7 +150,7 @@ class Database:
                 waiting.append(iter(children_of(page)))
 
     def _page(self, number: int) -> Page:
-        """Read a branch or leaf with what it runs over."""
+        """Read a branch or leaf, with its overflow pages."""
         pages, page_bytes = self.meta.pages, self.meta.page_bytes
         if not 1 < number < pages:
             raise ForeignFileError(f"it is damaged: it refers to page {number} of {pages}")
@@ -190,7 +189,7 @@ def _ascending(elements: Iterator[Element], what: str) -> Iterator[Element]:
 
 
 def _inline_page(data: bytes) -> Page:
-    """The only page of a bucket that is within the tree of buckets."""
+    """Decode the inline page of a small bucket."""
     if not data:
         return Page(0, LEAF, 0, bytes(HEADER_BYTES))
     if len(data) < HEADER_BYTES:

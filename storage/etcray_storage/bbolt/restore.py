@@ -188,9 +188,9 @@ def _read(pair: tuple[bytes, bytes]) -> Change:
 
 
 def _last_of_each_key(changes: Iterable[Change]) -> list[Change]:
-    """Of one revision. Two shapes of transactions can make etcd change a key twice in it: what came last is
-    what every reader saw. A change without a key is how `etcdutl snapshot restore --bump-revision` counts
-    on."""
+    """Deduplicate the changes of one revision. Two shapes of transaction make etcd change a key twice, and
+    readers saw only the last change. Changes without a key, from `etcdutl snapshot restore --bump-revision`,
+    are dropped."""
     found = [change for change in changes if change.pair.key]
     if len(found) < 2:
         return found
@@ -211,8 +211,8 @@ def attached_leases(builder: Builder, revision: int) -> set[int]:
 
 
 def _leases(database: Database, attached: set[int]) -> list[tuple[int, int, int]]:
-    """Id, TTL and what is left of it, in seconds. A key may have a lease that is gone: etcd keeps such a key
-    for ever. Here it has to exist, so it gets the longest life that there is."""
+    """Each lease's ID, TTL and remaining seconds. A key may name a missing lease, and etcd then keeps the key
+    for ever. Here the lease must exist, so it is created with the maximum TTL."""
     leases = [buckets.read_lease(value) for _, value in database.pairs(buckets.LEASE)]
     gone = attached - {lease.ID for lease in leases}
     found = [(lease.ID, lease.TTL, lease.RemainingTTL or lease.TTL) for lease in leases]

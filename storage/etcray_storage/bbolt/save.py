@@ -1,8 +1,7 @@
-"""From a member's snapshot to a file of etcd's: `python -m etcray_storage.bbolt.save SNAPSHOT FOUNDERS`.
+"""Converts a member's snapshot to etcd's format: `python -m etcray_storage.bbolt.save SNAPSHOT FOUNDERS`.
 
-A process of its own, and one that gives way to all others, because every row becomes an object of Python's on
-the way: within the member that would hold up consensus. It reads the snapshot where it is, and writes `db`
-beside it. It ends with its member.
+It runs as a separate, low-priority process, because every row becomes a Python object, which would delay
+consensus inside the member. It writes `db` beside the snapshot, and exits when its member does.
 """
 
 from __future__ import annotations

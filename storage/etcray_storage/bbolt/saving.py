@@ -1,6 +1,6 @@
-"""The process that turns a snapshot into a file of etcd's (`save`), as the member sees it that starts it.
+"""Starts and supervises the `save` process from a member.
 
-A member imports this at its start, and nothing of what that process needs.
+This is a separate module so that a member does not import the converter's dependencies.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ DATABASE: Final = "db"
 SAVE_SECONDS_MAX: Final = 3_600.0
 """A million revisions take 5 s of CPU."""
 FULL_STATUS: Final = 28
-"""The process ends with this if there was no room."""
+"""The process's exit status for a full disk."""
 
 
 class SaveFailedError(Exception):
@@ -29,7 +29,7 @@ class SaveFailedError(Exception):
 
 
 class Saving:
-    """The process that writes the file. Raises SaveFailedError if there can be none."""
+    """A running conversion. Raises SaveFailedError if the process cannot be started."""
 
     def __init__(self, snapshot: Path, founders: Sequence[ListedMember]) -> None:
         self._snapshot = snapshot
@@ -48,7 +48,7 @@ class Saving:
             raise SaveFailedError(f"no process could be started: {error.strerror}") from error
 
     def wait(self) -> Path:
-        """The file. Raises StorageFullError, SaveFailedError."""
+        """Wait for the process, and return the file's path. Raises StorageFullError or SaveFailedError."""
         try:
             _, errors = self._process.communicate(timeout=SAVE_SECONDS_MAX)
         except subprocess.TimeoutExpired as error:
@@ -64,5 +64,5 @@ class Saving:
         return self._snapshot.with_name(DATABASE)
 
     def kill(self) -> None:
-        """Whoever waits hears of it."""
+        """Kill the process, so that `wait` raises."""
         self._process.kill()

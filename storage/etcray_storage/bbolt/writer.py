@@ -1,11 +1,10 @@
-"""Writes a bbolt file from sorted keys, from its beginning to its end.
+"""Writes a bbolt file sequentially from sorted keys.
 
-Whoever has all keys in order needs no tree to find their places: a leaf is written once it is full, and its
-first key goes to the branch above, which is written once that is full. So of the tree only one page of each
-level is in memory, however large the file becomes. The two meta pages come last, in their place at the
-beginning: an unfinished file is not a valid database.
+This is a bottom-up bulk load: a leaf is written once it is full, and its first key goes to the branch above,
+which is written once that is full. So only one page of each level is in memory, however large the file
+becomes. The two meta pages at the start are written last, so an unfinished file is not a valid database.
 
-A branch always has two children or more: bbolt relies on that when it removes keys.
+A branch always has at least two children: bbolt relies on that when it removes keys.
 """
 
 from __future__ import annotations
@@ -32,13 +31,13 @@ _CHILDREN_MIN: Final = 2
 
 
 class Writer:
-    """Fills an empty file, which can be written anywhere."""
+    """Fills an empty, seekable file."""
 
     def __init__(self, file: BinaryIO, page_bytes: int = PAGE_BYTES) -> None:
         self._file = file
         self._page_bytes = page_bytes
         self._buckets: dict[bytes, int] = {}
-        """By name, the first page of each."""
+        """The root page of each bucket, by name."""
         self._next = _FREELIST_PAGE
         file.write(bytes(_FREELIST_PAGE * page_bytes))
         self._write(freelist_page(_FREELIST_PAGE, page_bytes))
@@ -49,7 +48,7 @@ class Writer:
         self._buckets[name] = self._tree(Element(0, key, value) for key, value in pairs)
 
     def finish(self) -> int:
-        """Write what makes it a database. Returns its size in bytes."""
+        """Write the tree of buckets and the meta pages. Returns the file's size in bytes."""
         root = self._tree(
             Element(BUCKET, name, BUCKET_HEADER.pack(page, 0)) for name, page in sorted(self._buckets.items())
         )
@@ -60,7 +59,7 @@ class Writer:
         return self._next * self._page_bytes
 
     def _tree(self, elements: Iterable[Element]) -> int:
-        """Write a tree. Returns its first page."""
+        """Write a tree, and return its root page."""
         above = _Branches(self, self._page_bytes)
         leaf: list[Element] = []
         size = HEADER_BYTES
@@ -92,16 +91,16 @@ class Writer:
 
 
 class _Branches:
-    """The branches above the pages that are added, on one level, and through `_above` on all others."""
+    """Builds one level of branch pages, and the higher levels through `_above`."""
 
     def __init__(self, writer: Writer, page_bytes: int) -> None:
         self._writer = writer
         self._page_bytes = page_bytes
         self._full: list[tuple[bytes, int]] = []
-        """Held back until it is known that what follows is enough for a branch of its own."""
+        """A full branch, held back until the following children are known to suffice for another one."""
         self._children: list[tuple[bytes, int]] = []
         self._size = HEADER_BYTES
-        """What these take on a page."""
+        """The page bytes that `_children` take."""
         self._above: _Branches | None = None
 
     def add(self, key: bytes, page: int) -> None:
@@ -115,7 +114,7 @@ class _Branches:
         self._size += child_bytes
 
     def finish(self, key: bytes, page: int) -> int:
-        """The last child. Returns the first page of the whole tree."""
+        """Add the last child, and return the root page of the whole tree."""
         self.add(key, page)
         if self._full and len(self._children) < _CHILDREN_MIN:
             if len(self._full) > _CHILDREN_MIN:

@@ -1,28 +1,24 @@
-"""The directory of one member: whose it is, that only one process uses it, and whether it may be used.
+"""A member's data directory: its identity, its lock, and its quarantine.
 
-Three files. `identity.json` names the cluster and the member, and counts how often the directory was
-opened: the incarnation, which is in every message, so that peers tell a restarted member from what
-is left of the process before. `LOCK` is locked for the life of the process; it is never renamed and
-never removed, because a lock belongs to the file and not to its name. The lock is dropped by the
-kernel when the process ends, however it ends. It is not to be trusted on a network file system.
-`QUARANTINE`, if it is there, says why nobody may ever vote from this directory again.
+- `identity.json` names the cluster and the member, and counts how often the directory was opened. That count
+  is the incarnation, which is in every message, so that peers can tell a restarted member from its earlier
+  process.
+- `LOCK` is locked for the life of the process; the kernel releases it however the process ends. It is never
+  renamed or removed, because a lock belongs to the file and not to its name. It cannot be trusted on a
+  network file system.
+- `QUARANTINE`, if it exists, says why no member may vote from this directory again.
 
-Zombies, as two stories. A stopped process (SIGSTOP) still holds the lock:
+A stopped process (SIGSTOP) still holds the lock, so a second process on the directory is refused until the
+first is killed. If it cannot be killed, the member is replaced by one with another ID and directory. The old
+process may then wake up and write to its directory: nothing reads it, and its ID was removed.
 
-1. The process is stopped. Somebody starts another one on the directory: it is refused, because the lock
-   is held. So whoever wants to go on here must first end the stopped process; a signal that ends it
-   (SIGKILL) works on a stopped process as well.
-2. If nobody can end it, the member is replaced by one with another id and directory. The old process may
-   wake up and write to its own directory as it likes: nobody else reads it, and its id was removed.
+If the directory is moved or replaced under a running process, both could be locked at once. So the holder
+periodically checks that the lock file at its path is still the one that it holds (`check_owned`), and exits
+if not.
 
-A lock is on a file, not on a name. Somebody moves the directory away, or restores another one in its
-place, under a running process: both could be locked at once. So the holder looks now and then whether the
-lock file under its path is still the one that it holds (`check_owned`), and ends if it is not.
-
-A member whose disk was lost must not come back under its old id with an empty directory: it would
-vote again in terms in which it had voted. That a directory is empty is not an error here (every
-member starts so); once everything in it was created, `complete` says so, and whoever then finds the
-log or the tables missing knows that they were lost.
+A member whose disk was lost must not return under its old ID with an empty directory: it could vote twice in
+a term. An empty directory is no error here, since every member starts with one. But once the log and the
+tables exist, `complete` records that, and from then on a missing one is known to be lost.
 """
 
 from __future__ import annotations
@@ -50,8 +46,8 @@ from etcray_storage.files.syncing import sync_directory
 from etcray_storage.types import ClusterId, Incarnation, MemberId
 
 FORMAT: Final = 3
-"""2: segments of the log have several tables. 3: the log ends in a journal. Older directories are taken as
-they are, and are of this format from then on."""
+"""Format 2: log segments have several tables. 3: the log ends in a journal. An older directory is opened as
+it is, and marked with this format."""
 _IDENTITY: Final = "identity.json"
 _LOCK: Final = "LOCK"
 _QUARANTINE: Final = "QUARANTINE"
@@ -68,7 +64,7 @@ class Identity(msgspec.Struct, frozen=True):
     member_name: str
     incarnation: int
     complete: bool = False
-    """Log and tables were created: from here on a missing one is lost, not yet to come."""
+    """The log and the tables were created, so a missing one has been lost."""
 
 
 class _Format(msgspec.Struct, frozen=True):
@@ -97,15 +93,15 @@ class DataDirectory:
         *,
         must_exist: bool = False,
     ) -> DataDirectory:
-        """Create the directory, or check that it is this member's; lock it; count the incarnation.
+        """Create the directory or verify that it is this member's, lock it, and increment the incarnation.
 
-        `must_exist`: the member has promised things from this directory before, so an empty one is
-        refused, and not filled either.
+        `must_exist` is for a member that has run before: an empty directory is refused and left empty.
 
-        Raises DataDirectoryInUseError when another process has it, DataDirectoryError when it is of
-        another cluster, another member or a newer version (nothing in it was changed then), or when
-        it cannot be written; QuarantinedError when it lost what the member had promised, now or at an
-        earlier start. Names are not compared: ids say who a member is, and names may change."""
+        Raises DataDirectoryInUseError if another process holds the lock. Raises DataDirectoryError if it is
+        not writable, or belongs to another cluster, member or newer version, and is then unchanged. Raises
+        QuarantinedError if it has lost data, now or at an earlier start. Only IDs are compared, since names
+        may change.
+        """
         try:
             if must_exist and not (path / _IDENTITY).exists():
                 raise QuarantinedError(
@@ -128,7 +124,7 @@ class DataDirectory:
             identity = Identity(FORMAT, *ids, incarnation, complete)
             _write_identity(path, identity)
             record_holder(lock)
-            _refuse_quarantined(path)  # written by whoever held the lock before
+            _refuse_quarantined(path)  # the lock's previous holder may have just written it
         except OSError as e:
             os.close(lock)
             raise _unusable(path, e) from e
@@ -142,8 +138,8 @@ class DataDirectory:
         return Incarnation(self.identity.incarnation)
 
     def mark_complete(self) -> None:
-        """Everything the member needs was created: durable before it makes its first promise. Raises
-        DataDirectoryError if that cannot be written down."""
+        """Durably record that the log and the tables exist; call before the member's first vote or ack.
+        Raises DataDirectoryError if that fails."""
         if not self.identity.complete:
             identity = msgspec.structs.replace(self.identity, complete=True)
             try:
@@ -153,14 +149,14 @@ class DataDirectory:
             self.identity = identity
 
     def move_to_cluster(self, cluster_id: ClusterId) -> None:
-        """From here on this is a member of another cluster, durably. Only for a recovery from a lost
-        majority: whoever knows the old cluster's id is not heard any more, and does not hear."""
+        """Durably change the cluster ID. Only for recovery from a lost quorum: members with the old ID and
+        this one ignore each other from then on."""
         self.identity = msgspec.structs.replace(self.identity, cluster_id=f"{cluster_id:x}")
         _write_identity(self.path, self.identity)
 
     def check_owned(self) -> None:
-        """One system call, a few microseconds. Raises StorageFatalError if the directory under this
-        path is not the one that was locked: whatever is there now belongs to somebody else."""
+        """Raise StorageFatalError if the directory at this path is no longer the one that was locked. Costs
+        one system call."""
         assert self._lock is not None, f"{self.path} is closed"
         try:
             there = os.stat(self._lock_path)
@@ -176,28 +172,28 @@ class DataDirectory:
             )
 
     def quarantine(self, reason: str) -> QuarantinedError:
-        """Note durably that nobody may vote from this directory again; the error to raise. If not even
-        this can be written, what is wrong will be found at the next start, as it was now."""
+        """Durably quarantine the directory, and return the error to raise. If the write fails, the next start
+        finds the same damage again."""
         with suppress(OSError):
             _write_durably(self.path, _QUARANTINE, reason.encode() + b"\n")
         return _quarantined(self.path, reason)
 
     def close(self) -> None:
-        """Give up the lock. Only once nothing in the directory is open any more. Idempotent."""
+        """Release the lock, after everything in the directory is closed. Idempotent."""
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None
 
 
 def read_identity(path: Path) -> Identity | None:
-    """Whose directory this is, without opening it; None if it is nobody's yet. Raises DataDirectoryError,
+    """Read the directory's identity without locking it; None if it has none yet. Raises DataDirectoryError or
     QuarantinedError."""
     _refuse_quarantined(path)
     return _read_identity(path)
 
 
 def _prepare(path: Path) -> int:
-    """Make the directory if it is missing, refuse it if it is somebody else's, open its lock file."""
+    """Create the directory if it is missing, refuse one with foreign files, and open its lock file."""
     missing = []
     parent = path
     while not parent.exists():
@@ -268,8 +264,8 @@ def _refuse_quarantined(path: Path) -> None:
 
 
 def _lift_quarantine(path: Path) -> None:
-    """Earlier versions took every file that did not open for a damaged one, also if somebody only read it.
-    Nothing was lost then: the directory is what it was."""
+    """Undo a false quarantine: earlier releases took a file that another process had open for a
+    damaged one."""
     reason = _quarantine_reason(path)
     if reason is not None and is_refusal(reason):
         (path / _QUARANTINE).unlink()
@@ -292,7 +288,7 @@ def _write_identity(path: Path, identity: Identity) -> None:
 
 
 def _write_durably(path: Path, name: str, content: bytes) -> None:
-    """Replace a file, all or nothing, durably. On a full disk the reserve is given up for it."""
+    """Replace a file atomically and durably, releasing the ballast if the disk is full."""
     try:
         replace_file(path / name, content, path / f"{name}.tmp", durable=True)
     except OSError as e:

@@ -1,9 +1,8 @@
-"""Room on a member's disk: how much there is, and a reserve for the worst.
+"""Free space on a member's disk, and a ballast file for emergencies.
 
-A full disk is announced before it happens, at `DISK_FREE_LOW_BYTES`: the alarm that refuses puts has to be
-written to every member's log, and that takes room, too. If the disk fills up faster than that, or by somebody
-else's hand, the reserve (`Ballast`) is given up, so that the log can go on for the few records that
-the alarm needs. Without a reserve a member that meets a full disk can only end its process.
+NOSPACE is raised before the disk is full, at `DISK_FREE_LOW_BYTES`, because the alarm itself must be written
+to every member's log. If the disk fills faster than that, perhaps by another program, the `Ballast` is
+released to make space for those records. Without it, a member on a full disk can only exit.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from etcray_storage.errors import StorageFullError
 from etcray_storage.limits import BALLAST_BYTES, DISK_FREE_ENOUGH_BYTES, MIB
 
 MAINTENANCE_FREE_BYTES_MIN: Final = 32 * MIB
-"""What can wait (a checkpoint, a rewrite, a snapshot) leaves so much of the disk for what cannot."""
+"""Deferrable work (a checkpoint, a rewrite, a snapshot) leaves this much space free for the log."""
 
 DISK_WARNING_PERCENT: Final = 80
 DISK_FREE_WARNING_BYTES: Final = 2 * DISK_FREE_ENOUGH_BYTES
@@ -28,22 +27,22 @@ MEASURED_FILES_MAX: Final = 100_000
 
 BALLAST: Final = "BALLAST"
 FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
-"""What the system says when there is no room: none on the disk, none in the owner's quota."""
+"""The error numbers for a full disk and an exceeded disk quota."""
 
 
 def free_bytes(path: Path) -> int:
-    """What this process may still write on the filesystem of `path`."""
+    """The bytes that this process may still write on the file system of `path`."""
     found = os.statvfs(path)
     return found.f_bavail * found.f_frsize
 
 
 def is_nearly_full(free: int, used: int) -> bool:
-    """Whether something that takes `used` bytes is about to run out of the space that is `free`."""
+    """Whether a disk with this much free and used space deserves a warning."""
     return free < DISK_FREE_WARNING_BYTES or used * 100 >= (used + free) * DISK_WARNING_PERCENT
 
 
 def directory_bytes(directory: Path) -> int:
-    """The size of all files below it, without reserves."""
+    """The size of all files below the directory, except ballast files."""
     files = (Path(path, name) for path, _, names in os.walk(directory) for name in names if name != BALLAST)
     total = 0
     for file in islice(files, MEASURED_FILES_MAX):
@@ -53,8 +52,7 @@ def directory_bytes(directory: Path) -> int:
 
 
 def check_free_space(path: Path, needed_bytes: int) -> None:
-    """Look before something is written that can wait: it must not take the last room from the log. Raises
-    StorageFullError."""
+    """Call before a deferrable write, which must not take the log's last space. Raises StorageFullError."""
     free, needed = free_bytes(path), needed_bytes + MAINTENANCE_FREE_BYTES_MIN
     if free < needed:
         raise StorageFullError(
@@ -63,7 +61,7 @@ def check_free_space(path: Path, needed_bytes: int) -> None:
 
 
 class Ballast:
-    """The reserve: a file whose blocks are allocated and hold nothing. Thread-safe."""
+    """A file that reserves disk space, and holds no data. Thread-safe."""
 
     def __init__(self, directory: Path, size_bytes: int = BALLAST_BYTES) -> None:
         self._path = directory / BALLAST
@@ -87,7 +85,7 @@ class Ballast:
         return True
 
     def release(self) -> bool:
-        """Give the room back to the disk. False if there was no reserve to give up."""
+        """Delete the ballast. False if there was none."""
         try:
             self._path.unlink()
         except FileNotFoundError:

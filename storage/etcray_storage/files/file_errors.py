@@ -1,8 +1,8 @@
-"""What an error of DuckDB or of the operating system says about a file.
+"""Classifies DuckDB's and the operating system's errors about a file.
 
-DuckDB tells in words what its exceptions do not tell apart: an IOException is a file that is locked, one of a
-newer version, one that lost its end, or a full disk. A member whose files are damaged never votes again, so
-only what proves damage counts as damage. Everything else passes, or somebody can do something about it.
+DuckDB's exception types are too coarse: an IOException may be a locked file, a newer format, a truncated file
+or a full disk, so the message is matched. A member with damaged files never votes again, so only proof of
+damage counts as damage. Everything else is transient, or the operator can fix it.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from etcray_storage.errors import (
 from etcray_storage.files.disk_space import FULL
 
 _DAMAGE: Final = re.compile(
-    r"Corrupt(ed)? (?!temporary)"  # a checksum that does not fit, or content that cannot be
+    r"Corrupt(ed)? (?!temporary)"  # a checksum mismatch, or impossible content
     r"|appears to be corrupted"
-    r"|Could not read enough bytes from file"  # it lost its end
-    r"|not a valid DuckDB database file"  # or its beginning
+    r"|Could not read enough bytes from file"  # truncated
+    r"|not a valid DuckDB database file"  # a damaged header
     r"|WAL does not match database file"  # a file and a WAL of different databases,
     r"|WAL checkpoint iteration does not match"  # or of different times
 )
@@ -39,25 +39,25 @@ _BROKEN_DISK: Final = re.compile(r"Input/output error")
 
 
 def is_full(error: BaseException) -> bool:
-    """There was no room."""
+    """Whether the error means a full disk or an exceeded disk quota."""
     if isinstance(error, OSError) and error.errno in FULL:
         return True
     return "No space left on device" in str(error) or "Disk quota exceeded" in str(error)
 
 
 def is_damage(error: BaseException) -> bool:
-    """Something of the file is not what was written."""
+    """Whether the error proves that the file is damaged."""
     return _DAMAGE.search(str(error)) is not None
 
 
 def is_refusal(text: str) -> bool:
-    """Whether these words are those of a file that could not be had just then, and not of damage."""
+    """Whether this error text means that a file was unavailable, and not damaged."""
     known = (_LOCK, _ATTACHED, _NEWER, _DENIED, _TOO_MANY_FILES)
     return any(words.search(text) for words in known) and _DAMAGE.search(text) is None
 
 
 def failure(what: str, error: BaseException, otherwise: type[Exception] = StorageFatalError) -> Exception:
-    """Ours for an error that came while `what` was done to a file: a full disk, damage, or `otherwise`."""
+    """The exception for an error during the operation `what`: a full disk, damage, or else `otherwise`."""
     told = f"{what.split(chr(10))[0][:120]}: {error}"
     if is_full(error):
         return StorageFullError(f"no space left ({told})")
@@ -65,7 +65,7 @@ def failure(what: str, error: BaseException, otherwise: type[Exception] = Storag
 
 
 def refusal(path: Path, error: BaseException) -> OperatingError:
-    """Why a file does not open, for the person who can do something about it."""
+    """The exception for a file that does not open, with advice for the operator."""
     text = str(error)
     reason = " ".join(text.split("\n")[0].split())
     if is_full(error):

@@ -1,4 +1,4 @@
-"""Making files and their names durable. Errors are those of `file_errors.failure`."""
+"""Makes files and their names durable. Errors are those of `file_errors.failure`, unless noted."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ def sync_file(path: Path) -> None:
 
 
 class Writeback:
-    """Has a large file written to disk while it grows. Left to the final sync, gigabytes would reach the disk
-    at once, and the syncs of the Raft log would wait behind them."""
+    """Starts writing a large file to disk while it grows. Left to the final sync, gigabytes would reach the
+    disk at once, and delay the Raft log's syncs."""
 
     def __init__(self) -> None:
         self._started = 0
 
     def keep_up(self, descriptor: int, size: int) -> None:
-        """The file has this size now. Does not wait, and makes nothing durable."""
+        """Report the file's current size. Does not block, and makes nothing durable."""
         if size - self._started >= WRITEBACK_BYTES and hasattr(os, "posix_fadvise"):
             # On Linux this starts writing dirty pages, and leaves them cached.
             os.posix_fadvise(descriptor, self._started, size - self._started, os.POSIX_FADV_DONTNEED)

@@ -40,8 +40,8 @@ _LENGTH: Final = struct.Struct(">I")
 
 
 class Journal:
-    """One file's rows, by their position in it. One thread at a time appends, and any may read. That nobody
-    closes the file meanwhile is up to the caller."""
+    """One journal file, with rows addressed by position. One thread at a time appends, and any may read. The
+    caller must not close the file meanwhile."""
 
     def __init__(self, directory: Path, number: int, descriptor: int) -> None:
         self.number = number
@@ -69,7 +69,7 @@ class Journal:
 
     @classmethod
     def open(cls, directory: Path, number: int, *, is_synced: bool) -> Journal:
-        """One that is there. Its rows count once `scan` has seen them. Raises OSError."""
+        """Open an existing journal. Its rows are known only after `scan`. Raises OSError."""
         return cls(directory, number, os.open(journal_path(directory, number), _open_flags(is_synced)))
 
     @property
@@ -79,7 +79,7 @@ class Journal:
 
     @property
     def is_outgrown(self) -> bool:
-        """Its file grows with each row."""
+        """Whether the preallocated blocks are used up, so that each row extends the file."""
         return self._starts[-1] >= self._preallocated_end
 
     def append(self, row: Row) -> None:
@@ -90,7 +90,7 @@ class Journal:
             self._write([_LENGTH.pack(length) + encode_numbers(row), row.payload], start)
         except OSError:
             with translated(f"write {self.path}"):
-                self.trim()  # an error of this ends the log, a full disk does not
+                self.trim()  # a failure here is fatal, unlike a full disk
                 raise
         self._starts.append(start + _LENGTH.size + length)
         self.bytes += len(row.payload)
@@ -98,12 +98,12 @@ class Journal:
     def _write(self, parts: list[bytes], start: int) -> None:
         written = write_at(self._descriptor, parts, start)
         size = sum(map(len, parts))
-        while written < size:  # there was space for a part of it: the next attempt says why
+        while written < size:  # a short write: the next attempt raises the reason
             rest = b"".join(parts)[written:]
             written += write_at(self._descriptor, [rest], start + written)
 
     def scan(self) -> Iterator[Row]:
-        """All whole rows of a file that was there before, in order."""
+        """All complete rows of an existing file, in order."""
         size = os.fstat(self._descriptor).st_size
         checksum: Checksum | None = None
         while (row := self._read_next(size)) is not None:
@@ -127,14 +127,13 @@ class Journal:
         return decode_row(os.pread(self._descriptor, length, start))
 
     def trim(self) -> None:
-        """Cut off what is behind the last whole row."""
+        """Truncate the file after its last complete row."""
         os.ftruncate(self._descriptor, self._starts[-1])
         os.fsync(self._descriptor)
         self._preallocated_end = 0
 
     def rows_between(self, first: int, last: int) -> Iterator[tuple[int, Row]]:
-        """The rows from position `first` to `last`, those of them that are there, in order, with their
-        positions."""
+        """The existing rows from position `first` to `last`, in order, with their positions."""
         start = self._starts[first]
         content = os.pread(self._descriptor, self._starts[last + 1] - start, start)
         for position in range(first, last + 1):
@@ -149,7 +148,7 @@ class Journal:
         return max(first, bisect_right(self._starts, self._starts[first] + bytes_max) - 2)
 
     def drop_cache(self) -> None:
-        """Have it read from the disk again."""
+        """Evict the file from the page cache."""
         os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def close(self) -> None:

@@ -76,7 +76,7 @@ class Log:
     ) -> None:
         self.directory = directory
         self.segment_format = SEGMENT_FORMAT_COLUMNS
-        """Of segments that are written from now on. Any thread may set it; all formats are always read."""
+        """The format of new segments. Any thread may set it; all formats can always be read."""
         self.journal_seconds = LOG_JOURNAL_SECONDS
         self.retired_through = Index(0)
         self._segment_bytes = segment_bytes
@@ -92,14 +92,15 @@ class Log:
         self._read_lock = threading.Lock()
         self._lock = threading.Lock()
         self._failure: BaseException | None = None
-        """Once set, nothing is known about the files any more, and every call raises."""
+        """Once set, the files' state is unknown, and every call raises."""
         self._closed = False
         self._positions = recovered.positions
         self._replacements = 0
         """Counts rows that replaced entries, for readers that need several reads."""
         self._hard_state = recovered.hard_state
         self._end = (recovered.sequence, recovered.checksum)
-        """Of the newest durable row. Replaced as a whole, so it may be read without a lock."""
+        """The sequence and checksum of the newest durable row. Replaced as a whole, so reading
+        needs no lock."""
         self._files = {file.number: file for file in recovered.files}
         """All journals and segments, by ascending number. The last one is the journal that is written to."""
         self._maintained = recovered.sequence
@@ -107,7 +108,7 @@ class Log:
         self._first_record = (0, 0.0)
         """A journal's number, and when `maintain` first saw a record in it."""
         self.is_new = not self._files
-        """It was created by this `open`: nothing was ever promised from this directory."""
+        """The log was created by this `open`, so it holds no votes or entries."""
         self._preallocated = PreallocatedFile(directory, segment_bytes if is_synced else 0)
         if recovered.empty is not None:
             self._drop(recovered.empty)
@@ -156,7 +157,7 @@ class Log:
             raise
         return log
 
-    # --- what it holds --------------------------------------------------------------------------
+    # --- reading --------------------------------------------------------------------------------
 
     @property
     def hard_state(self) -> HardState:
@@ -179,7 +180,8 @@ class Log:
         return self._positions.last_index
 
     def extent(self) -> tuple[int, Index, Index]:
-        """The count of replacements for `locate`, and the first and last index, all of one moment."""
+        """A consistent reading of the replacement count (for `locate`), the first index and the
+        last index."""
         with self._lock:
             return self._replacements, self.first_index, self.last_index
 
@@ -190,7 +192,7 @@ class Log:
             return self._positions.term(index)
 
     def first_within(self, bytes_max: int) -> Index:
-        """The first of the newest entries that fit in `bytes_max`; past the last if that alone does not."""
+        """The first index from which the entries fit in `bytes_max`; past the last if that alone does not."""
         with self._lock:
             return self._positions.first_within(bytes_max)
 
@@ -348,7 +350,7 @@ class Log:
             self._drop(journal)
 
     def verifier(self) -> Verifier:
-        """The background check of the log. Its steps belong to one thread, which may be any."""
+        """A scrubber for the log. Any one thread may run its steps."""
         return Verifier(self)
 
     @contextmanager
@@ -360,7 +362,7 @@ class Log:
             yield files
 
     def drop_cache(self) -> None:
-        """Have everything read from the disk again."""
+        """Evict cached blocks, so that later reads come from disk."""
         with self._read_lock:
             if not self._closed:
                 self._database.drop_cache()
@@ -394,8 +396,8 @@ class Log:
     def _begin_journal(
         self, hard_state: HardState, base_index: Index, base_term: Term, *, resets: bool
     ) -> Journal:
-        """Go on in a new file. Its first row repeats the hard state, so that the files before it can be
-        removed. If there is no space, the log stays with the one that it had."""
+        """Start a new journal. Its first row repeats the hard state, so that earlier files can be removed. On
+        a full disk the log keeps its current journal."""
         number = max(file_numbers(self.directory), default=self._mark_file.mark.first_segment - 1) + 1
         header = SegmentHeader(FORMAT, number, base_index, base_term, self._end[1], resets)
         with self._poisoning():
@@ -418,7 +420,7 @@ class Log:
         return journal
 
     def _rebase(self) -> None:
-        """Write down the base, durably, then remove the files that it makes void."""
+        """Durably record the base, then remove the files that it makes obsolete."""
         with self._files_lock:
             with self._lock:
                 needed = self._positions.first_segment() or self._journal.number
@@ -462,7 +464,7 @@ class Log:
         return row.sequence, row.checksum
 
     def _sync_mark(self) -> None:
-        """Have the high-water mark say, durably, how far the log goes."""
+        """Durably advance the high-water mark to the end of the log."""
         with self._lock:
             last = (self._positions.last_index, self._positions.last_term)
         with self._poisoning():
@@ -471,8 +473,8 @@ class Log:
 
     @contextmanager
     def _poisoning(self) -> Iterator[None]:
-        """Turn any failure into StorageFatalError, now and from now on; damage stays what it is. Only a full
-        disk and a locked file are let through: whoever meets them leaves everything as it was."""
+        """Turn any failure into a permanent StorageFatalError; damage keeps its type. Only a full disk and a
+        locked file pass through, since they leave everything unchanged."""
         try:
             yield
         except (StorageFullError, StorageBusyError):

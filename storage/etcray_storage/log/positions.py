@@ -1,11 +1,10 @@
 # etcray: compiled
-"""Where each entry of the log is, in memory.
+"""The in-memory index of the log's entries.
 
-Rows that replace a conflicting suffix are appended like all others, so several rows may hold an entry
-of the same index: the last one counts. `Positions` keeps, of each row that still counts for something,
-its first index and its place; a row's entries reach to the first index of the next row. Terms never
-go back along a log, so they are kept as runs. The newest entries themselves are kept too, up to a
-number of bytes. Nothing here knows about files; the caller holds a lock.
+Rows that replace a conflicting suffix are appended like all others, so several rows may hold the same index:
+the last one is valid. For each row with a valid entry, `Positions` keeps its first index and its location;
+its entries extend to the next row's first index. Terms never decrease, so they are kept as runs. The newest
+entries are cached, up to a byte limit. This module does no I/O, and the caller holds a lock.
 """
 
 from __future__ import annotations
@@ -26,13 +25,13 @@ class Place(NamedTuple):
     first: Index
     last: Index
     bytes: int
-    """Of the whole row's payload."""
+    """The size of the whole row's payload."""
     previous_term: Term
-    """Of the entry before `first`."""
+    """The term of the entry before `first`."""
 
 
 def entries_at(places: list[Place], payloads: dict[int, bytes]) -> list[Entry]:
-    """The entries that count, given the payloads of their rows by position."""
+    """The entries at these places, given the payloads of their rows by position."""
     entries: list[Entry] = []
     for place in places:
         stored = decode_entries(payloads[place.row])
@@ -51,7 +50,7 @@ class Positions:
         self._row_firsts: list[Index] = []
         self._row_places: list[tuple[int, int, int]] = []
         self._row_offsets: list[int] = []
-        """Where each row's payload would begin if all were written one behind the other."""
+        """The cumulative payload size before each row."""
         # One item a run of entries of the same term, ascending and parallel.
         self._run_firsts: list[Index] = []
         self._run_terms: list[Term] = []
@@ -124,8 +123,8 @@ class Positions:
         return self._run_terms[bisect_right(self._run_firsts, index) - 1]
 
     def first_within(self, bytes_max: int) -> Index:
-        """From where on the newest rows take at most `bytes_max` together; after the end if the last
-        row alone is larger."""
+        """The first index from which the rows take at most `bytes_max`; past the end if the last row is
+        larger."""
         at = bisect_left(self._row_offsets, self._end_offset() - bytes_max)
         if at == len(self._row_firsts):
             return Index(self.last_index + 1)
@@ -135,7 +134,7 @@ class Positions:
         return self._row_offsets[-1] + self._row_places[-1][2] if self._row_places else 0
 
     def first_segment(self) -> int | None:
-        """The oldest segment that holds an entry that counts; None when the log is empty."""
+        """The oldest segment with a valid entry; None if the log is empty."""
         return self._row_places[0][0] if self._row_places else None
 
     def cached(self, first: Index, last: Index, bytes_max: int) -> list[Entry] | None:

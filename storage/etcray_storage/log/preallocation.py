@@ -25,18 +25,18 @@ from etcray_storage.files.syncing import write_at
 _NAME: Final = "room"
 
 STEP_BYTES: Final = 1024 * 1024
-"""So much is zeroed at once: appends share the disk with it."""
+"""The bytes zeroed in one step, since appends share the disk."""
 
 HEAD_BYTES: Final = 4096
-"""Zeroed of an old journal."""
+"""The bytes zeroed at the start of a recycled journal."""
 
 
 class PreallocatedFile:
-    """At most one such file. `grow` and `recycle` may be called from any thread, `take` by whoever
-    appends."""
+    """The one preallocated file. Any thread may call `grow` and `recycle`; only the appender may
+    call `take`."""
 
     def __init__(self, directory: Path, size: int) -> None:
-        """`size`: the bytes of a journal, about. 0: there never is any."""
+        """`size` is a journal's approximate size; 0 disables preallocation."""
         self._path = directory / _NAME
         self._size = size
         self._making = threading.Lock()
@@ -44,10 +44,10 @@ class PreallocatedFile:
         self._retired = ""
         """Journals up to this name are not reused."""
         self.is_ready = False
-        """There is one. Only `take` and `discard` end that."""
+        """Whether the file is complete. Only `take` and `discard` reset it."""
 
     def grow(self) -> None:
-        """Write a little of a new one, durably, unless there is one. A full disk has none to give."""
+        """Durably write one more step of the file, unless it is complete or the disk is full."""
         with self._making:
             if self.is_ready or not self._size:
                 return
@@ -79,15 +79,15 @@ class PreallocatedFile:
             self._making.release()
 
     def discard(self, journal: Path) -> None:
-        """Remove the file, which may hold old rows, and never reuse this journal or an earlier one. For
-        whoever appends."""
+        """Remove the file, which may hold old rows, and never recycle this journal or an earlier one. Only
+        the appender may call it."""
         with self._making, translated(f"remove {self._path}"):
             self._retired, self._written, self.is_ready = journal.name, 0, False
             self._path.unlink(missing_ok=True)
 
     def take(self, journal: Path) -> int:
-        """Give it the name of a new journal, and say how large it is; 0 if there is none. The caller syncs
-        the directory."""
+        """Rename the file to `journal` and return its size; 0 if there is none. The caller syncs the
+        directory."""
         if not self.is_ready:
             return 0
         with translated(f"create {journal}"):
@@ -106,6 +106,6 @@ class PreallocatedFile:
 
 
 def remove_preallocated(directory: Path) -> None:
-    """What an earlier process left."""
+    """Remove the preallocated file of an earlier process."""
     with suppress(FileNotFoundError):
         (directory / _NAME).unlink()

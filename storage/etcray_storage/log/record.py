@@ -31,7 +31,7 @@ FORMAT: Final = 1
 
 
 class Record(msgspec.Struct, frozen=True):
-    """What becomes durable at once: the hard state, and entries that it may need."""
+    """The unit of atomic log writes: a hard state and its entries."""
 
     hard_state: HardState
     entries: tuple[Entry, ...]
@@ -48,7 +48,7 @@ class SegmentHeader(msgspec.Struct, frozen=True, array_like=True):
     base_term: Term
     """The last entry before this segment."""
     previous_checksum: Checksum
-    """The chain's value before this row: what a log whose older segments are gone starts from."""
+    """The checksum of the previous row, where the chain starts once older segments are removed."""
     resets: bool
     """Everything in older segments is void: a snapshot up to the base replaced it."""
 
@@ -73,7 +73,7 @@ class Row(NamedTuple):
 
 _PREFIX: Final = struct.Struct(">7Q")
 ROW_BYTES_MIN: Final = _PREFIX.size
-"""Of a stored row without a payload."""
+"""The size of a stored row without its payload."""
 
 
 def row_checksum(previous: Checksum, row: Row) -> Checksum:
@@ -99,7 +99,7 @@ def make_row(
 
 
 def encode_numbers(row: Row) -> bytes:
-    """What is stored in front of the payload."""
+    """The fixed-size prefix of a stored row."""
     return _PREFIX.pack(*row[:7])
 
 

@@ -58,11 +58,11 @@ class RecoveredLog:
     def __init__(self, cache_bytes: int) -> None:
         self.positions = Positions(cache_bytes)
         self.files: list[Journal | Segment] = []
-        """Open, ascending. None for a new log."""
+        """The open files, ascending; empty for a new log."""
         self.empty: Journal | Segment | None = None
-        """One behind them that was not begun: it may be removed."""
+        """A last file without rows, which may be removed."""
         self.opened: list[Journal] = []
-        """All journals, also one that is found to be damaged: to be closed if the log does not open."""
+        """All opened journals, including a damaged one, to be closed if recovery fails."""
         self.hard_state = HardState()
         self.sequence = Sequence(0)
         self.checksum = Checksum(0)
@@ -71,9 +71,9 @@ class RecoveredLog:
 
 
 def sync_files(directory: Path) -> None:
-    """Make durable what a process wrote and did not live to sync. It may be read back from the page
-    cache and acknowledged now, so it must survive a power loss from now on. Only while nothing in the
-    directory is open: closing a database file here would give up DuckDB's lock on it."""
+    """Sync the writes of a process that crashed before syncing. They may now be read from the page cache and
+    acknowledged, so they must survive a power loss. Nothing in the directory may be open: closing a database
+    file here would release DuckDB's lock on it."""
     for path in sorted(directory.iterdir()):
         with path.open("rb") as file:
             os.fsync(file.fileno())
@@ -143,7 +143,7 @@ def _read_files(
             raise
         except OSError as e:
             raise refusal(path, e) from e
-        except Exception as e:  # whatever reading a damaged file leads to
+        except Exception as e:  # a damaged file can raise anything
             raise StorageCorruptError(f"{path} cannot be read: {e}. {_REMEDY}") from e
         if file.rows:
             if recovered.empty is not None:
@@ -154,7 +154,7 @@ def _read_files(
 
 
 def file_numbers(directory: Path) -> set[int]:
-    """Of all journals and segments."""
+    """The numbers of all journals and segments."""
     return segment_numbers(directory) | journal_numbers(directory)
 
 
@@ -192,7 +192,7 @@ def _check_end(recovered: RecoveredLog, directory: Path, mark: HighWaterMark) ->
     if not recovered.files:
         return
     if mark.base_index >= positions.base_index:
-        # Finer than what the oldest segment says, or the same.
+        # The mark's base is at least as recent as the oldest segment's.
         if mark.base_index > positions.last_index:
             _refuse(
                 directory,

@@ -32,18 +32,17 @@ SEGMENT_FORMAT_COLUMNS: Final = 2
 """The tables `entries` and `writes`."""
 
 LOG_MEMORY_MIB: Final = 512
-"""DuckDB's memory for reading a log: for the rows of a dozen segments that an earlier version left
-unfinished."""
+"""DuckDB's memory limit for reading a log; enough for a dozen unfinished segments of an earlier release."""
 
 LOG_SEGMENT_BYTES: Final = 16 * MIB
-"""A journal is closed, and converted to a segment, once its payloads reach this size,"""
+"""A journal is closed, and converted to a segment, once its payloads reach this size."""
 
 LOG_SEGMENT_ROWS: Final = 4_096
-"""or it has this many rows,"""
+"""A journal is also closed at this many rows."""
 
 LOG_JOURNAL_SECONDS: Final = 10.0
-"""or its first record is this old. The time doubles with each segment that the log has, so that a trickle of
-writes does not leave thousands of small files."""
+"""A journal is also closed when its first record is this old. The time doubles with each segment in the log,
+so that a trickle of writes does not leave thousands of small files."""
 
 LOG_CONVERT_BYTES_MAX: Final = 64 * MIB
 """One call of `Log.maintain` stops converting journals after this much: its thread has other work."""
@@ -56,12 +55,11 @@ SPARE_NAME: Final = "spare.duckdb"
 _ENTRY_COLUMNS: Final = "sequence, index, term, kind, payload"
 
 ROWS_PER_TABLE: Final = 256
-"""In segments of earlier versions; the last of their tables took all that were left over."""
+"""The rows per table in segments of earlier releases; their last table took all remaining rows."""
 
 
 class SegmentDatabase:
-    """The DuckDB instance to which segments are attached, opened for the first of them. One thread at a
-    time."""
+    """The DuckDB instance to which segments are attached, opened on first use. For one thread at a time."""
 
     def __init__(self) -> None:
         self._engine: Engine | None = None
@@ -215,8 +213,8 @@ def remove_spare(directory: Path) -> None:
 
 
 def remove_database(path: Path) -> None:
-    """Remove a database file that nobody has open, and its WAL and checkpoint siblings. The database
-    goes first: a WAL without its database is refused, a database without its WAL would be believed."""
+    """Remove a closed database file, with its WAL and checkpoint files. The database goes first: a WAL
+    without its database is refused, but a database without its WAL would open with data missing."""
     path.unlink(missing_ok=True)
     for sibling in sorted(path.parent.glob(f"{path.name}.*")):
         if re.fullmatch(r"(\.(wal|checkpoint|recovery))+", sibling.name.removeprefix(path.name)):

@@ -77,7 +77,8 @@ class SegmentWriter:
         self._used_at = time.monotonic()
 
     def release_if_unused(self) -> None:
-        """Large records come with pauses between them, and yet fill a journal in less than a second."""
+        """Release the instance after a delay: large records come with pauses, yet fill a journal in
+        a second."""
         if time.monotonic() - self._used_at >= _KEPT_SECONDS:
             self.release()
 

@@ -27,9 +27,10 @@ class Piece(msgspec.Struct, frozen=True):
     """Empty if there are none in the range, or if the log changed during the read."""
     first_index: Index
     last_index: Index
-    """Of the whole log."""
+    """`first_index` and `last_index` are the bounds of the whole log."""
     previous_term: int
-    """Of the entry before `rows`. Pieces that agree on it are of the same log (Raft's log matching)."""
+    """The term of the entry before `rows`. By Raft's log matching, pieces that agree on it belong
+    together."""
 
 
 def read_piece(log: Log, first: int, last: int, *, with_payload: bool) -> Piece:

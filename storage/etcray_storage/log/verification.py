@@ -1,9 +1,8 @@
-"""The background check of the log: every row is read from the disk again, in small steps.
+"""Scrubs the log: reads every row from disk again, in small steps.
 
-What a member acknowledged must still be there when it is needed, which may be much later: a follower
-comes back, or this member restarts. So a pass walks along the chain of checksums from the first row of
-the oldest segment to the newest row, as recovery does. Segments that are removed in between are passed
-over; the chain is taken up again at the header of the next one.
+Acknowledged entries may be needed much later, when a follower returns or this member restarts. So a pass
+follows the checksum chain from the oldest segment to the newest row, as recovery does. Segments that are
+removed meanwhile are skipped, and the chain resumes at the next one's header.
 """
 
 from __future__ import annotations
@@ -32,23 +31,24 @@ class LogFiles(Protocol):
 
 
 class Verifier:
-    """One endless sequence of passes. Not thread-safe; the next step may come whenever."""
+    """Scrubs the log in endless passes. Not thread-safe; any time may pass between steps."""
 
     def __init__(self, log: LogFiles) -> None:
         self._log = log
         self._file = 0
-        """The one that is being checked, or 0 between two passes."""
+        """The number of the file being checked; 0 between two passes."""
         self._row = 0
         """Position of the next row in it."""
         self._checksum = Checksum(0)
-        """Of the row before that."""
+        """The checksum of the row before it."""
         self._goes_on = False
-        """The segment before was checked to its end, so this one must continue its chain. It was only if both
-        were there in one step:
+        """Whether the previous segment was checked to its end, so that this one must continue its chain. That
+        holds only if both existed in one step, because otherwise:
 
-        1. A step ends in the middle of segment 2, or at the end of what it holds so far.
+        1. A step ends in the middle of segment 2, or at its end so far.
         2. Segment 2 gets more rows, segment 3 begins, and a compaction removes 2.
-        3. The next step begins with 3. Nobody has seen the row that it follows."""
+        3. The next step begins with 3, without having seen the row before it.
+        """
 
     def step(self) -> bool:
         """Check some more rows; True at the end of a pass, and the next step begins the next.
@@ -75,8 +75,8 @@ class Verifier:
         return True
 
     def _check_some(self, file: Journal | Segment, rows_max: int, bytes_max: int) -> tuple[int, int]:
-        """How many rows and bytes are left to do; one of them is not above 0 unless the segment is
-        checked to its end."""
+        """Returns the remaining budget of rows and bytes. Both are positive only if the file was checked to
+        its end."""
         end = file.rows  # before the read: appends go on meanwhile
         for row in self._read(file, end):
             self._check(file, row)

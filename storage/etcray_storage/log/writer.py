@@ -1,11 +1,10 @@
 # etcray: compiled
-"""Whoever appends, one at a time, and in the order of submission.
+"""Group commit for the log: writes records one at a time, in order of submission.
 
-Records are queued first. Then either the thread that brought them writes them itself (`write`), because it
-would only wait for them: no other thread has to wake up, twice. Or the writer's own thread does (`wake`), for
-those that have something else to do. Either way, while somebody waits for the disk, records gather, and the
-next write makes them durable together. So the log's rate is bounded by the disk's syncs, and the cost of a
-record falls as the load rises.
+Records are queued first. A submitting thread that would only wait for them writes them itself (`write`),
+which saves two thread wake-ups. Otherwise the writer's own thread does (`wake`). Either way, records
+accumulate during a sync, and the next write makes them durable together. So the cost of a record falls as the
+load rises.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ LOG_QUEUE_RECORDS_MAX: Final = 65_536
 
 
 SLOW_WRITE_SECONDS: Final = 0.02
-"""A write that takes longer is told of."""
+"""A write that takes longer is reported to `on_slow`."""
 
 
 @final
@@ -66,22 +65,21 @@ class LogWriter:
         self._log: Final = log
         self._on_failure: Final = on_failure
         self._check_owned: Final = check_owned
-        """Called after each sync, before anybody is told of it: raises if the files that were written
-        are not those of the member's directory any more."""
+        """Called after each sync, before the callbacks. Raises if the data directory was moved or
+        replaced."""
         self._free_space: Final = free_space
-        """Called when the disk is full, and says whether there is more space now: then the record, of
-        which nothing was stored, is tried once more."""
+        """Called on a full disk. If it returns True, it has freed space and the record is tried once more."""
         self._on_slow: Final = on_slow
         """Called after a write that took longer than SLOW_WRITE_SECONDS, with how long."""
         self._jobs: Final[deque[_Job]] = deque()
         self._turn = threading.Lock()
-        """Whoever holds it takes jobs and writes."""
+        """Held by the one thread that takes jobs and writes."""
         self._last_seconds = 0.0
-        """What the last write took."""
+        """The duration of the last write."""
         self.writes: Final = disk_histogram()
-        """How long each took, its sync included."""
+        """The durations of the writes, including their syncs."""
         self.written_bytes = 0
-        """Of entries."""
+        """The total size of the written entries."""
         self._has_failed = False
         self._wakeups: Final[queue.SimpleQueue[bool]] = queue.SimpleQueue()
         """False asks the thread to end. A SimpleQueue wakes its reader without a lock of Python's own."""
@@ -105,14 +103,15 @@ class LogWriter:
             self._wakeups.put(True)
 
     def write(self, seconds_max: float) -> None:
-        """Write what is queued on this thread, which has nothing better to do; or leave it to another one
-        that is at it, or to the writer's thread if the last write took more than `seconds_max`. Nothing is
-        forgotten:
+        """Write the queue on this thread, unless another thread is writing, or the last write took more than
+        `seconds_max`; then it is left to that thread or the writer's own. No record is left behind:
 
-        1. A takes its turn, and the record r1. 2. B submits r2, finds the turn taken, and goes.
-        3. A lets go of the turn, looks at the queue, finds r2, and wakes the writer's thread.
+        1. A takes the turn, and the record r1.
+        2. B submits r2, finds the turn taken, and returns.
+        3. A releases the turn, checks the queue, finds r2, and wakes the writer's thread.
 
-        If B submits after A has looked, the turn is free when B tries to take it."""
+        If B submits after A's check, the turn is free when B tries to take it.
+        """
         if self._last_seconds <= seconds_max and self._jobs:
             if not self._turn.acquire(blocking=False):
                 return
@@ -143,7 +142,7 @@ class LogWriter:
                 self._write_next()
 
     def _write_next(self) -> None:
-        """Let go of the turn in the end."""
+        """Write the next group of jobs, and release the turn."""
         try:
             jobs = [] if self._has_failed else self._gather()
             if jobs:

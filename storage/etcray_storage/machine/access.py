@@ -1,17 +1,18 @@
 # etcray: pure, compiled
-"""May he? Asked for each command and each read at the moment at which it is executed.
+"""Permission checks, made for each command and read when it is executed.
 
-Every kind has its question in the tables of `handlers`, and the questions are these methods: they take the
-decoded request and raise the error that says no. While authentication is off they are not asked.
+The tables in `handlers` name one of these methods for each kind. It takes the decoded request, and raises the
+error that denies it. With authentication disabled they are not called.
 
-What etcd decides is decided the same way here. Some of it is not obvious:
+The decisions are etcd's, including these less obvious ones:
 
-- Of a transaction all branches count, also those that will not run, and all that it compares.
-- Whoever attaches a lease to a key must be able to write all keys that the lease has already: its end is
-  theirs. Whoever revokes or renews it, likewise; whoever asks for its keys must be able to read them.
-- An old JWT still serves for what root alone may do: that asks for a role, not for a permission.
+- A transaction needs permission for all its compares and both branches, whichever runs.
+- Attaching a lease to a key needs write permission for all keys that already have the lease. So do revoking
+  and renewing it. Listing its keys needs read permission for them.
+- A JWT with an old auth revision still works for root-only operations, which check a role and not a
+  permission.
 
-Stricter than etcd: a JWT from before its user's last change of password serves for nothing.
+Stricter than etcd: a JWT from before its user's last password change is always refused.
 """
 
 from __future__ import annotations
@@ -40,28 +41,28 @@ from etcray_storage.proto.rpc_pb2 import (
 )
 
 LEASE_WRITERS_MAX: Final = 10_000
-"""Of so many leases it is remembered who may write their keys; then all are forgotten."""
+"""The size limit of `_lease_writers`, which is cleared when it is full."""
 
 _NO_RIGHTS: Final = Rights(False, [])
 
 
 @final
 class Access:
-    """Who sends what is executed now, and what he may."""
+    """The sender of the current request, and the checks of its permissions."""
 
     def __init__(self, auth: Auth, store: Store) -> None:
         self._auth = auth
         self._store = store
         self.by: ByUser | None = None
-        """None: nobody said who."""
+        """None for an anonymous request."""
         self._lease_writers: dict[int, str] = {}
-        """Who may write every key that a lease has: nobody but him has attached one since he was asked."""
+        """For each lease, a user who may write all its keys. Valid until another user attaches a key."""
         self._lease_revision = 0
-        """The revision of users and roles for which that holds."""
+        """The auth revision for which `_lease_writers` is valid."""
 
-    # --- who ----------------------------------------------------------------------------------
+    # --- identity -----------------------------------------------------------------------------
     def signed_in(self, _request: Any) -> None:
-        """Whether he is somebody. Raises USER_EMPTY, or what is wrong with his token."""
+        """Require an authenticated user. Raises USER_EMPTY, or the token's error."""
         by = self.by
         if by is None or not by.user:
             raise error_by_number(by.refusal if by is not None and by.refusal else errors.USER_EMPTY.number)
@@ -76,7 +77,7 @@ class Access:
             raise error_by_number(errors.AUTH_OLD_REVISION.number)
 
     def anybody(self, _request: Any) -> None:
-        """Without a token, too; but a token must be good."""
+        """Allow anonymous requests, but refuse an invalid token."""
         if self.by is not None and (self.by.refusal or self.by.user):
             self.signed_in(None)
 
@@ -90,19 +91,20 @@ class Access:
         raise error_by_number((errors.USER_NOT_FOUND if known is None else errors.PERMISSION_DENIED).number)
 
     def own(self, _request: Any) -> None:
-        """Only the cluster's own parts."""
+        """Allow only the cluster's own components."""
         if self.by is None or self.by.user != OWN:
             raise error_by_number(errors.PERMISSION_DENIED.number)
 
     def _may_everything(self) -> bool:
-        """Of somebody who is signed in."""
+        """Whether the authenticated user has all permissions."""
         if self.by is None or self.by.user == OWN:
             return True
         rights = self._auth.rights(self.by.user)
         return rights is not None and rights.is_root
 
     def _rights(self) -> Rights | None:
-        """None if he may everything. Raises AUTH_OLD_REVISION, PERMISSION_DENIED for an unknown user."""
+        """The user's rights; None for root. Raises AUTH_OLD_REVISION, or PERMISSION_DENIED for an unknown
+        user."""
         self.signed_in(None)
         by = self.by
         if by is None or by.user == OWN:
@@ -146,7 +148,7 @@ class Access:
         self.to_read(request.key, b"" if isinstance(request, PlainOperation) else request.range_end)
 
     def txn(self, request: PlainTxn | TxnRequest) -> None:
-        """An empty one asks for nothing, not even who he is."""
+        """An empty transaction needs no permission, not even authentication."""
         self.anybody(None)
         if isinstance(request, PlainTxn):
             for plain_compare in request.compares:
@@ -184,13 +186,13 @@ class Access:
         self._to_write_keys(request.ID)
 
     def _to_write_keys(self, lease: int) -> None:
-        """Of a lease."""
+        """Require write permission for all keys of a lease."""
         self.signed_in(None)
         if not self._may_everything():
             self._all_of(self._store.index.attached(lease), Right.WRITE)
 
     def _all_of(self, keys: list[bytes], right: Right) -> None:
-        """Raises as soon as one is closed to him. A lease may have very many."""
+        """Require the right for all keys. Stops at the first denial, since a lease may have very many."""
         rights = self._rights() if keys else None
         if rights is None:
             return
@@ -199,7 +201,7 @@ class Access:
             raise error_by_number(errors.PERMISSION_DENIED.number)
 
     def _to_attach(self, lease: int) -> None:
-        """As `_to_write_keys`, but a lease may get thousands of keys, one after the other."""
+        """As `_to_write_keys`, but cached, since a lease may get thousands of keys one after another."""
         writers = self._lease_writers
         if self._lease_revision != self._auth.revision or len(writers) >= LEASE_WRITERS_MAX:
             self._lease_revision = self._auth.revision
@@ -229,19 +231,19 @@ class Access:
             self.admin(None)
 
     def get_user(self, request: AuthUserGetRequest) -> None:
-        """Everybody may look at himself."""
+        """Every user may read their own record."""
         self.signed_in(None)
         if self.by is None or self.by.user != request.name:
             self.admin(None)
 
     def get_role(self, request: AuthRoleGetRequest) -> None:
-        """Whoever has the role may look at it."""
+        """A user may read the roles that they have."""
         self.signed_in(None)
         if self.by is None or not self._auth.has_role(self.by.user, request.role):
             self.admin(None)
 
     def check(self, check: PermissionCheck) -> None:
-        """What a gateway asks before it does something that is no command or read."""
+        """A gateway's check for a call that is neither a command nor a read."""
         if check.right == Right.RANGE:
             self.to_read(check.key or b"\0", check.range_end)
         elif check.right == Right.WRITE:
@@ -259,6 +261,6 @@ class Access:
         return encode_auth(Readable(intervals is None, intervals or (), self._auth.revision))
 
     def intervals(self) -> tuple[tuple[bytes, bytes], ...] | None:
-        """What he may read, as in `Readable`; None if that is everything."""
+        """The key intervals that the user may read, as in `Readable`; None for all keys."""
         rights = self._rights() if self._auth.is_enabled else None
         return None if rights is None else rights.readable.intervals()

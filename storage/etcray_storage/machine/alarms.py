@@ -1,14 +1,13 @@
 # etcray: pure
 """Alarms: replicated flags, one per (kind, member), that restrict what every member does.
 
-While a NOSPACE alarm is raised, puts and transactions that hold a put are refused; reads, deletes
-and compactions go on. While a CORRUPT alarm is raised, every write is refused. An alarm stays until
-a client takes it away, one member at a time: member 0 does not mean all.
+While NOSPACE is raised, puts and transactions with a put are refused; reads, deletes and compactions
+continue. While CORRUPT is raised, every write is refused. An alarm stays until a client disarms it, one
+member at a time: member 0 does not mean all.
 
-One kind goes away by itself: a NOSPACE that a member's own look at its disk has raised (`report_space`)
-is marked, and is taken back when the disk has room again. The mark is replicated, so that the next
-leader knows it too. Whoever raises the same alarm by hand takes the mark away: then only a hand clears it,
-or the end of the member.
+The exception is a NOSPACE that the leader raised from a member's report (`report_space`): it is marked as
+automatic, and cleared when there is space again. The mark is replicated, so the next leader knows it too. If
+a client raises the same alarm, the mark is removed; then only a client or the member's removal clears it.
 """
 
 from __future__ import annotations
@@ -44,16 +43,16 @@ class Alarms:
         """How each was raised: `_BY_HAND` or `_BY_REPORT`."""
         self._dirty: set[Alarm] = set()
         self.effects: list[bytes] = []
-        """For the state hash: what changed since the owner emptied it, before each entry."""
+        """The current entry's changes, for the state hash. `StateMachine` empties it before each entry."""
         self.all: tuple[tuple[MemberId, int], ...] = ()
-        """Member and kind of each, sorted. Replaced as a whole: to be looked at from any thread."""
+        """The sorted (member, kind) pairs. Replaced as a whole, so any thread may read it."""
         self.by_report: frozenset[MemberId] = frozenset()
-        """Whose NOSPACE was raised by a report, and is taken back by one. Replaced as a whole."""
+        """The members with an automatic NOSPACE alarm. Replaced as a whole."""
         self.no_space = False
         self.corrupt = False
 
     def apply(self, request: AlarmRequest) -> bytes:
-        """The body of the AlarmResponse: what was asked for, raised or taken away. Raises
+        """The body of the AlarmResponse, with the listed, raised or cleared alarms. Raises
         TOO_MANY_REQUESTS."""
         alarm = (request.alarm, request.memberID)
         if request.action == AlarmRequest.GET:
@@ -67,8 +66,7 @@ class Alarms:
         return b""
 
     def report_space(self, report: SpaceReport) -> bytes:
-        """Nothing to answer: a member's disk is low on space, or not any more. Raises
-        TOO_MANY_REQUESTS."""
+        """Raise or clear a member's automatic NOSPACE; the body is empty. Raises TOO_MANY_REQUESTS."""
         alarm = (NOSPACE, report.member)
         if report.low and alarm not in self._raised:
             self._raise(alarm, _BY_REPORT)
@@ -87,7 +85,7 @@ class Alarms:
         return items
 
     def restore(self, item: StateItem) -> None:
-        """Take over one raised alarm from the tables."""
+        """Load one raised alarm from the tables."""
         assert item.value is not None, f"alarm {item.key.hex()} was removed"
         kind = int.from_bytes(item.key[:4], "big", signed=True)
         self._raised[kind, int.from_bytes(item.key[4:], "big")] = item.value

@@ -1,16 +1,15 @@
 # etcray: pure
-"""Users, roles and permissions: what is agreed on, and the commands that change it.
+"""Users, roles and permissions, and the commands that change them.
 
-Users and roles are kept as etcd's own messages, which its files hold, too. `revision` counts the changes, as
-etcd counts them: so gateways and clients see that what they know is old.
+Users and roles are kept as etcd's own messages, as in its files. `revision` counts their changes as etcd
+does, so gateways and clients can detect stale copies.
 
-A token is made by one gateway and checked by others, without a question to anybody. What they share is
-`secret`, which is made when authentication is enabled. A token also carries the number that its user's
-credentials have, the revision at which the password was set: of a new password, or a new user under the old
-name, the old token knows nothing.
+A token is issued by one gateway and verified locally by the others, with the shared `secret` that is created
+when authentication is enabled. A token also carries the revision at which its user's password was set, so it
+is invalid after a password change, or for a new user of the same name.
 
-Stricter than etcd in one thing: a permission that is granted again, for the same keys, always takes the place
-of the one before. etcd adds a second one if another range begins at the same key, and the wider one wins.
+Stricter than etcd: granting a permission again for the same keys always replaces the old one. etcd adds a
+second one if another range begins at the same key, and the wider one wins.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from etcray_storage.proto.auth_pb2 import Permission, Role, User
 
 PART = "auth"
 ROOT: Final = "root"
-"""The user who is there as long as authentication is enabled, and the role that may everything."""
+"""The user that must exist while authentication is enabled, and the role with all permissions."""
 
 FIRST_REVISION: Final = 1
 
@@ -40,13 +39,14 @@ _USER: Final = b"u"
 _ROLE: Final = b"r"
 """The first byte of an item's key; the name follows."""
 _HEAD: Final = Struct(">?Q")
-"""Of the settings: is it enabled, and the revision. The secret follows."""
+"""The start of the stored settings: whether authentication is enabled, and the revision. The secret
+follows."""
 _CREDENTIALS: Final = Struct(">Q")
-"""In front of a user."""
+"""The prefix of a stored user."""
 
 
 class Rights:
-    """What a user may, by all of his roles."""
+    """A user's permissions, merged from all roles."""
 
     __slots__ = ("is_root", "readable", "writable")
 
@@ -68,12 +68,12 @@ class Auth:
         self._credentials: dict[str, int] = {}
         self._roles: dict[str, Role] = {}
         self._rights: dict[str, Rights] = {}
-        """Of the users that have asked since the last change."""
+        """A cache, cleared by every change of users or roles."""
         self._dirty: set[bytes] = set()
         self.effects: list[bytes] = []
-        """For the state hash: what changed since the owner emptied it, before each entry."""
+        """The current entry's changes, for the state hash. `StateMachine` empties it before each entry."""
 
-    # --- what others ask ----------------------------------------------------------------------
+    # --- lookups ------------------------------------------------------------------------------
     def credentials(self, user: str) -> int:
         """0 if there is no such user."""
         return self._credentials.get(user, 0)
@@ -94,7 +94,7 @@ class Auth:
 
     # --- commands -----------------------------------------------------------------------------
     def enable(self, command: AuthEnable) -> bytes:
-        """Raises ROOT_USER_NOT_EXIST, ROOT_ROLE_NOT_EXIST. Twice is once. No token from before is good."""
+        """Idempotent, and invalidates earlier tokens. Raises ROOT_USER_NOT_EXIST, ROOT_ROLE_NOT_EXIST."""
         if self.is_enabled:
             return b""
         if ROOT not in self._users:
@@ -146,7 +146,7 @@ class Auth:
         return b""
 
     def grant_role(self, request: rpc_pb2.AuthUserGrantRoleRequest) -> bytes:
-        """Raises USER_NOT_FOUND, ROLE_NOT_FOUND; the role root needs not exist. Twice is once."""
+        """Idempotent. Raises USER_NOT_FOUND, ROLE_NOT_FOUND; the role root need not exist."""
         user = self._user(request.user)
         if request.role != ROOT:
             self._role(request.role)
@@ -176,7 +176,7 @@ class Auth:
         return b""
 
     def delete_role(self, request: rpc_pb2.AuthRoleDeleteRequest) -> bytes:
-        """Raises INVALID_AUTH_MGMT, ROLE_NOT_FOUND. Whoever had the role has it no more."""
+        """Also revokes the role from all users. Raises INVALID_AUTH_MGMT, ROLE_NOT_FOUND."""
         if self.is_enabled and request.role == ROOT:
             raise error_by_number(errors.INVALID_AUTH_MGMT.number)
         self._role(request.role)
@@ -281,15 +281,15 @@ class Auth:
         )
         return encode_auth(credentials)
 
-    # --- files of etcd's ----------------------------------------------------------------------
+    # --- etcd's files -------------------------------------------------------------------------
     def messages(self) -> tuple[list[User], list[Role]]:
-        """All that there are, as etcd stores them."""
+        """All users and roles, as etcd stores them."""
         return list(self._users.values()), list(self._roles.values())
 
     def adopt(
         self, users: Iterable[User], roles: Iterable[Role], revision: int, is_enabled: bool, secret: bytes
     ) -> None:
-        """Take over what an etcd has stored, into a fresh machine. No token of that cluster counts here."""
+        """Import an etcd's users and roles into a fresh machine. That cluster's tokens are not valid here."""
         assert self.revision == FIRST_REVISION, f"users are there already, at revision {self.revision}"
         self.revision = max(revision, FIRST_REVISION)
         self.is_enabled = is_enabled
@@ -322,7 +322,7 @@ class Auth:
         return items
 
     def restore(self, items: list[StateItem]) -> None:
-        """Take over everything from the tables."""
+        """Load everything from the tables."""
         for _, key, value in items:
             if value is None:
                 continue
@@ -338,7 +338,7 @@ class Auth:
 
 
 def _password(hashed: str) -> bytes:
-    """What bcrypt made of it. It travels as base64, as in etcd."""
+    """Decode the bcrypt hash, which is sent in base64 as in etcd."""
     try:
         return base64.b64decode(hashed, validate=True)
     except binascii.Error:

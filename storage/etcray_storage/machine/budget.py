@@ -41,7 +41,7 @@ at most 2 GiB."""
 
 @final
 class Budget:
-    """What is left for the log entry or the read under way."""
+    """The remaining budget of the current log entry or read."""
 
     def __init__(
         self, store: Store, read_bytes_max: i64 = READ_BYTES_MAX, deleted_bytes_max: i64 = DELETED_BYTES_MAX
@@ -53,7 +53,7 @@ class Budget:
         self._left: i64 = 0
 
     def begin(self, is_enforced: bool) -> None:
-        """Before each entry and each read."""
+        """Reset the budget; call before each entry and each read."""
         self._is_enforced = is_enforced
         self._left = self._read_bytes_max
 
@@ -79,7 +79,7 @@ class Budget:
         for request in ranges:
             if read <= allowed and request.range_end and not request.count_only:
                 read += self._range_bytes(request, allowed - read)
-        self._left -= read  # also of a refused one, so that measuring a whole entry takes bounded time
+        self._left -= read  # even if refused, so that measuring a whole entry takes bounded time
         if read > allowed:
             is_alone_too_much = read > self._read_bytes_max
             refusal = errors.TOO_MUCH_READ if is_alone_too_much else errors.REQUEST_TOO_MANY_REQUESTS

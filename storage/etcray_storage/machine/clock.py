@@ -1,10 +1,9 @@
 # etcray: pure
 """The replicated clock: when a revision was committed, by the leaders' wall clocks.
 
-Each entry brings its leader's time. Clocks of two leaders differ, and a wall clock can be set back; a
-reader of history expects that later revisions are not earlier. So the state machine never lets it go
-back: an entry that claims an earlier time gets the latest time seen. That latest time is state like any
-other: a member that forgot it in a restart would date the next revision differently than its peers.
+Each entry has its leader's time. Leaders' clocks differ and can be set back, but readers of the history
+expect times not to decrease. So an entry with an earlier time gets the latest time seen. That time is
+replicated state: a member that lost it in a restart would date the next revision differently from its peers.
 """
 
 from __future__ import annotations

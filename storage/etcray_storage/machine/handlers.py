@@ -1,12 +1,11 @@
 # etcray: pure, compiled
-"""What each kind of command and of read does, and who may.
+"""The handlers of all kinds of commands and reads.
 
-The two tables are the whole list. A kind has three functions there: one decodes its bytes, one of `access`
-raises if whoever sends it may not, and one executes it and gives the response's body. So nothing can be
-executed for which nobody has said who may.
+Two tables list three functions for each kind: one decodes the request, one of `access` checks the sender's
+permission, and one executes it and returns the response's body. So no kind can lack a permission check.
 
-Who sends it is said by a `ByUser` around the command or the read. Without one, nobody did; except for what
-the leader proposes itself, which is the cluster's own.
+A `ByUser` around the request names its sender. Without one it is anonymous, except for the leader's own
+proposals, which run as `OWN`.
 """
 
 from __future__ import annotations
@@ -103,7 +102,7 @@ _READ_WRAPPERS: Final = frozenset((ReadKind.AS_USER, ReadKind.KEY_AS_USER))
 _OWN: Final = ByUser(OWN, 0, 0, 0, 0, b"")
 
 _Handler = tuple[Callable[[bytes], Any], Callable[[Any], None], Callable[[Any], bytes]]
-"""Decodes a request; raises if he may not; executes it and gives the response's body."""
+"""A kind's decoder, permission check and executor."""
 
 
 @final
@@ -131,11 +130,11 @@ class Handlers:
         self._access = Access(auth, store)
         self.budget = Budget(store)
         self.index = Index(0)
-        """Of the entry under way."""
+        """The index of the entry being applied."""
         self.may_reconfigure = False
         """The entry under way may change the membership, and has not done so yet."""
         self.ranges = 0
-        """Answered since this was made, as `txns`."""
+        """The number of ranges served by this instance; `txns` counts transactions."""
         self.txns = 0
         self._commands = self._all_commands(members)
         self._reads = self._all_reads(members)
@@ -222,11 +221,11 @@ class Handlers:
             ReadKind.CHILDREN: (decode_level, may.signed_in, self._find_children),
         }
 
-    # --- all of them --------------------------------------------------------------------------
+    # --- dispatch -----------------------------------------------------------------------------
     def command(self, kind: int, data: bytes, is_own: bool) -> tuple[int, bytes]:
         """The number of the error, or 0, and the response's body."""
         if kind in RECONFIGURATIONS:
-            if not self.may_reconfigure:  # consensus was not told of it
+            if not self.may_reconfigure:  # it is not in a MEMBERSHIP entry
                 return errors.MALFORMED_REQUEST.number, b""
             self.may_reconfigure = False
         if is_own:
@@ -403,7 +402,7 @@ class Handlers:
         )
 
     def _find_children(self, level: Level) -> bytes:
-        """Of the keys that may be read: of others not even their number is told."""
+        """List only readable keys; the others are not even counted."""
         intervals = self._access.intervals()
         if intervals is not None:
             level = msgspec.structs.replace(level, intervals=intervals)

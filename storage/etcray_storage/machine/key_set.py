@@ -1,5 +1,5 @@
 # etcray: pure, compiled
-"""The keys that permissions open: intervals, merged, so that one look tells whether a range is inside."""
+"""A set of keys as merged intervals, so that one binary search tells whether it contains a range."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from bisect import bisect_right
 from typing import Final, final
 
 OPEN_END: Final = b"\0"
-"""How permissions and requests say: everything from the key on."""
+"""The range end that means all keys from the start key on."""
 
 
 @final
 class KeySet:
-    """Never changed once made."""
+    """An immutable set of key intervals."""
 
     __slots__ = ("_ends", "_starts")
 
@@ -20,7 +20,7 @@ class KeySet:
         """Ranges as in a request: a key alone has an empty end. One that ends before it begins is empty."""
         self._starts: list[bytes] = []
         self._ends: list[bytes] = []
-        """Behind each interval; empty if it is open."""
+        """The exclusive end of each interval; empty if it is unbounded."""
         starts, ends = self._starts, self._ends
         for key, range_end in sorted(ranges):
             end = b"" if range_end == OPEN_END else range_end or key + b"\0"
@@ -34,7 +34,7 @@ class KeySet:
                 ends.append(end)
 
     def holds(self, key: bytes, range_end: bytes) -> bool:
-        """All of a range, or one key if the end is empty."""
+        """Whether the set contains the whole range, or the one key if `range_end` is empty."""
         place = bisect_right(self._starts, key) - 1
         if place < 0:
             return False

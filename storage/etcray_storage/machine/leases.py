@@ -1,19 +1,17 @@
 # etcray: pure
-"""Leases: which there are, for how long they were granted, and what ends with them.
+"""The replicated state of leases.
 
-Nobody here knows what time it is. That a lease has ended is decided by the leader, by its own clock
-(`etcray.member.leases`), and arrives as a command, `LeaseExpiry`, like everything else that changes the
-state. What is agreed on is only: a lease exists, its granted TTL, and how much of it was left when the
-leader last put that on record (`LeaseCheckpoint`).
+This module reads no clock. The leader decides that a lease has expired (`etcray.member.leases.lessor`), and
+proposes a `LeaseExpiry`. Only a lease's existence, its granted TTL and its last `LeaseCheckpoint` are
+replicated.
 
-The keys of a lease are not kept here either: each pair carries its lease, and the key index finds the
-pairs by it. So a lease and its keys cannot disagree, and a restart has nothing to make whole.
+A lease's keys are not kept here: each pair carries its lease, and the key index finds the pairs by it. So a
+lease and its keys cannot disagree, even after a restart.
 
-A story about ids, which clients may choose: 1. The leader sees that lease 7 has ended, and proposes its
-expiry. 2. In the meantime a client's revoke of 7 has entered the log, and another client's grant of 7.
-3. The expiry is applied, and would end a lease that is a moment old. Therefore a lease remembers the
-entry that granted it, and a leader's command says up to which entry its view of the leases reaches: a
-lease that was granted later is passed over.
+Clients may choose lease IDs, which allows a race: 1. The leader proposes the expiry of lease 7. 2. Before
+that, one client's revoke of 7 and another's grant of 7 enter the log. 3. The expiry would end the new lease.
+So a lease stores the index of its grant, and the leader's command states the index up to which it knew the
+leases: a lease granted later is skipped.
 """
 
 from __future__ import annotations
@@ -34,7 +32,7 @@ from etcray_storage.proto.rpc_pb2 import LeaseGrantRequest, LeaseLeasesRequest, 
 from etcray_storage.types import Index
 
 LEASE_TTL_SECONDS_MIN: Final = 2
-"""A lease that is asked for a shorter life gets this. etcd: one and a half election timeouts, rounded up."""
+"""Shorter TTLs are raised to this. etcd's minimum is one and a half election timeouts, rounded up."""
 
 
 PART = "lease"
@@ -51,10 +49,10 @@ class Lease(msgspec.Struct, gc=False):
     ttl_seconds: int
     """As granted."""
     remaining_ms: int
-    """What was left at the last checkpoint; the whole TTL if there was none. The next leader lets the
-    lease live for this long, counted from the beginning of its leadership."""
+    """The remaining time at the last checkpoint, or the whole TTL. The next leader gives the lease this long,
+    counted from the start of its leadership."""
     granted_index: Index
-    """The entry that granted it: tells it from an earlier lease of the same id."""
+    """The index of its grant, which distinguishes it from an earlier lease with the same ID."""
 
     def packed(self) -> bytes:
         """As it is stored."""
@@ -70,7 +68,7 @@ class Leases:
         self._dirty: set[int] = set()
         self._changed: list[int] = []
         self.effects: list[bytes] = []
-        """For the state hash: what changed since the owner emptied it, before each entry."""
+        """The current entry's changes, for the state hash. `StateMachine` empties it before each entry."""
 
     def __contains__(self, lease: int) -> bool:
         return lease in self._leases
@@ -90,8 +88,7 @@ class Leases:
         return self._store.index.attached_count(lease)
 
     def take_changed(self) -> list[int]:
-        """The leases that were granted or revoked since the last call; a lease that both happened to
-        is there twice. To be called after each entry, so that it stays short."""
+        """The leases granted or revoked since the last call, once for each event. Call after each entry."""
         changed, self._changed = self._changed, []
         return changed
 
@@ -135,7 +132,7 @@ class Leases:
         self._store.is_expiring = False
 
     def checkpoint(self, command: LeaseCheckpoint) -> None:
-        """Put on record what leases have left; never more than was granted."""
+        """Record the leases' remaining times, capped at their TTLs."""
         for lease, remaining_ms in zip(command.leases, command.remaining_ms, strict=False):
             if self._is_meant(lease, command.seen_index):
                 known = self._leases[lease]
@@ -183,7 +180,7 @@ class Leases:
         return items
 
     def restore(self, items: list[StateItem]) -> None:
-        """Take over all leases from the tables; the keys must be there already."""
+        """Load all leases from the tables; the keys must be there already."""
         assert not self._leases, f"restore into {len(self._leases)} leases"
         for item in items:
             if item.value is not None:

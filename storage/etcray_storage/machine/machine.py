@@ -1,12 +1,11 @@
 # etcray: pure, compiled
-"""`StateMachine`: entries in, answers and rows out.
+"""`StateMachine`: applies log entries, and returns answers and rows.
 
-Rules for this file: no clock, no randomness, nothing that depends on the process. Two machines that
-apply the same entries hold the same state, give the same answers and hand out the same flushes.
+This module uses no clock, no randomness and nothing that depends on the process. Two machines that apply the
+same entries have the same state, answers and flushes.
 
-Whatever a client can put into a command ends as an answer. An exception that leaves `apply` is a
-programmer's error or a damaged log, and the process has to stop: the other members would run into
-the same one, so skipping the entry would be worse than stopping.
+Any client command ends as an answer. An exception from `apply` is a programming error or a damaged log, and
+the process must exit: the other members would hit it too, so skipping the entry would be worse.
 """
 
 from __future__ import annotations
@@ -69,14 +68,14 @@ INLINE_BYTES: Final = 4 * MIB
 """A batch of reads that may be answered with references copies no more bytes of values than this."""
 FETCH_AHEAD_BYTES_MAX: Final = 32 * MIB
 FETCH_AHEAD_KEYS_MAX: Final = 8_192
-"""Values that are read ahead for one entry, and keys of one range that are looked at for it."""
+"""The limits of prefetching: bytes of values for one entry, and keys examined in one range."""
 
 
 class StateMachine:
     """The replicated state: keys, leases, sessions, alarms, members.
 
     Not thread-safe: the caller holds one lock around every method, reads included. Only the properties
-    that say so may be looked at without it.
+    that say so may be read without it.
     """
 
     def __init__(
@@ -89,7 +88,7 @@ class StateMachine:
         self._flushed_index = Index(0)
         self._store = Store(reader, cache_bytes)
         self.leases = Leases(self._store)
-        """To be looked at from outside, never changed."""
+        """Read-only for other classes."""
         self._sessions = Sessions()
         self._alarms = Alarms()
         self._members = Members(founders)
@@ -121,17 +120,17 @@ class StateMachine:
 
     @property
     def membership(self) -> Membership:
-        """Who votes, as of the last applied entry. May be looked at without the lock."""
+        """The membership as of the last applied entry. Needs no lock."""
         return self._members.membership
 
     @property
     def members(self) -> tuple[ListedMember, ...]:
-        """Ordered by id. May be looked at without the lock."""
+        """Ordered by id. May be read without the lock."""
         return self._members.all
 
     @property
     def removed_ids(self) -> frozenset[MemberId]:
-        """Ids that may never be used again. May be looked at without the lock."""
+        """Ids that may never be used again. May be read without the lock."""
         return self._members.removed
 
     @property
@@ -150,42 +149,42 @@ class StateMachine:
 
     @property
     def alarms(self) -> tuple[tuple[MemberId, int], ...]:
-        """Member and `AlarmType` of each raised alarm, sorted. May be looked at without the lock."""
+        """Member and `AlarmType` of each raised alarm, sorted. May be read without the lock."""
         return self._alarms.all
 
     @property
     def low_on_space(self) -> frozenset[MemberId]:
-        """Whose NOSPACE alarm a `SpaceReport` has raised. May be looked at without the lock."""
+        """The members with an automatic NOSPACE alarm. Needs no lock."""
         return self._alarms.by_report
 
     @property
     def auth_changes(self) -> int:
-        """Another number than before after each change of users and roles, or of whether they count."""
+        """Changes whenever users or roles change, or authentication is enabled or disabled."""
         return self._auth.revision << 1 | self._auth.is_enabled
 
     @property
     def is_open(self) -> bool:
-        """Everybody may do everything: users do not count."""
+        """Whether authentication is disabled."""
         return not self._auth.is_enabled
 
     @property
     def prefix_quotas(self) -> tuple[PrefixUse, ...]:
-        """May be looked at without the lock."""
+        """The use and the limit of each prefix quota. Needs no lock."""
         return self._quotas.all
 
     @property
     def cluster_version(self) -> int:
-        """See `versions`. May be looked at without the lock."""
+        """See `versions`. May be read without the lock."""
         return self._version.value
 
     @property
     def state_hash(self) -> int:
-        """64 bits over everything that was applied; see `state_hash`. 0 says nothing."""
+        """A 64-bit hash of everything applied; see `state_hash`. 0 means unknown."""
         return self._state_hash.value
 
     @property
     def ranges(self) -> int:
-        """Answered since this machine was made, as `txns`."""
+        """The number of ranges served by this instance; `txns` counts transactions."""
         return self._handlers.ranges
 
     @property
@@ -193,8 +192,8 @@ class StateMachine:
         return self._handlers.txns
 
     def remembers(self, session: int, sequence: int) -> bool:
-        """Whether this batch was applied already, or must not be applied any more: a leader that would
-        refuse it by its own view must not do so then, but propose it, to get the remembered answer."""
+        """Whether this batch was already applied, or may no longer be. The leader must then propose it
+        without its own checks, to get the remembered answer."""
         return self._sessions.remembers(session, sequence)
 
     # --- the log ------------------------------------------------------------------------------
@@ -268,7 +267,7 @@ class StateMachine:
             if kind == _PUT and takes_any_write:
                 puts_end = len(kinds) - len(kinds[position:].lstrip(_PUTS))
                 count = store.put_plain(requests, position, puts_end, time_ms)
-                if count:  # and there is nothing more to say: as `_put` would answer
+                if count:  # the same empty answers that `_put` would give
                     revisions += range(store.revision - count + 1, store.revision + 1)
                     numbers += [0] * count
                     bodies += [b""] * count
@@ -292,7 +291,8 @@ class StateMachine:
         return self._version.value >= versions.COMMAND_BUDGET
 
     def _takes_any_write(self) -> bool:
-        """No permission, alarm or quota has to be looked at. Puts and transactions do not change that."""
+        """Whether writes need no permission, alarm or quota check. Puts and transactions do not
+        change that."""
         alarms = self._alarms
         return not (self._auth.is_enabled or alarms.no_space or alarms.corrupt or self._quotas.is_limited)
 
@@ -328,13 +328,13 @@ class StateMachine:
         self._handlers.budget.begin(is_enforced=True)
 
     def _end_read(self) -> None:
-        """However a read ends, nothing of it may reach the next entry."""
+        """Reset the read's temporary state, which must never affect the next entry."""
         self._store.loaded = None
         self._store.has_references = False
 
     def read_keys(self, requests: Sequence[bytes], with_references: bool = False) -> list[bytes] | None:
-        """The bodies with which `read` answers these, all of kind KEY, but at less cost and never from disk.
-        None: one of them is no `wire.plain_get`, authentication is enabled, or a value may be on disk."""
+        """A fast path for KEY reads that never uses the disk. None if a request is no `wire.plain_get`,
+        authentication is enabled, or a value may be on disk only."""
         store = self._store
         if self._auth.is_enabled or (store.cache.references and not with_references):
             return None
@@ -354,12 +354,12 @@ class StateMachine:
     # --- values -------------------------------------------------------------------------------
     @property
     def tables(self) -> ValueReader:
-        """Always the same, so it may be used without the lock."""
+        """The machine's reader of rows. It never changes, so it needs no lock."""
         return self._store.tables
 
     @property
     def cached_bytes(self) -> int:
-        """The size of the value cache. May be looked at without the lock, as `uncached_values`."""
+        """The size of the value cache. May be read without the lock, as `uncached_values`."""
         return self._store.cache.size
 
     @property
@@ -395,7 +395,8 @@ class StateMachine:
         return self._store.in_memory(found)
 
     def keep(self, found: list[bytes], for_next_entry: bool = False) -> None:
-        """Cache whole pairs that were read. `for_next_entry`, they stay until it is applied in any case."""
+        """Cache pairs that were read from disk. With `for_next_entry`, none is evicted until that entry is
+        applied."""
         for pair in found:
             self._store.cache.keep(pair)
         if not for_next_entry:
@@ -412,7 +413,7 @@ class StateMachine:
         return [self._store.previous_point(point) for point in points]
 
     def find_difference(self, rows: Sequence[RevisionRow]) -> RevisionRow | None:
-        """The first of these rows of the tables that is not what the machine knows; 3 us a row."""
+        """The first of these table rows that disagrees with the index; takes 3 us for each row."""
         agrees, compact_revision = self._store.index.agrees, self.compact_revision
         return next((row for row in rows if not agrees(row, compact_revision)), None)
 
@@ -424,7 +425,7 @@ class StateMachine:
 
     @property
     def unflushed_bytes(self) -> int:
-        """Their size, about. May be looked at without the lock."""
+        """The approximate size of those rows. Needs no lock."""
         return self._store.pending_bytes
 
     def take_flush(self) -> Flush | None:
@@ -485,7 +486,7 @@ class StateMachine:
 
 
 def _decode_batch(data: bytes) -> Batch | None:
-    """A batch came over the network: None if it is not one."""
+    """Decode a batch from the network; None if it is malformed."""
     try:
         batch = decode_batch(data)
     except msgspec.DecodeError:

@@ -1,21 +1,19 @@
 # etcray: pure
-"""The members of the cluster: who they are, and who of them votes.
+"""The replicated list of members.
 
-The list is replicated state. It begins with the founders, which every member knows from the cluster's
-specification, and is changed by commands, one a log entry. A change counts from the moment at which its
-entry is applied; consensus asks for `membership` then.
+It begins with the founders, which every member knows from the cluster's spec, and is changed by one command
+per log entry. A change takes effect when it is applied; the Raft core then reads `membership`.
 
-What can be decided from the list alone is decided here, when the command is applied, with etcd's own
-errors. What needs the leader's view of its peers (is the learner ready, are enough members up) is
-checked by the leader before it proposes: it must not be asked again here, where every member has to
-come to the same answer.
+Checks that need only the list are made here, at apply, with etcd's errors. Checks that need the leader's view
+(is the learner ready, are enough members up) are made before proposing; repeating them here would not be
+deterministic.
 
-A removed id never comes back. Otherwise this could happen: 1. Member 5 votes in term 8, and is removed
-while it is down. 2. A new, empty member 5 is added. 3. It knows of no vote in term 8, and votes again.
-So removed ids are remembered for ever; each takes a few bytes.
+A removed ID is never reused. Otherwise: 1. Member 5 votes in term 8, and is removed while it is down. 2. A
+new, empty member 5 is added. 3. It votes in term 8 again. So removed IDs are kept for ever, at a few bytes
+each.
 
-A store that was never told of a change holds no item of this part, and the founders are its members:
-nothing has to be written when a cluster is created. The first change writes the whole list.
+Until the first change nothing is stored, and the founders are the members, so creating a cluster writes
+nothing. The first change writes the whole list.
 """
 
 from __future__ import annotations
@@ -33,8 +31,8 @@ from etcray_storage.types import NOBODY, MemberId, Membership
 PART = "member"
 
 LEARNERS_MAX: Final = 1
-"""etcd's default, for those on their way to a vote. Every member must have the same, because it is checked at
-apply; so it is with the next one."""
+"""etcd's default; read replicas do not count. This limit and the next are checked at apply, so they must be
+equal on all members."""
 REPLICAS_MAX: Final = 32
 
 _ID_MAX: Final = (1 << 64) - 1
@@ -51,7 +49,7 @@ class ListedMember(msgspec.Struct, frozen=True, array_like=True):
     client_urls: tuple[str, ...]
     is_learner: bool = False
     is_replica: bool = False
-    """It stays a learner."""
+    """A read replica, which stays a learner."""
 
     @property
     def is_started(self) -> bool:
@@ -64,7 +62,7 @@ _decode = msgspec.msgpack.Decoder(ListedMember).decode
 
 class Members:
     """The replicated list. Its public fields are replaced as a whole, never changed, so that other
-    threads may look at them without a lock."""
+    threads may read them without a lock."""
 
     def __init__(self, founders: Sequence[ListedMember]) -> None:
         self._members: dict[MemberId, ListedMember] = {}
@@ -72,7 +70,7 @@ class Members:
         """The tables hold the list, or will with the next flush. Until then it is the founders'."""
         self._dirty: set[MemberId] = set()
         self.effects: list[bytes] = []
-        """For the state hash: what changed since the owner emptied it, before each entry."""
+        """The current entry's changes, for the state hash. `StateMachine` empties it before each entry."""
         self.removed: frozenset[MemberId] = frozenset()
         """Ids that may never be used again."""
         self.all: tuple[ListedMember, ...] = ()
@@ -132,7 +130,7 @@ class Members:
         return self.list_body
 
     def publish(self, command: commands.MemberPublish) -> bytes:
-        """Nothing to answer. Raises MEMBER_NOT_FOUND; a name is never taken back."""
+        """Set a member's name and client URLs; an empty name keeps the old one. Raises MEMBER_NOT_FOUND."""
         member = self._known(command.id)
         name = command.name or member.name
         self._change(msgspec.structs.replace(member, name=name, client_urls=command.client_urls))
@@ -186,7 +184,7 @@ class Members:
         return items
 
     def restore(self, items: Sequence[StateItem]) -> None:
-        """Take over the list from the tables; without any item the founders stay."""
+        """Load the list from the tables; without any item the founders stay."""
         if not items:
             return
         self._is_stored = True

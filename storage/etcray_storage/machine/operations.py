@@ -15,7 +15,7 @@ from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, PutRequest
 
 
 def check_put_applies(store: Store, leases: Leases, request: PutRequest) -> None:
-    """Raises LEASE_NOT_FOUND, or KEY_NOT_FOUND where something of a missing key is to be kept."""
+    """Raises LEASE_NOT_FOUND, or KEY_NOT_FOUND for `ignore_value` or `ignore_lease` on a missing key."""
     if request.lease and request.lease not in leases:
         raise error_by_number(errors.LEASE_NOT_FOUND.number)
     if (request.ignore_value or request.ignore_lease) and store.index.get(request.key) is None:

@@ -1,9 +1,9 @@
 # etcray: pure, compiled
-"""Plain transactions and ranges, read and executed without message objects.
+"""The fast path for plain transactions and ranges, without protobuf objects.
 
-Plain is what Kubernetes, STMs and most others send: compares of single keys, then puts, deletions and reads
-of single keys, without options. `read_txn` and `read_range` give None for everything else, also for what is
-not valid: that is left to protobuf, `validate` and `txn`, which come to the same results for what is plain.
+A plain transaction is what Kubernetes and STMs send: compares of single keys, then puts, deletes and reads of
+single keys, without options. `read_txn` and `read_range` return None for anything else, including invalid
+requests. Those go to protobuf, `validate` and `txn`, which give the same results for plain requests too.
 
 As in protobuf, fields may come in any order, and the last of several counts.
 """
@@ -31,7 +31,7 @@ _CREATE: Final = 1
 _MOD: Final = 2
 _VALUE: Final = 3
 _LEASE: Final = 4
-"""What a compare looks at. What it expects there is in the field that is `_EXPECTED` further."""
+"""The targets of a compare. The expected value's field number is the target plus `_EXPECTED`."""
 _EXPECTED: Final = 4
 
 _EQUAL: Final = 0
@@ -73,7 +73,7 @@ class PlainOperation:
 
 @final
 class PlainTxn:
-    """Valid, but for the number of its parts. It can fail only for a lease that does not exist."""
+    """A transaction that is valid except possibly for its length. Only a missing lease can make it fail."""
 
     __slots__ = ("compares", "failure", "success")
 
@@ -181,8 +181,8 @@ def _read_operation(tag_of_kind: i64, data: bytes, position: i64, end: i64) -> P
 
 
 def _field(data: bytes, position: i64, end: i64) -> tuple[i64, i64, i64]:
-    """A field's tag; its number, or where its bytes begin; and where it ends. The tag is 0, which none has,
-    if there is no whole field of a number or of bytes."""
+    """Decode one field: its tag, its integer value or the start of its bytes, and its end. The tag is 0 if
+    there is no complete integer or bytes field."""
     tag: i64 = data[position] if position < end else 0
     number, position = _number(data, position + 1, end)
     if position == 0 or tag >= _MORE_FOLLOW:
@@ -195,7 +195,7 @@ def _field(data: bytes, position: i64, end: i64) -> tuple[i64, i64, i64]:
 
 
 def _number(data: bytes, position: i64, end: i64) -> tuple[i64, i64]:
-    """A number, and where it ends: 0 if there is none. Negative ones take ten bytes."""
+    """Decode a varint, and return it with its end; the end is 0 if it is malformed."""
     number: i64 = 0
     shift: i64 = 0
     while position < end:
@@ -248,7 +248,7 @@ def execute_txn(store: Store, leases: Leases, txn: PlainTxn) -> bytes:
 
 
 def _holds(store: Store, pair: bytes, compare: PlainCompare) -> bool:
-    """Of a missing key all numbers are 0, and the value compares to nothing."""
+    """For a missing key, all numbers are 0 and every value compare fails."""
     target, result = compare.target, compare.result
     if target == _VALUE:
         if not pair:

@@ -1,11 +1,10 @@
 # etcray: pure
-"""Quotas of prefixes: how much the keys below one, with their values, may take together.
+"""Prefix quotas: limits on the total size of the keys and values under a prefix.
 
-The limits are replicated: the leader sets them by a command. What is in use is not stored anywhere. It
-follows from the keys that there are, so every member has the same number, and refuses the same puts: those
-that would make a prefix larger than it may be. What makes it smaller, or leaves it as it is, is always done.
-
-Of a transaction the branch that writes more counts, whichever will run, as in etcd.
+The limits are replicated: the leader sets them by a command. The usage is not stored, but computed from the
+current keys, so every member refuses the same puts: those that would grow a prefix beyond its limit. A put
+that does not grow it always succeeds. For a transaction, the branch that writes more counts, whichever runs,
+as in etcd.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ class PrefixUse(NamedTuple):
 
 
 class Quotas:
-    """Changed only by `StateMachine`. Without quotas it costs a look at `is_limited`."""
+    """Changed only by `StateMachine`. Without quotas, the only cost is a check of `is_limited`."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -50,18 +49,18 @@ class Quotas:
 
     @property
     def all(self) -> tuple[PrefixUse, ...]:
-        """May be looked at from any thread."""
+        """May be read from any thread."""
         used = self._store.used
         return tuple(PrefixUse(prefix, used.get(prefix, 0), n) for prefix, n in self._quotas.items())
 
     def set(self, command: PrefixQuotas) -> bytes:
-        """From now on these hold, and no others."""
+        """Replace all quotas."""
         self._adopt(command)
         self._is_dirty = True
         self.effects.append(encode_prefix_quotas(command))
         return b""
 
-    # --- puts that want in --------------------------------------------------------------------
+    # --- checks of puts -----------------------------------------------------------------------
     def check_put(self, request: bytes | PutRequest) -> None:
         """Bytes are a `wire.plain_put`. Raises NO_SPACE."""
         if isinstance(request, bytes):
@@ -92,7 +91,7 @@ class Quotas:
             if growth > 0 and self._store.used[prefix] + growth > self._quotas[prefix]:
                 raise error_by_number(errors.NO_SPACE.number)
 
-    # --- what is in use -----------------------------------------------------------------------
+    # --- usage --------------------------------------------------------------------------------
     def _adopt(self, command: PrefixQuotas) -> None:
         self._quotas = dict(command.quotas)
         self._store.used = {prefix: self._measure(prefix) for prefix in self._quotas}
@@ -117,7 +116,7 @@ class Quotas:
         return [StateItem(PART, b"", encode_prefix_quotas(PrefixQuotas(tuple(self._quotas.items()))))]
 
     def restore(self, items: list[StateItem]) -> None:
-        """Behind the keys."""
+        """Load the quotas; the keys must be restored first."""
         for item in items:
             assert item.value is not None, "the quotas were removed"
             self._adopt(decode_prefix_quotas(item.value))

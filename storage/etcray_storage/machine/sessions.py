@@ -1,20 +1,19 @@
 # etcray: pure
-"""Sessions: why a batch that arrives twice is applied once.
+"""Sessions deduplicate batches, so that a resent one is applied once.
 
-A gateway opens a session and numbers its batches. The leader may change while a batch is on its way,
-so the gateway sends it again, and both copies may end up in the log. The first one applied leaves its
-answer here; the second one gets that answer and changes nothing. Answers are kept until the gateway
-says that it has them.
+A gateway opens a session and numbers its batches. After a leader change it resends a batch, and both copies
+may enter the log. The first one applied leaves its answer here; the second gets that answer and changes
+nothing. Answers are kept until the gateway acknowledges them.
 
-Story of a stale copy: 1. Batch 7 reaches an old leader and hangs. 2. The gateway sends it to the new
-one, gets the answer, and acknowledges 7 with batch 8. 3. The old copy is committed after all. Its
-answer is forgotten, but 7 is at or below the floor, so it is not applied; nobody waits for the refusal.
+A stale copy: 1. Batch 7 is delayed at an old leader. 2. The gateway resends it to the new one, gets the
+answer, and acknowledges 7 with batch 8. 3. The old copy is committed after all. Its answer is gone, but 7 is
+at or below the floor, so it is refused; no client waits for that refusal.
 
-Story of a forgotten session: 1. A gateway is silent while 1,024 others are opened. 2. Its session is
-forgotten as the longest unused. 3. Its next batch is refused with SESSION_EXPIRED, although it may
-never have been applied before: nobody can tell any more. The gateway opens a new session.
+An evicted session: 1. A gateway is silent while 1,024 other sessions are opened. 2. Its session is evicted as
+the least recently used. 3. Its next batch is refused with SESSION_EXPIRED, because it may have been applied
+before. The gateway opens a new session.
 
-Everything here is replicated state: the order of use, too, is decided by the log.
+Everything here is replicated state, including the order of use.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ SESSIONS_MAX: Final = 1_024
 """Gateway sessions that the state machine remembers; the longest unused one is forgotten first."""
 
 REMEMBERED_BYTES_MAX: Final = 16 * MIB
-"""Of the responses to one batch. A session is stored as one row, and outlives its gateway."""
+"""The most response bytes kept for one batch. A session is stored as one row, and outlives its gateway."""
 
 PART = "session"
 
@@ -76,8 +75,7 @@ class Sessions:
     def admit(
         self, session: int, sequence: int, acknowledged: int, index: int, place: int
     ) -> BatchAnswer | bool:
-        """What to do with a batch: True, apply it and `remember` its answer; False, refuse it; an
-        answer, give that one again."""
+        """True: apply the batch and `remember` its answer. False: refuse it. An answer: return that again."""
         known = self._sessions.get(session)
         if known is None:
             return False
@@ -102,8 +100,8 @@ class Sessions:
         assert answer.sequence > session.floor, f"batch {answer.sequence} is below {session.floor}"
         session.answers[answer.sequence] = answer
         if len(session.answers) > SESSION_ANSWERS_MAX:
-            # A gateway never has so many in flight. Batches below the one that is pushed out cannot
-            # be told from copies of it any more, so the floor rises with it.
+            # A gateway never has this many in flight. Without its answer, a copy of the evicted batch could
+            # not be recognized, so the floor rises to it.
             session.floor = min(session.answers)
             del session.answers[session.floor]
 
@@ -117,7 +115,7 @@ class Sessions:
         return items
 
     def restore(self, items: list[StateItem]) -> None:
-        """Take over all sessions from the tables."""
+        """Load all sessions from the tables."""
         assert not self._sessions, f"restore into {len(self._sessions)} sessions"
         loaded = [(int.from_bytes(i.key, "big"), _decode(i.value)) for i in items if i.value is not None]
         loaded.sort(key=lambda pair: (pair[1].used_index, pair[1].used_place))
@@ -130,8 +128,8 @@ class Sessions:
 
 
 def bounded(answer: BatchAnswer) -> BatchAnswer:
-    """The answer without its largest responses, as far as REMEMBERED_BYTES_MAX demands. Whoever asks for one
-    of them again gets etcd's error for a write whose response was lost."""
+    """The answer, with its largest responses dropped to fit REMEMBERED_BYTES_MAX. A retry gets etcd's error
+    for a write whose response was lost in their place."""
     excess = sum(map(len, answer.bodies)) - REMEMBERED_BYTES_MAX
     if excess <= 0:
         return answer

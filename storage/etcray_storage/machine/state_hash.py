@@ -1,22 +1,20 @@
 # etcray: pure
-"""The state hash: one number over everything that was ever applied, to find members that diverge.
+"""The state hash: one number over everything that was ever applied, to detect members that diverge.
 
-It rolls: each entry's number is computed from the one before and from what the entry did. So two members
-with the same number at the same index have done the same since the beginning, and members that differ
-once differ ever after, whoever looks whenever. It is state like any other: stored with the tables,
-carried by snapshots.
+It is a rolling hash: each entry's value is computed from the previous one and the entry's effects. So two
+members with the same hash at the same index have done the same from the start, and members that differ once
+differ from then on. It is replicated state, stored in the tables and in snapshots.
 
-What goes in, for each entry: its index and term; the replicated clock, the revision and the compact
-revision after it; every answer, a refused or repeated batch's too; every changed pair with all its
-numbers; and what has no answer (`effects`): leases, alarms, members. So it covers what the state machine
-*did*, not only what it was told: members with the same log and a different state are found as soon as an
-entry touches the difference.
+Each entry contributes its index and term; the replicated clock, the revision and the compact revision after
+it; every answer, including those of refused or repeated batches; every changed pair with all its fields; and
+the changes to leases, alarms and members (`effects`). So it covers results, not only inputs: members with the
+same log and different states are detected as soon as an entry touches the difference.
 
-CRC-32 and Adler-32 side by side, because both run at more than 2 GB/s everywhere and go on from a
-previous value. They are no defence against somebody who wants them to collide.
+The hash is CRC-32 and Adler-32 side by side, because both are incremental and exceed 2 GB/s everywhere. They
+do not resist deliberate collisions.
 
-A store that was written before there was a state hash has none: `UNKNOWN`, until a snapshot of a member
-that has one is installed. Nothing may be concluded from it.
+A store from before the state hash existed has `UNKNOWN`, which is never compared, until it installs a
+snapshot that has a hash.
 """
 
 from __future__ import annotations
@@ -39,13 +37,13 @@ UNKNOWN: Final = 0
 
 _MASK: Final = (1 << 32) - 1
 _FIRST: Final = 1
-"""Of a store before its first entry: Adler-32 begins with 1."""
+"""The hash before the first entry: Adler-32 starts at 1."""
 _HEADER: Final = Struct(">QQqqq")
 _encode_answer = msgspec.msgpack.Encoder().encode
 
 
 class StateHash:
-    """The number as of the last applied entry."""
+    """The hash as of the last applied entry."""
 
     def __init__(self) -> None:
         self.value = _FIRST
@@ -62,7 +60,7 @@ class StateHash:
         changes: Changes,
         effects: Sequence[bytes],
     ) -> None:
-        """Take in what an entry did."""
+        """Add an entry's results to the hash."""
         if self.value == UNKNOWN:
             return
         parts = [_HEADER.pack(entry.index, entry.term, time_ms, revision, compact_revision)]
@@ -71,8 +69,7 @@ class StateHash:
         for done in (b"".join(parts), changes.encoded, *effects):
             upper, lower = zlib.crc32(done, upper), zlib.adler32(done, lower)
         self.value = upper << 32 | lower
-        # Adler-32 is 0 only for sums that nothing but a wanted collision hits; a hash that became
-        # `UNKNOWN` would be worse than one that is a little less even.
+        # Never become `UNKNOWN` by accident; that would be worse than a slightly uneven hash.
         self.value = self.value or _FIRST
 
     def take_items(self) -> list[StateItem]:
@@ -83,7 +80,7 @@ class StateHash:
         return [StateItem(PART, b"", self.value.to_bytes(8, "big"))]
 
     def restore(self, item: StateItem | None) -> None:
-        """Take over the number from the tables, or learn that they have none."""
+        """Load the hash from the tables; `UNKNOWN` if they have none."""
         if item is None:
             self.value = UNKNOWN
             return

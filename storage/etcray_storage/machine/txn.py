@@ -49,7 +49,7 @@ class Path:
 
 
 class _Operations(NamedTuple):
-    """All on a path, nested ones too."""
+    """All operations on a path, including nested ones."""
 
     ranges: list[RangeRequest]
     puts: list[PutRequest]
@@ -80,8 +80,8 @@ def _choose(store: Store, request: TxnRequest) -> Path:
 
 
 def _holds(store: Store, compare: Compare) -> bool:
-    """Every key of the compared range must hold; with no key, the pair counts as all zeros, but
-    its value compares to nothing."""
+    """The compare must hold for every key of its range. Without a key, all numbers count as 0 and a value
+    compare fails."""
     if compare.range_end:
         records = store.index.records(compare.key, compare.range_end)
     else:

@@ -17,7 +17,7 @@ class Version:
         self.value: int = versions.FIRST
         self._taken = self.value
         self.effects: list[bytes] = []
-        """For the state hash, as those of other parts."""
+        """The current entry's changes, for the state hash."""
 
     def raise_to(self, version: int) -> bytes:
         """Raises DataDirectoryError, which stops the member, if this release does not support it."""

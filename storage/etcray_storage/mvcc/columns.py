@@ -1,9 +1,9 @@
 # etcray: pure, compiled
-"""Rows on their way to the `revisions` table, kept as its columns from the moment in which they are made.
+"""Buffers rows for the `revisions` table in Arrow's columnar layout, from the moment they are created.
 
-Arrow's columns are plain memory: numbers side by side; for bytes, the offsets at which each ends, and all of
-them joined. A row is written as such while what it is made of is in the processor's cache. So a flush hands
-DuckDB some large buffers, and does not visit a hundred thousand objects all over the memory.
+A column is plain memory: an array of numbers, or end offsets and concatenated bytes. A row is appended while
+its data is still in the CPU cache. So a flush hands DuckDB a few large buffers, instead of visiting a hundred
+thousand scattered objects.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from etcray_storage.mvcc.rows import Point, RevisionRow
 
 CHUNK_ROWS: Final = 2_048
 CHUNK_BYTES: Final = 1 * MIB
-"""A chunk ends with so many rows, which is DuckDB's own unit, or when its texts are so large."""
+"""A chunk ends at this many rows, which is DuckDB's vector size, or at this many bytes."""
 ROW_BYTES: Final = 57
-"""Of a row's numbers and offsets."""
+"""The size of a row's numbers and offsets."""
 
 
 @final
@@ -52,15 +52,15 @@ class _Texts:
 
 @final
 class RowWriter:
-    """Rows in order of (main, sub), until they are taken."""
+    """Accumulates rows in order of (main, sub), until `take`."""
 
     def __init__(self) -> None:
         self.count: i64 = 0
         self.size: i64 = 0
-        """Of the finished chunks."""
+        """The size of the finished chunks."""
         self._chunks: list[Chunk] = []
         self._open: i64 = 0
-        """So many rows are in the columns here, and in no chunk yet."""
+        """The number of rows in the open chunk."""
         self._mains, self._subs, self._times = BytesWriter(), BytesWriter(), BytesWriter()
         self._creates, self._versions, self._leases = BytesWriter(), BytesWriter(), BytesWriter()
         self._tombstones = BytesWriter()
@@ -92,8 +92,8 @@ class RowWriter:
             self._end_chunk()
 
     def so_far(self) -> Rows:
-        """What `take` would give. The open chunk is copied, and goes on: reads must not make many small
-        ones."""
+        """The rows so far, without taking them. The open chunk is copied and stays open, so that reads do not
+        create many small chunks."""
         return Rows([*self._chunks, self._open_chunk()] if self._open else self._chunks.copy())
 
     def take(self) -> Rows:
@@ -120,7 +120,7 @@ class RowWriter:
         return Chunk(self._open, columns)
 
     def _end_chunk(self) -> None:
-        """The writers keep their memory for the next one."""
+        """Finish the open chunk. The writers keep their memory for the next one."""
         self._chunks.append(self._open_chunk())
         self.size += self._chunks[-1].bytes_before(self._open)
         self._open = 0
@@ -133,7 +133,7 @@ class RowWriter:
 
 @final
 class Chunk:
-    """At least one row. Never changed."""
+    """An immutable, non-empty group of rows."""
 
     def __init__(self, count: i64, columns: list[tuple[bytes, ...]]) -> None:
         self.count = count
@@ -157,7 +157,7 @@ class Chunk:
         )  # fmt: skip
 
     def bytes_before(self, row: i64) -> i64:
-        """What the rows in front of this one take, about."""
+        """The approximate size of the rows before this one."""
         keys, values = self.columns[2][0], self.columns[3][0]
         return i64(read_i32_le(keys, row * 4)) + i64(read_i32_le(values, row * 4)) + row * ROW_BYTES
 
@@ -169,18 +169,18 @@ def _text(column: tuple[bytes, ...], row: i64) -> bytes:
 
 @final
 class Rows:
-    """Rows in order of (main, sub). Never changed, so any thread may read them. A *place* counts them."""
+    """Rows in order of (main, sub). Immutable, so any thread may read them. A *place* is a row's position."""
 
     def __init__(self, chunks: list[Chunk]) -> None:
         self.chunks = chunks
         self._places = [0]
         self._bytes = [0]
-        """Rows and bytes in front of each chunk, and of the end."""
+        """The rows and bytes before each chunk; the last items are the totals."""
         for chunk in chunks:
             self._places.append(self._places[-1] + chunk.count)
             self._bytes.append(self._bytes[-1] + chunk.bytes_before(chunk.count))
         self.size: int = self._bytes[-1]
-        """What they take in memory, and in DuckDB's WAL, about."""
+        """The approximate size in memory, and in DuckDB's WAL."""
 
     def __len__(self) -> int:
         return self._places[-1]
@@ -204,22 +204,22 @@ class Rows:
         return bisect_left(range(len(self)), main, key=self.main)
 
     def bytes_before(self, place: int) -> int:
-        """What the rows in front of a place take, about."""
+        """The approximate size of the rows before this place."""
         if place == len(self):
             return self.size
         number = bisect_right(self._places, place) - 1
         return self._bytes[number] + self.chunks[number].bytes_before(place - self._places[number])
 
     def end_of_piece(self, begin: int, last: int, bytes_max: int) -> int:
-        """Where whole revisions end that follow one another from `begin` on, up to revision `last` and until
-        `bytes_max` are reached."""
+        """The end of the whole revisions from `begin` on, up to revision `last` or until `bytes_max` is
+        reached."""
         end = bisect_left(range(len(self)), self.bytes_before(begin) + bytes_max, key=self.bytes_before)
         if end <= begin:
             return begin
         return max(begin, self.place(min(last, self.main(end - 1)) + 1))
 
     def find(self, points: Iterable[Point]) -> dict[Point, RevisionRow]:
-        """The rows at those of the points that are here. Each revision is looked through once."""
+        """The rows that exist at these points. Each revision is scanned once."""
         found: dict[Point, RevisionRow] = {}
         count = len(self)
         if not count:

@@ -1,4 +1,4 @@
-"""What the state machine hands out now and then, for it never writes itself.
+"""A flush: the changes that the state machine hands to the tables, since it does no I/O itself.
 
 The tables store a flush in one transaction, together with the applied index that it covers.
 """

@@ -1,13 +1,13 @@
 # etcray: pure, compiled
-"""What a stored pair says: the numbers and the value, cut out of the serialized `mvccpb.KeyValue`.
+"""Accessors for a stored pair, which is a serialized `mvccpb.KeyValue`.
 
-Memory holds nothing beside the pair for a key that was written once, so whoever wants to know its version
-reads it here. The fields are as `wire.key_value` writes them: key, create revision, mod revision and version
-are always there, in this order, then value and lease if they are not empty.
+For a key that was written once, memory holds only this pair, so its fields are decoded on demand. They are as
+`wire.key_value` writes them: key, create revision, mod revision and version, in this order, then value and
+lease if they are not empty.
 
 A *reference* is a pair whose value is on disk. It has the value's size in place of the value, under a tag
-that `mvccpb.KeyValue` does not use. Its key and mod revision name the row that holds the value. A pair that
-is no reference is *whole*; one with an empty value always is.
+that `mvccpb.KeyValue` does not use. Its key and mod revision name the row that holds the value. Any other
+pair is *whole*; one with an empty value always is.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _VALUE_TAG: Final = 0x2A
 _LEASE_TAG: Final = 0x30
 _SIZE_TAG: Final = 0x38
 _NEGATIVE_BYTES: Final = 11
-"""Of a field with a number below zero; all others are shorter."""
+"""The size of a field with a negative number; all others are shorter."""
 
 
 def key(pair: bytes) -> bytes:
@@ -34,7 +34,7 @@ def key(pair: bytes) -> bytes:
 
 
 def create_revision(pair: bytes) -> i64:
-    """In which revision the key's present life began."""
+    """The revision in which the key was last created."""
     return number_at(pair, _numbers_begin(pair) + 1)
 
 
@@ -44,7 +44,7 @@ def mod_revision(pair: bytes) -> i64:
 
 
 def version(pair: bytes) -> i64:
-    """How often the key was written in its present life."""
+    """How often the key was written since it was created."""
     return number_at(pair, _version_begins(pair))
 
 
@@ -126,7 +126,7 @@ def lease(pair: bytes) -> i64:
 
 
 def _value_place(pair: bytes) -> tuple[i64, i64]:
-    """Where the value begins and ends; nowhere, in front of the lease, if it is empty or missing."""
+    """The start and end of the value; an empty span before the lease if the value is empty or missing."""
     at = _value_field(pair)
     if at == len(pair) or pair[at] == _LEASE_TAG:
         return at, at
@@ -139,7 +139,7 @@ def _value_field(pair: bytes) -> i64:
 
 
 def number_at(data: bytes, position: i64) -> i64:
-    """The number that begins there; not for negative ones."""
+    """The non-negative varint at this position."""
     byte: i64 = data[position]
     n = byte & 0x7F
     shift: i64 = 7
@@ -152,7 +152,7 @@ def number_at(data: bytes, position: i64) -> i64:
 
 
 def _numbers_begin(pair: bytes) -> i64:
-    """Behind the key."""
+    """The offset after the key."""
     return end_of_number(pair, 1) + number_at(pair, 1)
 
 
@@ -162,7 +162,7 @@ def _version_begins(pair: bytes) -> i64:
 
 
 def end_of_number(data: bytes, position: i64) -> i64:
-    """Where the number that begins there ends."""
+    """The end of the varint at this position."""
     while data[position] >= 128:
         position += 1
     return position + 1

@@ -25,7 +25,7 @@ class RevisionRow(NamedTuple):
     time_ms: int
     """The leader's clock when the change was proposed; never goes back."""
     author: str
-    """Who made it; empty if nobody said who he is, and for the cluster's own changes."""
+    """The user who made the change; empty for an anonymous client and for the cluster itself."""
 
 
 EXPIRY_AUTHOR: Final = "\0etcray"
@@ -99,5 +99,5 @@ class ValueReader(Protocol):
         ...
 
     def references(self, points: list[Point]) -> list[bytes]:
-        """The same as references (see `pair`), without reading any value."""
+        """As `rows`, but returns references (see `pair`) and reads no value."""
         ...

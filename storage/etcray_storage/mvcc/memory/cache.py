@@ -19,9 +19,9 @@ from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.key_index import KeyIndex
 
 ENTRY_BYTES: Final = 48
-"""What the cache needs to remember a key, about."""
+"""The cache's approximate overhead for each key."""
 _EVICTED_BYTES_MAX: Final = 512 * KIB
-"""A full cache evicts this much more than it must, at most: finding its oldest key has a cost of its own."""
+"""A full cache evicts up to this many extra bytes, since finding its oldest key has a fixed cost."""
 
 
 @final
@@ -35,7 +35,7 @@ class ValueCache:
         self.references: i64 = 0
         """How many keys have their value on disk only."""
         self._keys: dict[bytes, None] = {}
-        """Those whose value is in memory and not empty, oldest first."""
+        """The keys with a non-empty value in memory, oldest first."""
 
     def changed(self, key: bytes, previous: bytes, pair: bytes) -> None:
         """The index has replaced one pair of a key with another. Either may be empty."""
@@ -68,7 +68,7 @@ class ValueCache:
             self.changed(key, current, pair)
 
     def evict(self) -> None:
-        """Return to the limit."""
+        """Evict the oldest values until the cache is within its limit."""
         if self.size <= self.bytes_max:
             return
         excess = self.size - self.bytes_max + min(self.bytes_max // 64, _EVICTED_BYTES_MAX)

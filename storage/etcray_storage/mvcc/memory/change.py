@@ -1,10 +1,10 @@
 # etcray: pure, compiled
-"""What a log entry did to the keys: for watchers, the state hash, and reads of what was replaced lately.
+"""The key changes of a log entry: for watchers, the state hash, and reads of recently replaced values.
 
-A member remembers tens of thousands of changes, and as a rule nobody asks for them. As objects they would be
-made and freed all over the memory, and each time the processor would wait for it. So those of an entry are
-packed into a few buffers, and a `Change` is made for whoever asks. A pair that was replaced is free at once,
-and the next pair takes its place.
+A member keeps tens of thousands of changes, and most are never read. As separate objects they would be
+scattered over the heap, at the cost of a CPU cache miss each. So an entry's changes are packed into a few
+buffers, and a `Change` is created on demand. A replaced pair is freed at once, and the next pair reuses its
+memory.
 """
 
 from __future__ import annotations
@@ -21,26 +21,26 @@ from etcray_storage.limits import MIB
 from etcray_storage.mvcc import pair as pairs
 
 COPIED_BYTES_MAX: Final = 1_024
-"""A previous pair is copied if it is small, and if another takes its place. Any other is kept as it is: a
-deletion may end any number of them, and must not need their memory a second time."""
+"""A previous pair up to this size is copied if a put replaces it. All others are kept by reference: a delete
+may remove any number of pairs, and must not double their memory."""
 
 REUSED_BYTES_MAX: Final = 4 * MIB
 """The writer keeps its memory for the next entry, unless this one was larger."""
-LOOKS_MAX: Final = 128
-"""Through so many changes of one revision a key is looked for; a deletion of a range has any number."""
+SCANNED_CHANGES_MAX: Final = 128
+"""The most changes of one revision that are searched for a key; a range delete can have any number."""
 
 _RECORD_BYTES: Final = 48
-"""Of a change's numbers: main, time, where its encoded part and its key begin, in eight bytes each; sub, and
-the sizes of key, pair and previous pair, in four. The last is `~place` for a pair that is kept."""
+"""The fixed record of a change: main, time, and the offsets of its encoded part and its key (8 bytes each);
+sub, and the sizes of key, pair and previous pair (4 each). The last is `~place` for a kept pair."""
 _KEPT_BYTES: Final = 48
 _ENTRY_BYTES: Final = 256
-"""What the objects of a kept pair, and of an entry, take beside their content, about."""
+"""The approximate object overhead of a kept pair, and of an entry."""
 
 
 @mypyc_attr(acyclic=True, free_list_len=1)
 @final
 class Change:
-    """What (main, sub) did to a key. Never changed once made."""
+    """The change of one key at (main, sub). Immutable."""
 
     __slots__ = ("key", "main", "pair", "previous", "sub", "time_ms")
 
@@ -53,30 +53,30 @@ class Change:
         self.pair = pair
         """The serialized `mvccpb.KeyValue` afterwards; empty for a deletion."""
         self.previous = previous
-        """The same before; empty for a creation. A reference (see `pair`) if its value was not cached."""
+        """The pair before the change; empty for a creation. A reference (see `pair`) if its value was not
+        cached."""
 
     def size(self) -> i64:
-        """Its bytes with both values, about."""
+        """The approximate size, including both values."""
         return len(self.key) + len(self.pair) + pairs.size(self.previous) + _RECORD_BYTES
 
 
 @mypyc_attr(acyclic=True)
 @final
 class Changes:
-    """Those of one entry, in order of (main, sub). Never changed, so any thread may read them."""
+    """The changes of one entry, ordered by (main, sub). Immutable, so any thread may read them."""
 
     __slots__ = ("_before", "_kept", "_records", "encoded", "size")
 
     def __init__(self, records: bytes, encoded: bytes, before: bytes, kept: list[bytes], size: i64) -> None:
         self._records = records
         self.encoded = encoded
-        """What became of each key, with all its numbers: the pair, or the event of its deletion; and by
-        whom."""
+        """Each change's new pair or delete event, and its author; the input of the state hash."""
         self._before = before
         """Each key, and its previous pair if that was copied."""
         self._kept = kept
         self.size = size
-        """How many bytes of memory they take, about."""
+        """The approximate memory use in bytes."""
 
     def __len__(self) -> int:
         return len(self._records) // _RECORD_BYTES
@@ -85,7 +85,7 @@ class Changes:
         return map(self.at, range(len(self)))
 
     def at(self, place: i64) -> Change:
-        """The change with so many before it."""
+        """The change at this position."""
         records, at = self._records, place * _RECORD_BYTES
         pair_begin, key_begin = read_i64_le(records, at + 16), read_i64_le(records, at + 24)
         key_end = key_begin + i64(read_i32_le(records, at + 36))
@@ -110,11 +110,11 @@ class Changes:
         return read_i64_le(self._records, place * _RECORD_BYTES)
 
     def first(self) -> i64:
-        """The main revision of the first change; there is one."""
+        """The main revision of the first change, which must exist."""
         return self.main(0)
 
     def last(self) -> i64:
-        """The same of the last."""
+        """The main revision of the last change."""
         return self.main(len(self) - 1)
 
     def place(self, main: i64) -> i64:
@@ -135,7 +135,7 @@ NO_CHANGES: Final = Changes(b"", b"", b"", [], 0)
 
 @final
 class ChangeWriter:
-    """The changes of the entry under way."""
+    """Collects the changes of the entry being applied."""
 
     def __init__(self) -> None:
         self._records, self._encoded, self._before = BytesWriter(), BytesWriter(), BytesWriter()
@@ -145,7 +145,7 @@ class ChangeWriter:
     def add(
         self, main: i64, sub: i64, time_ms: i64, key: bytes, pair: bytes, previous: bytes, author: str
     ) -> None:
-        """As in a `Change`. `author` is who did it, if he said who he is."""
+        """Add a change; see `Change`. `author` is the user, or empty."""
         records = self._records
         write_i64_le(records, main)
         write_i64_le(records, time_ms)
@@ -170,7 +170,7 @@ class ChangeWriter:
             self._kept_bytes += len(previous) + _KEPT_BYTES
 
     def take(self) -> Changes:
-        """All since the last call."""
+        """Return the changes since the last call."""
         if not len(self._records):
             return NO_CHANGES
         records, encoded, before = self._records.getvalue(), self._encoded.getvalue(), self._before.getvalue()
@@ -197,17 +197,18 @@ def _write_delete_event(writer: BytesWriter, key: bytes, main: i64) -> None:
 
 @final
 class RecentChanges:
-    """Those of the newest entries, up to so many bytes."""
+    """The changes of the newest entries, up to a byte limit."""
 
     def __init__(self, bytes_max: i64) -> None:
         self._bytes_max = bytes_max
         self._bytes: i64 = 0
         self._entries: list[Changes] = []
         self._lasts: list[int] = []
-        """The last main revision of each."""
+        """The last main revision of each entry."""
 
     def append(self, changes: Changes) -> None:
-        """Of the next entry. The oldest leave, a part at a time, so that the lists are seldom moved."""
+        """Add the next entry's changes. The oldest are dropped in bulk, so that the lists are
+        seldom moved."""
         self._entries.append(changes)
         self._lasts.append(changes.last())
         self._bytes += changes.size
@@ -225,7 +226,7 @@ class RecentChanges:
             return b""
         changes = self._entries[number]
         first = changes.place(main)
-        for place in range(first, min(changes.place(main + 1), first + LOOKS_MAX)):
+        for place in range(first, min(changes.place(main + 1), first + SCANNED_CHANGES_MAX)):
             if changes.is_of(place, key):
                 return changes.at(place).previous
         return b""

@@ -1,9 +1,9 @@
 # etcray: pure, compiled
-"""One level of the tree of keys: what follows a prefix, up to the next delimiter.
+"""One level of the tree of keys: the names between a prefix and the next delimiter.
 
-A prefix may have a million keys, and is answered as quickly as one with ten: from one child the search leaps
-to the next, and keys are counted by their places in the order. Their size is a sum over all of them, so it is
-read of some that are evenly spread if there are many.
+A prefix with a million keys is answered as quickly as one with ten: the search skips from one child to the
+next, and keys are counted by their positions in the index. With many keys, their total size is estimated from
+an evenly spread sample.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.key_index import KeyIndex
 
 SIZES_READ_MAX: Final = 4_096
-"""Keys of an answer whose sizes are read; its children share them."""
+"""The most keys whose sizes are read for one answer, shared among its children."""
 
 
 def find_children(index: KeyIndex, level: Level) -> Children:
@@ -55,7 +55,7 @@ def find_children(index: KeyIndex, level: Level) -> Children:
 
 
 def _with_prefix(level: Level) -> tuple[tuple[bytes, bytes], ...]:
-    """What of the intervals has the level's prefix."""
+    """The level's intervals, clipped to its prefix."""
     stop = end_of_prefix(level.prefix)
     found = []
     for first, end in level.intervals:
@@ -67,7 +67,7 @@ def _with_prefix(level: Level) -> tuple[tuple[bytes, bytes], ...]:
 
 
 def end_of_prefix(prefix: bytes) -> bytes:
-    """The first key behind all that have it; empty if there can be none."""
+    """The first key after all keys with this prefix; empty if there is none."""
     end = prefix.rstrip(b"\xff")
     return end[:-1] + bytes([end[-1] + 1]) if end else b""
 

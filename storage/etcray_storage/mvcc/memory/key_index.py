@@ -1,14 +1,15 @@
 # etcray: pure, compiled
-"""The keys in memory: the newest pair of each, and which revisions it had before.
+"""The key index: each key's newest pair, and the numbers of its earlier revisions.
 
 The newest pair is whole or a reference, as `cache` decides. Old values are not here; the index only knows
-that they exist, as (key, main) points, eight bytes for each.
-Of a key without such a past there is nothing but its newest pair: what else a reader wants to know of it is
-written there (`pair`). Most keys of a large store are of this kind, and it takes a third of the memory.
+their main revisions, at eight bytes each.
 
-Rules for this file: a key is in `_newest` as long as it is alive or has a past that a read above the compact
-revision may need. `_live` and `_dead` are the sorted keys of the two kinds, so that reads of the present
-never step over deleted keys, and counting them is two binary searches.
+A key without earlier revisions is stored as just its pair, which holds all its fields (`pair`). That takes a
+third of the memory, and most keys of a large store are of this kind.
+
+A key is in `_newest` while it exists, or has revisions that a read above the compact revision may need.
+`_live` and `_dead` are the sorted keys of the two kinds, so current reads never skip over deleted keys, and a
+count is two binary searches.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ UNBOUNDED: Final = b"\x00"
 empty key sorts before it."""
 
 AHEAD: Final = 64
-"""Keys at which `look_ahead` looks at once: what it fetches has to stay in the processor's first caches."""
+"""The keys that `prefetch` loads at once; their data must fit into the CPU's first-level caches."""
 
 _NO_HISTORY: Final = vec[i64]()
 
@@ -40,7 +41,7 @@ _NO_HISTORY: Final = vec[i64]()
 @mypyc_attr(acyclic=True)
 @final
 class KeyRecord:
-    """One key. If compiled, unknown to the garbage collector: a million of them cost it nothing."""
+    """One key with its history. When compiled it is not tracked by the garbage collector."""
 
     __slots__ = ("history", "key", "key_value")
 
@@ -54,7 +55,7 @@ class KeyRecord:
 
     @property
     def create_revision(self) -> i64:
-        """Of a key that exists, as what follows."""
+        """Valid only if the key exists, like `version` and `lease`."""
         return pairs.create_revision(self.key_value)
 
     @property
@@ -74,7 +75,7 @@ class KeyRecord:
         return pairs.value(self.key_value)
 
     def main_behind(self, main: i64) -> i64:
-        """In which revision the change at `main`, which is not the newest, was followed by another."""
+        """The revision of the change that followed the one at `main`, which must not be the newest."""
         behind = _newest_at(self.history, main) + 1
         return self.history[behind] >> 1 if behind < len(self.history) else self.mod_revision
 
@@ -85,7 +86,7 @@ def reference_of(row: RevisionRow) -> bytes:
 
 
 def record_of(row: RevisionRow) -> KeyRecord:
-    """An old revision, in the shape in which the present is kept."""
+    """Convert a row to a `KeyRecord`."""
     pair = wire.key_value(row.key, row.create_revision, row.main, row.version, row.value, row.lease)
     return KeyRecord(row.key, pair)
 
@@ -95,19 +96,19 @@ class KeyIndex:
 
     def __init__(self) -> None:
         self._newest: dict[bytes, bytes | KeyRecord] = {}
-        """The pair of a key that has no past, the record of any other."""
+        """Each key's pair, or its record if it has earlier revisions."""
         self._live: SortedList = SortedList()
         self._dead: SortedList = SortedList()
         self._attached: dict[int, set[bytes]] = {}
         """The living keys of each lease that has any: exactly those whose pair names it."""
         self._changed_mains = vec[i64]()
         self._changed: list[bytes | KeyRecord] = []
-        """In step: at this main, this key was new, or the one of this record changed. Ascending, so that a
-        compaction, which may drop what it had before, takes from the left and costs only what it drops."""
+        """Parallel to `_changed_mains`: the key that was created, or the record that changed, at each
+        revision. Ascending, so a compaction trims from the left and costs only what it drops."""
         self._fetched: i64 = 0
-        """Means nothing; without it the C compiler would leave out what `look_ahead` reads."""
+        """A sink for the reads of `prefetch`, which the C compiler would otherwise remove."""
         self._trimmed: i64 = 0
-        """So many of them are dropped. They leave the two lists when they are half of it."""
+        """How many leading items are trimmed. They are deleted once they are half of the lists."""
 
     def pair(self, key: bytes) -> bytes:
         """The newest pair of a key; empty if it does not exist now."""
@@ -116,13 +117,13 @@ class KeyIndex:
             return found
         return b"" if found is None else found.key_value
 
-    def look_ahead(self, keys: list[bytes]) -> list[KeyRecord | None]:
-        """For keys that are about to be put, at most `AHEAD`: the record of each that has one. It is the
-        key's until the next `trim`.
+    def prefetch(self, keys: list[bytes]) -> list[KeyRecord | None]:
+        """Load the records of up to `AHEAD` keys that are about to be put; None for a key without one. They
+        are valid until the next `trim`.
 
-        The processor waits for many places of the memory at once if short loops ask for them, and for one
-        after the other if a long one does. So what a put will read is fetched here, a step at a time for all
-        keys."""
+        The CPU overlaps cache misses in short loops, but not in long ones. So the data that a put reads is
+        fetched here, one step at a time for all keys.
+        """
         newest = self._newest
         records = [found if isinstance(found := newest.get(key), KeyRecord) else None for key in keys]
         fetched: i64 = 0
@@ -139,7 +140,7 @@ class KeyIndex:
         return records
 
     def get(self, key: bytes) -> KeyRecord | None:
-        """The same as a record, for whoever wants more than one thing of it."""
+        """As `pair`, but returns a record; None if the key does not exist."""
         pair = self.pair(key)
         return KeyRecord(key, pair) if pair else None
 
@@ -148,7 +149,7 @@ class KeyIndex:
         return list(islice(_between(self._live, key, range_end), limit))
 
     def pairs(self, key: bytes, range_end: bytes, limit: int | None = None) -> list[bytes]:
-        """The same as pairs. `range_end` is not empty: single keys are for `pair`."""
+        """As `keys`, but returns pairs. `range_end` must not be empty: use `pair` for a single key."""
         found: list[bytes] = []
         newest = self._newest
         for name in islice(_between(self._live, key, range_end), limit):
@@ -159,7 +160,7 @@ class KeyIndex:
         return found
 
     def records(self, key: bytes, range_end: bytes) -> list[KeyRecord]:
-        """The same as records."""
+        """As `keys`, but returns records."""
         names = self.keys(key, range_end)
         return [KeyRecord(name, pair) for name, pair in zip(names, self.pairs(key, range_end), strict=True)]
 
@@ -185,13 +186,13 @@ class KeyIndex:
         return len(self._live) if key is None else int(self._live.bisect_left(key))
 
     def name_at(self, place: int) -> bytes:
-        """The key with so many before it."""
+        """The key at this position."""
         name: bytes = self._live[place]
         return name
 
     def count_at(self, key: bytes, range_end: bytes, revision: i64) -> int:
-        """How many keys a range held at an earlier revision, by what has changed since then: a list is read
-        page by page, and each page says how many keys there are from its start on."""
+        """How many keys a range held at an earlier revision, computed from the changes since. Every page of a
+        paginated list needs this count."""
         mains, changed = self._changed_mains, self._changed
         low: i64 = 0
         high: i64 = len(mains)
@@ -244,7 +245,7 @@ class KeyIndex:
         return found
 
     def put(self, key: bytes, pair: bytes, main: i64, lease: i64, known: KeyRecord | None = None) -> None:
-        """Make this the newest pair of its key, as of revision `main`. `known`: from `look_ahead`."""
+        """Make this the newest pair of its key, as of revision `main`. `known`: from `prefetch`."""
         found = self._newest.get(key) if known is None else known
         if found is None:
             self._newest[key] = pair
@@ -291,8 +292,8 @@ class KeyIndex:
         return 0
 
     def delete(self, key: bytes, range_end: bytes, main: i64) -> tuple[list[bytes], list[bytes]]:
-        """End the life of all keys in a range; an empty `range_end` means the single key. Returns
-        the keys, in order, and the last pair of each."""
+        """Delete all keys in a range; an empty `range_end` means the single key. Returns the keys, in order,
+        and the last pair of each."""
         if not range_end:
             if not self.pair(key):
                 return [], []
@@ -383,7 +384,7 @@ class KeyIndex:
         self._dead.update(dead)
 
     def agrees(self, row: RevisionRow, compact_revision: int) -> bool:
-        """Whether a row of the tables, which lag behind this index, is what the index knows."""
+        """Whether a row of the tables, which lag behind the index, is consistent with it."""
         found = self._newest.get(row.key)
         record = KeyRecord(row.key, found) if isinstance(found, bytes) else found
         if record is not None and record.mod_revision == row.main:
@@ -391,7 +392,7 @@ class KeyIndex:
                 return not record.key_value
             return record.key_value in (record_of(row).key_value, reference_of(row))
         if row.main <= compact_revision:
-            return True  # it may be forgotten here and still be there
+            return True  # the index may have dropped it before the tables do
         if record is None:
             return False
         position = _newest_at(record.history, row.main)

@@ -20,7 +20,7 @@ from etcray_storage.mvcc.memory import references
 KEPT_PAIR_BYTES_MAX: Final = 1_024
 """A larger pair is kept as a reference, so that a listing does not keep values that the cache has dropped."""
 _PAIRS_FIELD: Final = 2
-"""Of a RangeResponse."""
+"""The field number of the pairs in a RangeResponse."""
 
 
 @final
@@ -54,7 +54,7 @@ class Piece:
 
 @final
 class Listing:
-    """Built from front to back."""
+    """A response body as a list of pieces, built from front to back."""
 
     def __init__(self, piece_bytes: int) -> None:
         """A piece has at most `piece_bytes`, or one larger pair."""
@@ -90,7 +90,7 @@ class Listing:
             self._add([], run, size)
 
     def add_keys(self, found: list[bytes], keep_lease: bool) -> None:
-        """The same, for a keys-only range."""
+        """As `add_pairs`, for a keys-only range."""
         keys = [pairs.without_value(pair, keep_lease) for pair in found]
         self.add_text(wire.repeated_bytes_field(_PAIRS_FIELD, keys))
 
@@ -128,7 +128,7 @@ class Listing:
 
 
 def total_size(found: list[bytes]) -> i64:
-    """Of these pairs when they are whole."""
+    """The total size of these pairs, including referenced values."""
     size: i64 = 0
     for pair in found:
         size += pairs.size(pair)

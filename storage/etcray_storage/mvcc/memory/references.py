@@ -34,7 +34,7 @@ class Parts(NamedTuple):
     pairs: list[bytes]
     """References."""
     size: int
-    """Of the body with all its values."""
+    """The size of the body with all its values."""
 
 
 def mark(kind: i64, body: bytes) -> bytes:
@@ -48,7 +48,7 @@ def is_marked(body: bytes) -> bool:
 
 
 def split(body: bytes) -> Parts:
-    """Of a marked body."""
+    """Split a marked body at its references."""
     items: list[bytes] = []
     places: list[int] = []
     size = _walk(body[1], body, 2, len(body), items, places)

@@ -32,12 +32,11 @@ from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, SUPERSEDED, LoadedRows, Poin
 FIRST_REVISION: Final = 1
 NEVER_COMPACTED: Final = -1
 TRIM_STEPS_MAX: Final = 1_000
-"""At how many changes one log entry's apply looks after a compaction, to forget what they superseded."""
+"""After a compaction, the most changes that one entry's apply trims from the index."""
 
 RECENT_BYTES: Final = 16 * MIB
-"""Of the newest changes, which are remembered. Whoever lists keys page by page, as of one revision, asks for
-what was replaced meanwhile: from the tables that costs milliseconds a page. A member keeps the same objects
-for its watchers."""
+"""The size of the recent changes kept in memory. A paginated list at one revision needs the values replaced
+meanwhile, which would cost milliseconds a page from the tables. The event ring shares these objects."""
 
 WHOLE: Final = -1
 """As `Store.inline_bytes`: responses hold no references."""
@@ -54,18 +53,18 @@ class Store:
         self.inline_bytes: i64 = WHOLE
         """How many more bytes of values responses may hold; beyond that they hold references."""
         self.has_references = False
-        """The response under way holds one."""
+        """Whether the current response holds a reference."""
         self.revision: i64 = FIRST_REVISION
-        """Of the last change that ended."""
+        """The revision of the last completed change."""
         self.compact_revision: i64 = NEVER_COMPACTED
         self.tables: Final = reader
         self.loaded: ValueReader | None = None
-        """The rows that were loaded for the read under way, if that must not wait for the tables."""
+        """The preloaded rows of the current read, if it must not access the tables."""
         self.puts: i64 = 0
-        """Since this store was made, as `deletes`: for whoever watches the load."""
+        """The number of puts by this instance, for metrics; `deletes` counts deletions."""
         self.deletes: i64 = 0
         self.author = ""
-        """Who makes the changes that follow; empty for the cluster itself, and for nobody in particular."""
+        """The user who makes the next changes; empty for the cluster itself and for anonymous clients."""
         self.is_expiring = False
         """The deletions that follow are those of an expired lease."""
         self._sub: i64 = 0
@@ -79,8 +78,8 @@ class Store:
         """Since `end_entry`, so it is bounded by what one entry can change."""
         self._recent = RecentChanges(RECENT_BYTES)
         self.used: dict[bytes, int] = {}
-        """For each prefix that somebody has entered here, the bytes of the pairs below it: kept up to date
-        with every change."""
+        """The bytes of the pairs under each prefix with a quota. `Quotas` adds the prefixes; every change
+        updates them."""
 
     # --- reading ------------------------------------------------------------------------------
     @property
@@ -101,9 +100,9 @@ class Store:
         return revision
 
     def pairs_at(self, found: Sequence[tuple[KeyRecord, int]], with_values: bool) -> list[bytes]:
-        """The pairs that `KeyIndex.mains_at` found, whole or as references: newest pairs from the index,
-        those that were replaced lately from the changes that did it, and all others from their rows. No
-        value is read unless the caller will need it, `with_values`."""
+        """The pairs that `KeyIndex.mains_at` found, whole or as references. Current pairs come from the
+        index, recently replaced ones from the recent changes, and the rest from their rows. Values are read
+        only if `with_values` is set."""
         result: list[bytes] = []
         points: list[Point] = []
         positions: list[int] = []
@@ -249,7 +248,7 @@ class Store:
         first = position
         while position < end:
             keys = wire.plain_put_keys(requests, position, min(end, position + AHEAD))
-            records = self.index.look_ahead(keys)
+            records = self.index.prefetch(keys)
             for at in range(len(keys)):
                 self.revision += 1
                 self._put(keys[at], wire.plain_value(requests[position]), 0, self.revision, 0, records[at])
@@ -299,7 +298,7 @@ class Store:
             self._sub = 0
 
     def end_entry(self) -> Changes:
-        """A log entry is applied: what it changed."""
+        """Finish a log entry, and return its changes."""
         changes = self._changes.take()
         if len(changes):
             self._recent.append(changes)
@@ -315,18 +314,18 @@ class Store:
         self.compact_revision = revision
 
     def trim(self) -> None:
-        """A bounded piece of what compaction left to do."""
+        """Do a bounded step of freeing compacted revisions from the index."""
         self.index.trim(self.compact_revision, TRIM_STEPS_MAX)
 
     # --- tables -------------------------------------------------------------------------------
     @property
     def pending_rows(self) -> int:
-        """How many `take_pending` would give."""
+        """The number of rows that `take_pending` would return."""
         return self._pending.count
 
     @property
     def pending_bytes(self) -> int:
-        """Their size, about."""
+        """The approximate size of the pending rows."""
         return self._pending.size
 
     def take_pending(self) -> Rows:
@@ -381,7 +380,7 @@ def missing_rows(points: list[Point]) -> StorageCorruptError:
 
 
 def _life(previous: bytes, main: i64) -> tuple[i64, i64]:
-    """Create revision and version of the pair that revision `main` puts in the place of this one."""
+    """The create revision and version of the pair that replaces `previous` at revision `main`."""
     if previous:
         return pairs.create_revision(previous), pairs.version(previous) + 1
     return main, 1

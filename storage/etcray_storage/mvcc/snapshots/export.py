@@ -34,7 +34,7 @@ _OPTIONS: Final = {
 
 
 def write_snapshot(engine: Engine, path: Path) -> snapshot.Manifest:
-    """Write a snapshot of one moment into a new file. `engine` is a connection that nobody else uses."""
+    """Write a consistent snapshot into a new file. `engine` must be a dedicated connection."""
     with translated(f"write {path}"), path.open("wb") as file:
         packer = snapshot.Packer(file)
         manifest = _write_rows(engine, packer, path.parent)
@@ -75,8 +75,8 @@ def manifest_of(meta: Meta, revisions_count: int, items_count: int) -> snapshot.
 
 
 def _write(batches: Iterable[pa.RecordBatch], file: BinaryIO, directory: Path, schema: pa.Schema) -> int:
-    """Write rows as parquet, each piece as a row group, because that is what is read at once. Returns how
-    many there were."""
+    """Write rows as Parquet, with one row group for each piece, since that is the unit of reading. Returns
+    the number of rows."""
     import pyarrow.parquet as parquet  # large, and no member needs it to start
 
     rows = 0

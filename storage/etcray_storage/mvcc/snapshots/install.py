@@ -1,14 +1,12 @@
-"""Takes over a snapshot: verified, then built beside the tables in use, then renamed into place.
+"""Installs a snapshot file in two steps, because the old tables may stay open until the second.
 
-Two steps, because the old tables may be open until the second one:
+1. `prepare_install` verifies the snapshot and builds a complete database from it. Any problem with the
+   snapshot is found here, and the old tables are not touched.
+2. `commit_install`, with the old tables closed, renames it into place.
 
-1. `prepare_install` verifies the snapshot and builds a complete database from it. Whatever is wrong
-   with the snapshot is found here; the old tables are not touched and may go on.
-2. `commit_install`, with the old tables closed, renames: from that instant a start finds the new state.
-
-A crash before the rename leaves the old state and files that the next start removes; after it, the
-new state (`generations` tells the story). The log is reset by the caller, after the commit: tables that
-are ahead of their log are recognised at the next start, a log ahead of its tables would replay nothing.
+A crash before the rename leaves the old state, and files that the next start removes; after it, the new state
+(see `generations`). The caller resets the log after the commit: recovery recognizes tables that are ahead of
+their log, but could not repair a log that is ahead of its tables.
 """
 
 from __future__ import annotations
@@ -46,8 +44,8 @@ def prepare_install(directory: Path, snapshot_path: Path, sha256: str, quota_byt
 
 
 def commit_install(directory: Path, prepared: Path) -> int:
-    """Make the prepared state the one that counts. Nobody may have the old tables open: what they
-    wrote from now on would be lost. Returns the number of the new generation."""
+    """Make the prepared tables current, and return their generation. The old tables must be closed, or their
+    further writes would be lost."""
     return publish(prepared, directory)
 
 
@@ -95,7 +93,7 @@ def _loading(name: str) -> Iterator[None]:
         yield
     except (pa.ArrowInvalid, tarfile.TarError, OSError) as e:
         if isinstance(e, OSError) and e.errno is not None:
-            raise  # the system's own
+            raise  # an I/O error, not damage
         raise StorageCorruptError(f"{name} cannot be loaded: {e}") from e
 
 

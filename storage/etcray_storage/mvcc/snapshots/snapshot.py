@@ -1,11 +1,11 @@
-"""The file that brings a lagging member up to date: its format, and how it is put together again.
+"""The snapshot file: its format, and its reassembly from chunks.
 
-A snapshot is a tar file of `manifest.json`, `revisions.parquet` and `items.parquet`. It is logical: a
-DuckDB file can only be read by some versions of DuckDB, and members are upgraded one by one. It is
-named by the SHA-256 of all its bytes; nothing in it is looked at before that is verified.
+A snapshot is a tar file of `manifest.json`, `revisions.parquet` and `items.parquet`. It is a logical format,
+because not every DuckDB version reads every DuckDB file, and members are upgraded one by one. It is
+identified by its SHA-256, which is verified before any content is read.
 
-Rules for this file: it knows files and bytes, not tables. What is in the parquet files is decided by
-`export` and `install`, which write and read them in place, inside the tar file.
+This module handles only files and bytes. `export` and `install` write and read the Parquet files in place,
+inside the tar file.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _SHA256: Final = re.compile(r"[0-9a-f]{64}")
 
 
 class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a snapshot says of itself. The counts let an install notice missing rows."""
+    """A snapshot's metadata. The counts let an install detect missing rows."""
 
     format: str
     format_version: int
@@ -120,10 +120,10 @@ def file_sha256(path: Path) -> str:
 
 @contextmanager
 def opened(path: Path, sha256: str) -> Iterator[tuple[Manifest, BinaryIO, BinaryIO]]:
-    """Verify a snapshot, and give its manifest and the parquet files of its revisions and items.
+    """Verify a snapshot, and yield its manifest and the Parquet files of its revisions and items.
 
-    Raises StorageCorruptError for one that is damaged, cut short, or not ours; a newer version's
-    format is refused in the same way, because it cannot be verified.
+    Raises StorageCorruptError for a damaged, truncated or foreign file, and for a newer format, which cannot
+    be verified.
     """
     if not path.exists():
         raise StorageCorruptError(f"snapshot {path} does not exist")
@@ -165,12 +165,11 @@ def _member(tar: tarfile.TarFile, name: str) -> io.BufferedReader:
 
 
 class SnapshotReceiver:
-    """Puts a snapshot together from chunks, in a file beside others of its kind.
+    """Reassembles a snapshot file from chunks.
 
-    Chunks come in order; a repeated one is ignored, one behind a gap is refused by answering with the
-    offset that is wanted. Only one snapshot is received at a time: a chunk of another one discards
-    what there was. The file survives a restart, and goes on where it stopped; that its bytes are
-    right is only known from the SHA-256 in the end, so nothing is synced before.
+    Chunks come in order. A repeated one is ignored, and one after a gap is answered with the expected offset.
+    A chunk of another snapshot discards the current one. The partial file survives a restart, and the
+    transfer resumes. Nothing is synced until the end, when the SHA-256 verifies all of it.
     """
 
     def __init__(self, directory: Path) -> None:

@@ -50,7 +50,7 @@ class Part(NamedTuple):
 
 
 class Built(NamedTuple):
-    """Complete, synced tables that do not count yet."""
+    """Complete, synced tables that are not yet installed."""
 
     meta: SnapshotMeta
     path: Path
@@ -69,8 +69,8 @@ _TABLES: Final = {
 
 
 def parts_of(tables: Tables, quota_bytes: int) -> Generator[Part, None, None]:
-    """What is on disk when the second part is asked for, while writes go on. No row is read before. Ends
-    without END if the tables are closed, or cannot be read for a moment."""
+    """Stream the state that is on disk when the second part is requested, while writes continue. No row is
+    read before that. Ends without END if the tables are closed or temporarily unreadable."""
     compress_all = quota_needs_compression(tables.live_bytes, tables.size_bytes, quota_bytes)
     yield _to_json(PartKind.BEGIN, _Begin(tables.size_in_use_bytes, compress_all))
     with tables.reading() as engine:
@@ -101,14 +101,14 @@ class StreamReceiver:
     """Builds tables from one stream at a time, beside those in use. Not thread-safe."""
 
     def __init__(self, directory: Path) -> None:
-        """`directory`: of the tables. Their next `open` removes what a crash leaves."""
+        """`directory` is that of the tables. Their next `open` removes what a crash leaves."""
         self._directory = directory
         self._building: _Building | None = None
 
     def add(self, part: Part) -> Built | None:
-        """Returns the tables after END. BEGIN discards what there was, and so does any error: among them
-        StorageFullError, and StorageCorruptError for a part that is damaged or out of order. Rows are stored
-        while the next part travels, so their errors are raised with that one."""
+        """Add a part; returns the tables after END. BEGIN discards the current stream, and so does any error:
+        StorageFullError, or StorageCorruptError for a damaged or misordered part. Rows are stored while the
+        next part is in transit, so their errors are raised with that one."""
         try:
             if part.kind == PartKind.BEGIN:
                 self.discard()

@@ -1,13 +1,12 @@
-"""Which file the tables are in: reads go on while another one takes its place.
+"""The tables' current file, which can be replaced or reopened while reads continue.
 
-A rewrite makes a new file. Whoever reads the old one ends in peace, and the last one closes it: DuckDB closes
-every connection of an instance with the first one.
+A rewrite creates a new file. Reads of the old one finish, and the last of them closes it, because DuckDB
+closes all connections of an instance together with the first.
 
-A checkpoint that finds no room is another story. The file and its WAL are as they were, but DuckDB gives the
-file up, and will not open it a second time while it has it open. So reads of it end, nobody begins one, and
-then it is closed and opened again.
+After a checkpoint on a full disk, the file and its WAL are intact, but DuckDB invalidates the file and will
+not open it twice. So new reads are blocked, running ones end, and the file is closed and reopened.
 
-The same is done, if no long read is under way, to speed up reads of large values: see `TableFile.is_stale`.
+It is also reopened, if no long read is running, to speed up reads of large values: see `TableFile.is_stale`.
 """
 
 from __future__ import annotations
@@ -31,13 +30,12 @@ REOPEN_WAIT_SECONDS: Final = 1.0
 
 
 class CurrentFile:
-    """`replace`, checkpoints, `refresh` and `close` belong to whoever holds the tables' write lock."""
+    """`replace`, checkpoints, `refresh` and `close` require the tables' write lock."""
 
     def __init__(self, file: TableFile) -> None:
         self._file = file
         self._changed = Condition()
-        """Notified when a read has ended, or the file was opened again. Its lock is held only to look at
-        the fields."""
+        """Notified when a read ends or the file is reopened. Its lock is held only to access the fields."""
         self._is_reopening = False
         self._is_closed = False
         self._long_readers = 0
@@ -50,7 +48,7 @@ class CurrentFile:
 
     @property
     def file(self) -> TableFile:
-        """For whoever keeps it from being replaced."""
+        """The current file. The caller must prevent its replacement."""
         return self._file
 
     def size_bytes(self) -> int:
@@ -88,8 +86,8 @@ class CurrentFile:
 
     @contextmanager
     def reading(self) -> Iterator[Engine | None]:
-        """A connection for a read that holds no lock, however long it takes. None if the tables are closed,
-        or cannot be read for a moment; if that happens in between, the block ends where it is."""
+        """A connection for a long read, which holds no lock. None if the tables are closed or temporarily
+        unreadable; if that happens during the block, the block ends early without an error."""
         with self._changed:
             self._changed.wait_for(lambda: not self._is_reopening, REOPEN_WAIT_SECONDS)
             file = self._file
@@ -111,13 +109,13 @@ class CurrentFile:
                 self._end_read(file)
 
     def replace(self, file: TableFile) -> None:
-        """Go on with another one."""
+        """Switch to a new file."""
         with self._changed:
             old, self._file = self._file, file
             old.retire(checkpoint=False)
 
     def checkpoint(self) -> None:
-        """Raises StorageFullError: the WAL stays, and everything goes on."""
+        """Raises StorageFullError; the WAL stays then, and the file remains usable."""
         with self._reopening_if_full():
             self._file.checkpoint()
 
@@ -143,7 +141,7 @@ class CurrentFile:
         """Reopen the file, unless a long read is under way. Nobody may use `file` meanwhile. Raises
         StorageFullError as `checkpoint` does."""
         if not self._is_closed and self._wait_for_readers():
-            if self._file.wal_bytes():  # which reads would wait for, while it is replayed
+            if self._file.wal_bytes():  # or reads would wait while it is replayed
                 self.checkpoint()
             self._reopen(REFRESH_WAIT_SECONDS)
 
@@ -165,7 +163,8 @@ class CurrentFile:
                 self._changed.notify_all()
 
     def drop_cache(self) -> bool:
-        """Have everything read from the disk again; False, and nothing happens, while somebody reads."""
+        """Evict DuckDB's cache, so that reads come from disk. Does nothing and returns False during
+        a read."""
         with self._changed:
             if self._is_closed or self._file.readers:
                 return False

@@ -1,4 +1,4 @@
-"""Pieces of the past for watchers: whole revisions, in order, up to a limit."""
+"""Past events for watchers: whole revisions, in order, up to a limit."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from etcray_storage.mvcc.rows import RevisionRow
 
 ROW_BYTES: Final = 100
-"""What a row takes beside its key and value, about."""
+"""A row's approximate size besides its key and value."""
 
 
 class EventRows(NamedTuple):
@@ -20,8 +20,8 @@ class EventRows(NamedTuple):
 
 
 def in_range(name: bytes, key: bytes, range_end: bytes) -> bool:
-    """Whether a range of a request holds a key. As there, an empty end means the single key, and one
-    zero byte means everything from `key` on."""
+    """Whether the key `name` is in a request's range. An empty end means the single key, and one zero byte
+    means everything from `key` on."""
     if not range_end:
         return name == key
     return name >= key and (range_end == b"\0" or name < range_end)

@@ -1,7 +1,7 @@
-"""Rows in bulk, for whoever keeps a copy of all revisions: whole revisions, in order, as Arrow.
+"""Rows in bulk for the history: whole revisions, in order, as Arrow.
 
-From the disk they go from DuckDB's columns to Arrow's without ever being Python objects, which costs a
-fifth of reading them as rows. A piece ends with a whole revision, because a copy's position is a revision.
+Rows go from DuckDB's columns to Arrow's without becoming Python objects, at a fifth of the cost. A piece ends
+with a whole revision, because a history copy's position is a revision.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def read_feed(engine: Engine, first: int, last: int, bytes_max: int) -> FeedRows
 
 
 def feed_staged(staged: Sequence[Flush], first: int, last: int, bytes_max: int) -> FeedRows:
-    """What is in memory from revision `first` to `last`, as `read_feed` does it with what is on the disk."""
+    """As `read_feed`, but from the staged flushes in memory."""
     rows = Rows([chunk for flush in staged if flush.revision >= first for chunk in flush.rows.chunks])
     begin = rows.place(first)
     end = rows.end_of_piece(begin, last, min(bytes_max, STAGED_PIECE_BYTES))

@@ -1,14 +1,14 @@
-"""Files of the tables: which one counts, how a new one comes to be, what is left over.
+"""The tables' files: which one is current, and how a new one replaces it.
 
-A generation is one database file, `mvcc-<number>.duckdb`, with its WAL beside it while it is in use.
-The complete generation with the highest number counts, all others are garbage. A file gets such a name
-only by a rename, after everything in it is synced: so *named* means *complete*, and the rename is the
-one instant at which a new file, a rewrite or an installed snapshot takes effect. A crash leaves
+A generation is one database file, `mvcc-<number>.duckdb`, with its WAL while it is in use. The generation
+with the highest number is current; all others are garbage. A file gets such a name only by a rename after it
+is synced, so a named file is complete, and the rename is the instant at which a new file, a rewrite or a
+snapshot takes effect. A crash leaves
 
-1. before the rename: `*.building` files, which nobody has ever read. `clean` removes them.
-2. after the rename, before its directory sync: either name, as the disk pleases; both are complete and
-   hold the same committed state, because nobody writes to either until the sync returned.
-3. before the old file is gone: two generations. The newer one wins; `clean` removes the older.
+1. before the rename: `*.building` files, which were never read. `clean` removes them.
+2. after the rename, before the directory's sync: either name. Both files are complete and hold the same
+   state, because neither is written until the sync returns.
+3. before the old file is removed: two generations. The newer one wins; `clean` removes the older.
 """
 
 from __future__ import annotations
@@ -49,13 +49,13 @@ def wal_path(path: Path) -> Path:
 
 
 def newest_generation(directory: Path) -> int:
-    """0 where there is none."""
+    """The number of the newest generation; 0 if there is none."""
     matches = (_NAME.fullmatch(p.name) for p in directory.iterdir())
     return max((int(m.group(1)) for m in matches if m), default=0)
 
 
 def clean(directory: Path) -> None:
-    """Remove everything of the tables but the newest generation. Only while nobody uses any."""
+    """Remove all table files except the newest generation. None of them may be open."""
     newest = newest_generation(directory)
     keep = generation_path(directory, newest).name if newest else None
     for path in directory.glob(f"{_PREFIX}*"):
@@ -104,7 +104,7 @@ def work_directory(directory: Path, purpose: str) -> Iterator[Path]:
 
 
 class Builder:
-    """A database file that does not count yet: empty tables in it, filled by whoever made it.
+    """Builds a new database file, starting with empty tables that the caller fills.
 
     Nothing is synced while it grows. Ends with `finish` or `abandon`; a crash is like `abandon`.
     """
@@ -123,7 +123,7 @@ class Builder:
 
     @property
     def size_bytes(self) -> int:
-        """Of the file so far."""
+        """The file's size so far."""
         return os.fstat(self._file.fileno()).st_size
 
     def insert(self, table: str, batches: Iterable[pa.RecordBatch]) -> int:

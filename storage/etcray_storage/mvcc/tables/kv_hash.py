@@ -1,13 +1,11 @@
-"""HashKV: a number that two members share exactly if they hold the same keys at a revision.
+"""HashKV: a hash that two members share exactly if they hold the same keys at a revision.
 
-It is computed over rows in a canonical form, not over files, and over those rows that a compaction at
-that very revision leaves, not over those that happen to be there. So it follows from the revision alone: it
-does not depend on when a member flushed, how far it was compacted, whether a rewrite has dropped what
-compaction allows to drop, or in which format rows are stored. Members are comparable at any moment, and a
-revision has the same hash as long as it can be read. The past is compared by asking for older revisions.
+It covers, in a canonical form, the rows that a compaction at that revision would leave. So it depends only on
+the revision: not on flushes, compactions, rewrites or the storage format. Members can be compared at any
+moment, and a revision keeps its hash as long as it can be read.
 
-Everything of a row takes part, its time too. The number itself is not etcd's: that one is computed over
-etcd's own encoding of its own files, and changes when an earlier revision is compacted.
+Every column of a row counts, including its time. The value differs from etcd's, which hashes its own file
+encoding and changes when an earlier revision is compacted.
 """
 
 from __future__ import annotations
@@ -34,12 +32,14 @@ class KvHash(NamedTuple):
     """CRC-32."""
     revision: int
     compact_revision: int
-    """Of the tables at that moment, which the hash does not depend on; -1: never compacted."""
+    """The tables' compact revision, or -1. The hash does not depend on it."""
 
 
 def hash_revisions(engine: Engine, revision: int) -> KvHash:
-    """Hash what the tables behind `engine`, a connection that nobody else uses, hold at one moment.
-    Revision 0 is their newest. Raises COMPACTED or FUTURE_REV."""
+    """Hash the tables at a revision; 0 is their newest. `engine` must be a dedicated connection.
+
+    Raises COMPACTED or FUTURE_REV.
+    """
     meta = read_meta(engine)
     if 0 < revision < meta.compact_revision:
         raise error_by_number(errors.COMPACTED.number)

@@ -51,7 +51,7 @@ def large_bytes(rows: pa.Table) -> int:
 
 
 def choose_compression(engine: Engine, large: int) -> None:
-    """For the row groups that are written next, which have so many `large_bytes`. Files of earlier versions
+    """Set the compression of the next row groups, given their `large_bytes`. Files of earlier releases
     declare zstd for their values, which overrides this until they are rewritten."""
     engine.query(f"SET force_compression = '{'uncompressed' if large >= LARGE_BYTES_MIN else 'zstd'}'")
 
@@ -76,7 +76,7 @@ def insert_revisions(engine: Engine, rows: pa.Table) -> None:
 
 
 def append_revisions(engine: Engine, rows: Sequence[RevisionRow]) -> None:
-    """The same for a few rows."""
+    """As `insert_revisions`, but cheaper for a few rows."""
     engine.append("revisions", rows)
     engine.append("value_sizes", [(len(row.value),) for row in rows])
 
@@ -150,7 +150,7 @@ def revision_after(engine: Engine, main: int, size_bytes: int) -> int | None:
 
 
 def _totals(sizes: tuple[str, str], among: str) -> str:
-    """The id of each of these rows, and the bytes from the first of them up to and including it."""
+    """SQL for each selected row's ID and the running total of their sizes."""
     table, size = sizes
     return f"""(SELECT rowid AS place, sum({size}) OVER (ROWS UNBOUNDED PRECEDING) AS total
                 FROM {table} WHERE {among})"""

@@ -1,8 +1,7 @@
 # etcray: compiled
-"""From the columns of the `revisions` table to the pairs again, at a start.
+"""Rebuilds the pairs from the `revisions` table at start-up.
 
-Arrow's buffers are read as the plain memory that they are (`columns`). To have Arrow make Python's objects
-of them costs ten times as much.
+Arrow's buffers are read directly (see `columns`); converting them to Python objects costs ten times as much.
 
 Only the most recently written values are read, as many as the cache holds. All other keys get references.
 """
@@ -50,16 +49,16 @@ def newest_rows(engine: Engine, revision: int, cache_bytes: int) -> Iterator[pa.
 
 @final
 class NewestValues:
-    """Of each key's newest row, one after the other."""
+    """A cursor over the values of each key's newest row."""
 
     def __init__(self, batches: Iterator[pa.RecordBatch]) -> None:
-        """Of `newest_rows`."""
+        """`batches` come from `newest_rows`."""
         self._batches = batches
         self._rows: i64 = 0
         self._mains = self._subs = self._ends = self._values = b""
         self._position: i64 = -1
         self.main: i64 = 0
-        """Where the next value is; 0 behind the last one."""
+        """The main revision of the next value; 0 after the last one."""
         self.sub: i64 = 0
         self._go_on()
 
@@ -86,7 +85,7 @@ class NewestValues:
 
 
 def loaded_rows(batch: pa.RecordBatch, newest: NewestValues) -> LoadedRows:
-    """Of `schema.WITHOUT_VALUES`."""
+    """Convert a batch of `schema.WITHOUT_VALUES` to pairs."""
     mains, subs = _numbers(batch.column(0), 8), _numbers(batch.column(1), 4)
     ends, content = _texts(batch.column(2))
     creates, versions = _numbers(batch.column(3), 8), _numbers(batch.column(4), 8)
@@ -114,13 +113,13 @@ def loaded_rows(batch: pa.RecordBatch, newest: NewestValues) -> LoadedRows:
 
 
 def _numbers(column: pa.Array, size: int) -> bytes:
-    """They take so many bytes each."""
+    """The buffer of a column of `size`-byte integers."""
     begin = column.offset * size
     return bytes(memoryview(column.buffers()[1])[begin : begin + len(column) * size])
 
 
 def _texts(column: pa.Array) -> tuple[bytes, bytes]:
-    """Where each begins, and where the last one ends, in four bytes each; all of them joined."""
+    """The buffers of a binary column: its 4-byte offsets, and its content."""
     _, ends, content = column.buffers()
     begin = column.offset * 4
     return bytes(memoryview(ends)[begin : begin + len(column) * 4 + 4]), bytes(content or b"")

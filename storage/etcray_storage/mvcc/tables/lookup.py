@@ -29,7 +29,7 @@ _WITHOUT_VALUES: Final = """
 
 
 def read_rows(engine: Engine, points: Collection[Point]) -> dict[Point, RevisionRow]:
-    """The rows at those of the points that exist."""
+    """The rows that exist at these points."""
     if len(points) <= SINGLY_MAX:
         return {
             point: RevisionRow._make(columns)
@@ -43,7 +43,7 @@ def read_rows(engine: Engine, points: Collection[Point]) -> dict[Point, Revision
 
 
 def read_references(engine: Engine, points: Collection[Point]) -> dict[Point, bytes]:
-    """The same as references (see `pair`). No value is read."""
+    """As `read_rows`, but returns references (see `pair`) and reads no value."""
     writer = BytesWriter()
     found = _with_column(engine, points, "size FROM value_sizes")
     return {

@@ -13,11 +13,11 @@ from etcray_storage.limits import MIB
 T = TypeVar("T")
 
 PIECE_BYTES: Final = 16 * MIB
-"""A piece has at most so many, and one row in any case."""
+"""The size limit of a piece; a single row may be larger."""
 
 
 def pieces(batches: Iterable[pa.RecordBatch], bytes_max: int = PIECE_BYTES) -> Iterator[pa.Table]:
-    """Join batches, or divide them, until there is a piece. No piece is empty."""
+    """Join or split batches into non-empty pieces of up to `bytes_max`."""
     joined: list[pa.RecordBatch] = []
     size = 0
     for batch in batches:

@@ -1,18 +1,17 @@
-"""Space compaction: the rows that are still needed, copied into a fresh file while writes go on.
+"""Reclaims space by copying the rows that are still needed into a new file, while writes continue.
 
-DuckDB gives no space back for deleted rows, so nothing is deleted: what remains is copied. `Rewrite`
-does the long part in the background and a short last part while writes wait:
+DuckDB does not return the space of deleted rows, so nothing is deleted. `Rewrite` does the long part in the
+background, and a short last part while writes wait:
 
-1. `copy` reads what the source's newest meta row describes, however long it takes: rows are never changed, so
-   those up to its revision and applied index are the same at any later moment.
-2. `catch_up` copies what was written since the applied index it reached last. Repeated until little is
-   left; new rows are found by `main`, which only grows.
-3. The caller stops writes, calls `catch_up` once more, then `builder.finish`, publishes the file and
-   goes on with it. Both files hold the same applied index at that moment.
+1. `copy` reads the state that the source's newest meta row describes. Rows are immutable, so that state stays
+   readable however long this takes.
+2. `catch_up` copies the rows written since, found by `main`, which only grows. It is repeated until little is
+   left.
+3. The caller stops writes, calls `catch_up` once more and `builder.finish`, publishes the file and switches
+   to it. Both files hold the same applied index at that moment.
 
-Source and target are two DuckDB instances, so that the target can be built without syncs and the
-source keeps its own settings and its own memory limit; rows travel as Arrow batches. The target takes them
-piece by piece, and no more of the disk than can be spared.
+Source and target are two DuckDB instances, so that the target can be built without syncs, and the source
+keeps its settings and memory limit. Rows pass as Arrow batches, with a check of free space before each piece.
 """
 
 from __future__ import annotations
@@ -33,14 +32,14 @@ _BATCH_ROWS: Final = 2_048
 
 CATCH_UP_REVISIONS: Final = 5_000
 CATCH_UP_BYTES: Final = 32 * MIB
-"""So few revisions and bytes may be left for the last catch-up, during which writes wait."""
+"""The most revisions and bytes that may be left for the last catch-up, during which writes wait."""
 
 CATCH_UP_ROUNDS_MAX: Final = 16
-"""A writer that is faster than the copy waits for the rest after so many rounds."""
+"""After this many rounds, writes that outpace the copy wait for the rest."""
 
 
 class Rewrite:
-    """One rewrite of the tables behind `source`, a connection that nobody else uses."""
+    """One rewrite of the tables behind `source`, a dedicated connection."""
 
     def __init__(
         self, directory: Path, source: Engine, compact_revision: int, compress_all: bool = False
@@ -52,7 +51,7 @@ class Rewrite:
         self._reached: Meta | None = None
 
     def copy(self) -> None:
-        """The rows that the compaction leaves, then nearly everything newer."""
+        """Copy the rows that the compaction leaves, then catch up with nearly all newer ones."""
         source = self._source
         meta = read_meta(source)
         if self._compact_revision != meta.compact_revision:  # the first row tells: `read_complete_from`
@@ -67,7 +66,7 @@ class Rewrite:
                 break
 
     def catch_up(self) -> Meta:
-        """Everything that was written since the last copy. Returns what the target holds now."""
+        """Copy the rows written since the last copy. Returns the target's new state."""
         since = self._reached
         assert since is not None, "catch_up comes after copy"
         meta = read_meta(self._source)

@@ -51,12 +51,12 @@ CREATE_COMPRESSED_TABLES: Final = (
     CREATE_TABLES[0].replace("value BLOB", "value BLOB USING COMPRESSION zstd"),
     *CREATE_TABLES[1:],
 )
-"""As earlier versions created them."""
+"""The tables as earlier releases created them."""
 
 REVISION_COLUMNS: Final = ", ".join(RevisionRow._fields)
 
 REVISIONS: Final = f"SELECT {REVISION_COLUMNS} FROM revisions WHERE"
-"""In order. A condition follows."""
+"""Selects rows in order; append a condition."""
 
 SIZED: Final = """(
     SELECT revisions.rowid AS rowid, main, sub, key, create_revision, version, lease, tombstone, size
@@ -88,7 +88,7 @@ REVISIONS_ARROW: Final = pa.schema(
 _GROUPED_KEY_BYTES_MAX: Final = 512
 """Longer keys are grouped by their length and SHA-256."""
 _GROUP_BYTES: Final = 96
-"""What DuckDB needs for a group beside its key, about."""
+"""DuckDB's approximate overhead for each group."""
 _GROUPS_BYTES_MAX: Final = 32 * MIB
 """The keys are grouped in parts of this size."""
 
@@ -163,8 +163,8 @@ def current_items(engine: Engine, applied_index: Index) -> str:
 
 
 def _newest_rows(engine: Engine, table: str, group: str, among: str, keep: str, also: str = "false") -> str:
-    """Find the newest row of each group in those rows that are `among`, if it is to `keep`, and all rows that
-    are `also` wanted. Returns the condition that these meet on this connection: a look at one bit."""
+    """Among the rows that match `among`, find each group's newest row if it matches `keep`, and all rows that
+    match `also`. Returns a bit-mask condition for them, valid on this connection."""
     ((rows,),) = engine.query(f"SELECT count(*) FROM {table}")
     if not rows:
         return "false"
@@ -214,8 +214,8 @@ def insert_meta(engine: Engine, meta: Meta) -> None:
 
 
 def read_complete_from(engine: Engine) -> int:
-    """From which revision on every row is in these tables. Their first meta row says at which revision they
-    were compacted when they were made; no row has gone since."""
+    """The revision from which the tables have every row: the compact revision in their first meta row, since
+    no row is removed from a file."""
     ((compact_revision,),) = engine.query(
         "SELECT compact_revision FROM meta WHERE rowid = (SELECT min(rowid) FROM meta)"
     )

@@ -29,21 +29,21 @@ from etcray_storage.mvcc.tables.schema import SIZED, Meta, current_items, is_nee
 from etcray_storage.types import Index
 
 TABLES_GARBAGE_BYTES_MIN: Final = 32 * MIB
-"""Less garbage than this in the tables is not worth a rewrite (and never less than their half)."""
+"""A rewrite needs at least this much garbage, and at least half of the tables' size."""
 
 QUOTA_TIGHT_SHARE: Final = 0.8
 QUOTA_GAIN_SHARE_MIN: Final = 0.05
-"""Above the first share of the quota, a rewrite is also worth its work if it frees the second."""
+"""Above the first share of the quota, a rewrite is also done if it frees the second share."""
 
 NOTHING_UNREAD: Final = sys.maxsize
-"""In place of the revision that the history has read: there is no history, or nobody waits for it."""
+"""The history's position if there is no history, or no rows are kept for it."""
 
 _SIZE: Final = f"{ROW_BYTES} + octet_length(key) + coalesce(octet_length(value), 0)"
 
 
 class Space:
-    """The counts of a member's tables. `wrote` and `rewritten` are called under the tables' write lock; all
-    that takes an engine under their maintenance lock. `live_bytes` may be read from any thread."""
+    """The space accounting of a member's tables. `wrote` and `rewritten` need the tables' write lock, and
+    methods that take an engine need their maintenance lock. Any thread may read `live_bytes`."""
 
     def __init__(self, engine: Engine, meta: Meta) -> None:
         self._lock = Lock()
@@ -57,7 +57,7 @@ class Space:
         """The bytes of revisions that a rewrite at each of a few revisions would drop."""
         self._counted_revision: int | None = None
         self._compacted_bytes = 0
-        """Of the revisions in the file that a compaction at `_counted_revision` made unreadable."""
+        """The bytes of the rows in the file that the compaction at `_counted_revision` made unreadable."""
         self._owed_revision = 0
         """A defragmentation left rows up to this revision for the history; 0 if it left none."""
         self.live_bytes = sys.maxsize
@@ -71,7 +71,7 @@ class Space:
         self._meta_rows: int = engine.query("SELECT count(*) FROM meta")[0][0]
 
     def wrote(self, flushes: Sequence[Flush]) -> None:
-        """These are on disk."""
+        """Account for flushes that were written."""
         with self._lock:
             self._meta_rows += 1
             for flush in flushes:
@@ -156,8 +156,8 @@ class Space:
         return read_through if force or is_worth_it(read_through) else None
 
     def rewritten(self, engine: Engine, applied_index: Index, revision: int, force: bool) -> None:
-        """The tables were rewritten at a revision whose `garbage_share` was taken; `engine` has the new file.
-        What a defragmentation could not drop yet is owed."""
+        """Account for a rewrite at `revision`, after `garbage_share` was called for it; `engine` has the new
+        file. Rows that a defragmentation could not drop yet are remembered for a later rewrite."""
         dropped = self._dropped.get(revision, 0)
         with self._lock:
             self._count_items(engine, applied_index)
@@ -183,7 +183,7 @@ def _is_worth_it(garbage: int, size_bytes: int, live_bytes: int, quota_bytes: in
 
 
 def _revisions_bytes(engine: Engine, condition: str) -> int:
-    """No value is read."""
+    """The uncompressed size of the matching revisions. Reads no value."""
     sql = f"SELECT coalesce(sum({ROW_BYTES} + octet_length(key) + size), 0) FROM {SIZED} WHERE {condition}"
     return int(engine.query(sql)[0][0])
 

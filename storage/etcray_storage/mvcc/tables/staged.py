@@ -1,4 +1,4 @@
-"""Flushes on their way to the disk: handed over by the state machine, not written yet, but to be found."""
+"""Staged flushes: taken from the state machine and not yet written, but already readable."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _batch(chunk: Chunk) -> pa.RecordBatch:
 
 
 def first_of(staged: Sequence[Flush], bytes_max: int) -> Sequence[Flush]:
-    """The first flushes that have at most so many bytes together; the very first in any case."""
+    """The leading flushes that fit into `bytes_max`; at least one."""
     size = 0
     for count, flush in enumerate(staged):
         size += flush.rows.size
@@ -49,7 +49,7 @@ def first_of(staged: Sequence[Flush], bytes_max: int) -> Sequence[Flush]:
 
 
 def rows_between(staged: Sequence[Flush], first: int, last: int) -> Iterator[RevisionRow]:
-    """The rows of some revisions, both included, of flushes in their order."""
+    """The staged rows of the revisions `first` to `last`, inclusive."""
     for flush in staged:
         rows = flush.rows
         yield from rows.between(rows.place(first), rows.place(last + 1))

@@ -25,8 +25,7 @@ from etcray_storage.mvcc.tables.layout import (
 
 
 class TableFile:
-    """One generation, open. `writer` belongs to whoever holds the tables' write lock, every
-    other job takes a cursor of its own."""
+    """One open generation. `writer` requires the tables' write lock; every other job takes its own cursor."""
 
     def __init__(self, directory: Path, number: int, memory_limit_mib: int = MEMORY_LIMIT_MIB) -> None:
         self.number = number
@@ -37,7 +36,8 @@ class TableFile:
         self.idle: list[Engine] = []
         """Connections that short reads reuse; changed under the tables' read lock."""
         self._large_bytes = self.wal_bytes()
-        """Of the rows since the last checkpoint (see `layout`). What a WAL from before holds is not known."""
+        """The large bytes written since the last checkpoint (see `layout`); an inherited WAL counts
+        in full."""
         choose_compression(self.writer, self._large_bytes)
         self.compresses_all = compresses_all(self.writer)
         self.is_stale = False
@@ -46,10 +46,10 @@ class TableFile:
         self.readers = 0
         """Reads under way on connections of their own; changed under the tables' read lock."""
         self.is_retired = False
-        """Nobody begins a read any more: the last reader closes the file."""
+        """No new read may begin, and the last reader closes the file."""
 
     def new_cursor(self) -> Engine:
-        """Another connection, for whoever closes it."""
+        """A new connection, which the caller closes."""
         return self._root.cursor()
 
     @contextmanager
@@ -87,8 +87,8 @@ class TableFile:
             return large_values_bytes(engine) >= SLOW_BYTES_MIN
 
     def checkpoint(self) -> None:
-        """Nobody writes meanwhile. After a StorageFullError the file is as it was, but `is_usable` may say
-        that it has to be opened again."""
+        """No write may run meanwhile. After a StorageFullError the file is intact, but may have to be
+        reopened: see `is_usable`."""
         check_free_space(self.path.parent, self.wal_bytes())
         with self.cursor() as engine:
             engine.execute("CHECKPOINT")
@@ -106,7 +106,7 @@ class TableFile:
             return engine.is_usable()
 
     def opened_again(self) -> TableFile:
-        """This one must be closed."""
+        """Open the same file again, after this instance was closed."""
         return TableFile(self.path.parent, self.number, self.memory_limit_mib)
 
     def retire(self, checkpoint: bool) -> None:
@@ -118,7 +118,7 @@ class TableFile:
 
     def close(self, checkpoint: bool = True) -> None:
         """If there is no room for a checkpoint, the WAL stays, and is read again at the next start."""
-        with suppress(OperatingError):  # also of a file that is not usable any more
+        with suppress(OperatingError):  # the file may be invalidated
             if checkpoint and self.wal_bytes():
                 self.checkpoint()
         with suppress(OperatingError):
@@ -128,8 +128,8 @@ class TableFile:
 
 
 def _bytes_of(path: Path) -> int:
-    """0 for a file that is not there: a checkpoint removes the WAL, a rewrite or an installed snapshot
-    the whole generation, at any moment between asking for a path and looking at it."""
+    """A file's size; 0 if it is missing, since a checkpoint, rewrite or snapshot may remove it at
+    any moment."""
     try:
         return path.stat().st_size
     except FileNotFoundError:

@@ -1,23 +1,23 @@
-"""The MVCC tables of one member on disk: flushed in bulk, read for what memory lacks, loaded at start.
+"""A member's MVCC tables on disk: flushed in bulk, read for what memory lacks, and loaded at start.
 
-Who calls what, and from which thread:
+Threads and locks:
 
-- `stage` under the node's state lock; `write` from the flusher thread; `rows`, `events` and `hash_kv` from
-  anywhere; `maintain`, `export_snapshot` and a `verifier`'s steps from a maintenance thread; `open`,
-  `load`, `load_items` and `close` by the owner.
-- Locks are taken in this order: maintenance, write, the current file's. `stage` takes none but the tiny one
-  of the staged list, so the state lock never waits for the disk.
+- `stage` is called under the state lock; `write` by a flush; `rows`, `events` and `hash_kv` by any thread;
+  `maintain`, `export_snapshot` and a `verifier`'s steps by a maintenance thread; `open`, `load`, `load_items`
+  and `close` by the owner.
+- Lock order: maintenance, write, the current file's. `stage` takes only the staged list's lock, so the state
+  lock never waits for the disk.
 
-Between apply and `stage`, new rows are only in the store's own columns, and it looks there itself.
-`take_flush` and `stage` are called together under the state lock, so that no read falls in between.
+Between apply and `stage`, new rows are only in the store's own columns, where the store finds them.
+`take_flush` and `stage` are called together under the state lock, so no read falls in between.
 
-A row that is staged must be found at any moment. The story of the race, told once:
+A staged row must be found at any moment:
 
-1. `rows` looks at the staged list, then at the disk. `write` commits, then takes rows off the list.
-2. A row that `rows` did not see on the list was taken off before, so its commit was done before, and
-   the query that starts afterwards sees it. The other order, disk first, would have a gap between.
-3. A rewrite changes the current file with writes stopped: the new file holds all that the old
-   one held, except rows below the compact revision that nobody may ask for any more.
+1. `rows` checks the staged list, then the disk. `write` commits, then removes rows from the list.
+2. A row that `rows` did not find on the list was committed before, so the following query sees it. Checking
+   the disk first would leave a gap.
+3. A rewrite switches files while writes are stopped. The new file holds every row of the old one, except
+   compacted rows that may no longer be read.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ class Tables:
         self._meta = schema.read_meta(file.writer)
         """What is on disk. Replaced as a whole after each commit, under the write lock."""
         self._complete_from = schema.read_complete_from(file.writer)
-        """Moves before a file is swapped for one with fewer rows."""
+        """Advanced before the file is swapped for one with fewer rows."""
         self._staged: tuple[Flush, ...] = ()
         """In order of their applied index, all above `_meta`'s. Replaced as a whole, never changed,
         so that a reader may look at it without a lock."""
@@ -159,7 +159,7 @@ class Tables:
 
     @property
     def size_bytes(self) -> int:
-        """Of the file and its WAL."""
+        """The size of the file and its WAL."""
         return self._current.size_bytes()
 
     @property
@@ -184,7 +184,7 @@ class Tables:
 
     @property
     def _file(self) -> TableFile:
-        """For the owner, and for whoever holds one of the locks."""
+        """The current file; for the owner, or under the write or maintenance lock."""
         return self._current.file
 
     def load(self, cache_bytes: int = CACHE_BYTES) -> Iterator[LoadedRows]:
@@ -231,7 +231,7 @@ class Tables:
 
     @property
     def staged_bytes(self) -> int:
-        """Their size, about."""
+        """The approximate size of the staged rows."""
         return sum(flush.rows.size for flush in self._staged)
 
     def write(self) -> bool:
@@ -294,7 +294,7 @@ class Tables:
         return self._find(points, lambda row: row, read_rows)
 
     def references(self, points: list[Point]) -> list[bytes]:
-        """The same as references (see `pair`), without reading any value."""
+        """As `rows`, but returns references (see `pair`) and reads no value."""
         return self._find(points, reference_of, read_references)
 
     def _find(
@@ -304,7 +304,7 @@ class Tables:
         read: Callable[[Engine, set[Point]], dict[Point, T]],
     ) -> list[T]:
         found: dict[Point, T] = {}
-        for flush in self._staged:  # before the disk: see the story above
+        for flush in self._staged:  # before the disk: see the module's docstring
             found.update((point, of_row(row)) for point, row in flush.rows.find(points).items())
         missing = set(points) - found.keys()
         if missing:
@@ -320,11 +320,11 @@ class Tables:
     def events(
         self, key: bytes, range_end: bytes, first: int, last: int, *, revisions_max: int, bytes_max: int
     ) -> EventRows | None:
-        """What happened to a range of keys in the revisions from `first` to `last`, which is staged or
-        written: a piece from the start of it. Rows at or below the compact revision may be missing, so
-        the caller looks afterwards whether `first` is still readable.
+        """The first piece of the events of a key range in the revisions `first` to `last`, which must be
+        staged or written. Compacted rows may be missing, so the caller checks afterwards that `first` is
+        still readable.
 
-        None if the tables are closed: an installed snapshot has replaced them.
+        None if the tables are closed, because an installed snapshot has replaced them.
         """
         staged = [flush for flush in self._staged if flush.rows]  # before the disk: as in `rows`
         on_disk = min(last, staged[0].rows.main(0) - 1) if staged else last
@@ -349,8 +349,8 @@ class Tables:
 
     @property
     def complete_from(self) -> int:
-        """Every row of this revision and the later ones is here; of the older ones, those that a compaction
-        at it leaves. To be read after the rows in question."""
+        """The tables have every row from this revision on, and the older rows that a compaction at it leaves.
+        Read it after the rows in question."""
         return self._complete_from
 
     def feed(self, after: int, last: int, bytes_max: int) -> FeedRows | None:
@@ -366,10 +366,11 @@ class Tables:
             return None if engine is None else read_feed(engine, after + 1, on_disk, bytes_max)
 
     def hash_kv(self, revision: int = 0) -> KvHash | None:
-        """Hash what is written, up to a revision; 0 is the newest that is written. Takes about 2 s for a
-        million rows, during which everything else goes on; at most one at a time, please.
+        """Hash the written rows at a revision; 0 is the newest. Takes about 2 s for a million rows, and
+        blocks nothing else; run one at a time.
 
-        Raises COMPACTED or FUTURE_REV. None if the tables are closed."""
+        Raises COMPACTED or FUTURE_REV. None if the tables are closed.
+        """
         with self.reading() as engine:
             return None if engine is None else hash_revisions(engine, revision)
 
@@ -408,12 +409,12 @@ class Tables:
         quota_bytes: int = 0,
         pinned: int = NOTHING_UNREAD,
     ) -> None:
-        """Checkpoint, or give space back to the disk, if either is worth its work; `force` gives back
-        what there is at once. What follows revision `read_through` stays, although it was compacted, for
-        whoever copies all revisions (see `space`). What a read at revision `pinned` returns always stays.
+        """Checkpoint or rewrite the tables if that is worthwhile; `force` rewrites them now. Compacted rows
+        after `read_through` are kept for the history (see `space`), and the rows of revision `pinned` are
+        always kept.
 
-        Writes wait for a checkpoint (about 4 ms a MiB of WAL) and for the end of a rewrite; reads only
-        for the instant in which the file changes. On StorageFullError the old file stays in use.
+        Writes wait for a checkpoint (about 4 ms for each MiB of WAL) and for the end of a rewrite; reads wait
+        only while the file is switched. On StorageFullError the old file stays in use.
         """
         if self._file.compresses_all:
             self.count_space()
@@ -458,8 +459,8 @@ class Tables:
         remove_generation(self._directory, old.number)
 
     def _swap(self, building: Path, compact_revision: int, force: bool) -> None:
-        """From the rename on a start would find the new file, so nothing may go to the old one:
-        whatever fails in here ends the process."""
+        """Switch to the rewritten file. After the rename nothing may be written to the old one, so any
+        failure here is fatal."""
         try:
             number = publish(building, self._directory)
             file = TableFile(self._directory, number, self._file.memory_limit_mib)
@@ -492,7 +493,7 @@ class Tables:
         return str(self._file.path)
 
     def verifier(self, find_difference: FindDifference) -> Verifier:
-        """The background check of these tables. Its steps belong to the maintenance thread."""
+        """A scrubber for these tables. The maintenance thread runs its steps."""
         return Verifier(self, find_difference)
 
     def drop_cache(self) -> bool:

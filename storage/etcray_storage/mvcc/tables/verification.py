@@ -1,13 +1,11 @@
-"""The background check of the tables: everything on disk is read again, in small steps.
+"""Scrubs the tables: reads everything from disk again, in small steps.
 
-Bits rot in files that nobody reads. A member that finds it out at its next start, or not before it has to
-send a snapshot, is a member less just when one is needed. So a pass reads every row, from the disk and
-not from DuckDB's memory (DuckDB compares each block's checksum when it reads the block), and looks
-whether the rows make sense: their order, their numbers, and that the newest revision of a key is the very
-pair that memory answers clients with.
+Bit rot that is found only at a restart, or while sending a snapshot, costs a member just when it is needed.
+So a pass reads every row, bypassing DuckDB's cache so that DuckDB verifies each block's checksum. It also
+checks the rows' order and numbers, and that each key's newest row equals the pair in memory.
 
-A pass is made of steps, each a short read by `main`, so that a rewrite, a checkpoint or a flush never
-waits for it; rows that a rewrite drops in between are not missed.
+Each step is a short read by `main`, so a rewrite, checkpoint or flush never waits for a pass. Rows that a
+rewrite drops between steps are no error.
 """
 
 from __future__ import annotations
@@ -42,7 +40,7 @@ class Tables(Protocol):
 
 
 class Verifier:
-    """One endless sequence of passes. Not thread-safe; the next step may come whenever."""
+    """Scrubs the tables in endless passes. Not thread-safe; any time may pass between steps."""
 
     def __init__(self, tables: Tables, find_difference: FindDifference) -> None:
         self._tables = tables
