@@ -2,6 +2,13 @@
 # a head without a volume. Build the image with kuberay.Dockerfile, and put its name in both `image:` lines.
 #
 # Clients in the same namespace use http://etcray:2379. Run `etcray status` in the head with `kubectl exec`.
+#
+# To survive the loss of all volumes, first create the Secret `etcray-backups` with these variables, and with the
+# store's credentials unless the pods get them from their service account:
+#
+#   ETCRAY_BACKUP_DIR=s3://BUCKET/etcray  ETCRAY_BACKUP_CONTINUOUS=true  ETCRAY_AUTO_RESTORE=true
+#
+# Then set `optional: false` below, so that a missing Secret cannot lead to an empty cluster.
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -65,6 +72,7 @@ spec:
               # After SIGTERM, Ray waits this long for its actors to leave. A member stays with its volume, and
               # only hands over its leadership. Ray's default would use up the pod's whole grace period.
               - {name: RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S, value: "10"}
+            envFrom: &backups [{secretRef: {name: etcray-backups, optional: true}}]
             resources: {requests: {cpu: "1", memory: 3Gi}, limits: {memory: 3Gi}}
             lifecycle:
               postStart:
@@ -94,6 +102,7 @@ spec:
               image: etcray:local
               ports: [{name: etcd, containerPort: 2379}]
               env: *env
+              envFrom: *backups
               readinessProbe: {httpGet: {path: /readyz, port: 2379}, periodSeconds: 5, timeoutSeconds: 5}
               resources: {requests: {cpu: "2", memory: 4Gi}, limits: {memory: 4Gi}}
               volumeMounts: [{name: data, mountPath: /data}]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import dataclasses
+import logging
 import os
 import threading
 import time
@@ -25,7 +26,7 @@ from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_
 from etcray.launching.readiness import Waiting
 from etcray.maps import calls
 from etcray.maps.calls import Programs
-from etcray.operations.backing_up import back_up, wait_for_history
+from etcray.operations.backing_up import back_up, wait_for_continuous_backups, wait_for_history
 from etcray.operations.cluster_membership import CHANGE_SECONDS, Membership, Teller, free_name, silent
 from etcray.operations.reconfiguring import reconfigure
 from etcray.operations.restarting import restart
@@ -67,6 +68,8 @@ LOOK_SECONDS: Final = 0.5
 def _warn(step: str) -> None:
     if step.startswith("warning: "):
         warnings.warn(step.removeprefix("warning: "), RuntimeWarning, stacklevel=2)
+    elif step.startswith("auto-restore: "):
+        logging.getLogger("etcray").warning(step)
 
 
 def _warn_also_of_history(step: str) -> None:
@@ -410,7 +413,11 @@ class Cluster(Membership, Programs):
             self._is_held = False
             atexit.unregister(self.stop)
             try:
-                ray_runtime.stop_cluster(self._supervisor, lambda: ray_connection.is_lost(self._session))
+                ray_runtime.stop_cluster(
+                    self._supervisor,
+                    lambda: ray_connection.is_lost(self._session),
+                    wait_for_continuous_backups,
+                )
             finally:
                 if self._launched is not None:
                     self._launched.release()

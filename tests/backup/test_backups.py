@@ -1,4 +1,4 @@
-"""A backup holds every moment that the history had; tables made of it are the cluster of then."""
+"""A backup restores every revision that the history had."""
 
 from __future__ import annotations
 
@@ -59,8 +59,8 @@ def pairs_at(model: Model, revision: int) -> list[tuple[bytes, int, int, int, by
     ]
 
 
-def test_every_moment_comes_back(store: HistoryStore, model: Model, tmp_path: Path) -> None:
-    """Also one between two writes, by its time."""
+def test_every_revision_and_time_can_be_restored(store: HistoryStore, model: Model, tmp_path: Path) -> None:
+    """Including a time between two writes."""
     back_up(store, tmp_path / "b", model.time_ms)
     for revision in (2, 20, 33, 55):
         state = restored(tmp_path / "b", Point(revision=revision), tmp_path / f"at{revision}")
@@ -82,8 +82,8 @@ def test_every_moment_comes_back(store: HistoryStore, model: Model, tmp_path: Pa
         find(tmp_path / "b", Point(time_ms=first - 1), str)
 
 
-def test_leases_begin_anew(store: HistoryStore, model: Model, tmp_path: Path) -> None:
-    """With the time that they had, if they were there at the end."""
+def test_leases_are_granted_again(store: HistoryStore, model: Model, tmp_path: Path) -> None:
+    """With their TTL, if they still existed at the end of the backup."""
     model.change({b"held": b"1"}, lease=8)
     store.append(model.batch(55, model.revision))
     back_up(store, tmp_path / "b", model.time_ms)
@@ -92,7 +92,7 @@ def test_leases_begin_anew(store: HistoryStore, model: Model, tmp_path: Path) ->
     assert state.leases[8] == (LEASE_SECONDS, [b"held"])
 
 
-def test_what_is_there_is_not_copied_again(store: HistoryStore, model: Model, tmp_path: Path) -> None:
+def test_shared_parts_are_not_copied_again(store: HistoryStore, model: Model, tmp_path: Path) -> None:
     first = back_up(store, tmp_path / "b", 1)
     assert back_up(store, tmp_path / "b", 2).bytes == 0
     store.append(model.batch(55, 61))
@@ -107,7 +107,7 @@ def test_what_is_there_is_not_copied_again(store: HistoryStore, model: Model, tm
     }
 
 
-def test_nobody_else_reads_them(store: HistoryStore, tmp_path: Path) -> None:
+def test_only_the_owner_can_read_backups(store: HistoryStore, tmp_path: Path) -> None:
     back_up(store, tmp_path / "b", 1)
     for path in (tmp_path / "b", *(tmp_path / "b").rglob("*")):
         assert not stat.S_IMODE(path.stat().st_mode) & 0o077 or path.parent.name == PARTS, path
@@ -137,7 +137,7 @@ def test_damage_is_found(store: HistoryStore, model: Model, tmp_path: Path) -> N
     assert len(read_backups(directory)[0]) == 2, "something was dropped beside a damaged manifest"
 
 
-def test_an_interrupted_backup_is_none(
+def test_an_interrupted_backup_is_discarded(
     store: HistoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Interrupted(Exception):
@@ -167,7 +167,7 @@ def test_a_damaged_history_gives_no_backup(store: HistoryStore, tmp_path: Path) 
     assert read_backups(tmp_path / "b") == ([], [])
 
 
-def test_what_was_forgotten_is_said(store: HistoryStore, model: Model, tmp_path: Path) -> None:
+def test_dropped_revisions_are_reported(store: HistoryStore, model: Model, tmp_path: Path) -> None:
     """An earlier backup may still have it."""
     store.retention = Retention(revisions=10)
     store.forget()
@@ -204,7 +204,7 @@ def test_it_is_compacted_as_it_was(store: HistoryStore, model: Model, tmp_path: 
     assert min(restored(tmp_path / "b", Point(revision=40), tmp_path / "before").pairs) == 1
 
 
-def test_a_moment_that_is_not_there_yet(store: HistoryStore, tmp_path: Path) -> None:
+def test_a_point_after_the_newest_backup_is_refused(store: HistoryStore, tmp_path: Path) -> None:
     back_up(store, tmp_path / "b", 5_000)
     for point in (Point(revision=56), Point(time_ms=5_001)):
         with pytest.raises(

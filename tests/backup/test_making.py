@@ -1,4 +1,4 @@
-"""The history makes backups while clients write and a leader ends, and by itself."""
+"""The history makes backups under load, during a leader change, on a schedule and continuously."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def make(service: HistoryService, directory: Path) -> int:
 
 
 def test_under_load_while_the_leader_ends(tmp_path: Path) -> None:
-    """What was answered before is there, and nothing is there in part."""
+    """Every write that was acknowledged before the backup is in it."""
     with (
         LocalCluster(tmp_path / "members") as cluster,
         serving_history(cluster, tmp_path / "history") as service,
@@ -128,7 +128,7 @@ def test_users_and_roles_come_back(tmp_path: Path) -> None:
 
 @contextmanager
 def restored(directory: Path) -> Iterator[Stored]:
-    """The newest that there is in `b`."""
+    """Tables restored from the newest backup in `b`."""
     tables = directory / "tables"
     tables.mkdir()
     restore_backup(find(directory / "b", Point(), str), tables, MEMBERS, 10**13)
@@ -136,8 +136,8 @@ def restored(directory: Path) -> Iterator[Stored]:
         yield stored
 
 
-def test_by_itself(tmp_path: Path) -> None:
-    """Where there are backups already, the next one comes when it is due. A failure is told."""
+def test_scheduled_backups(tmp_path: Path) -> None:
+    """Old backups are removed, and a failure appears in the status."""
     with LocalCluster(tmp_path / "members", nodes=1) as cluster:
         plan = BackupPlan(directory=str(tmp_path / "b"), every_seconds=1, keep=2)
         with serving_history(cluster, tmp_path / "history", plan) as service:

@@ -73,6 +73,11 @@ def test_every_kind_of_restore(machine):
     assert '"revision":1000000004' in printed
 
 
+@pytest.mark.long("starts a cluster twice")
+def test_one_start_command(machine):
+    assert "greeting\nhello\n" in machine.run(example("backup.md", "--auto-restore"))
+
+
 def test_migration(machine):
     require_etcdctl()
     urls = "http://10.0.0.2:2379,http://10.0.0.3:2379"

@@ -44,6 +44,10 @@ def check(options: LaunchOptions, *, has_history: bool) -> None:
     every_seconds = options.backups.every_seconds
     if every_seconds is not None and every_seconds < EVERY_SECONDS_MIN:
         raise OptionsError(f"--backup-every must be at least {EVERY_SECONDS_MIN}s, not {every_seconds}s")
+    if options.auto_restore and options.backups.directory in (None, "", OFF):
+        raise OptionsError("--auto-restore needs --backup-dir in the same command")
+    if options.auto_restore and options.has_past:
+        raise OptionsError("--auto-restore cannot be combined with --from-backup or --from-snapshot")
     if options.backups.directory not in (None, OFF) and not has_history:
         raise OptionsError(
             "--backup-dir cannot be used with --no-history: backups are copies of the history. Use "
@@ -77,12 +81,13 @@ def _plan(chosen: BackupOptions, stored: BackupPlan | None) -> BackupPlan | None
     if chosen.directory == OFF or (stored is None and chosen == AS_STORED):
         return None
     if stored is None and not chosen.directory:
-        raise OptionsError("--backup-every and --backup-keep need --backup-dir")
+        raise OptionsError("--backup-continuous, --backup-every and --backup-keep need --backup-dir")
     return settled(
         stored or BackupPlan(directory="", every_seconds=EVERY_SECONDS, keep=KEEP),
         directory=_absolute(chosen.directory) if chosen.directory else None,
         every_seconds=chosen.every_seconds,
         keep=chosen.keep,
+        is_continuous=chosen.is_continuous,
     )
 
 

@@ -55,7 +55,8 @@ class BackupOptions:
 
     directory: str | None = option(
         text("DIR", OFF),
-        "Make scheduled backups in this directory, on the active history copy's machine; off stops them.",
+        "Make scheduled backups at this s3://, gs:// or abfs:// URL, or in this directory on the active "
+        "history copy's machine; off stops them.",
         OFF,
         name="backup-dir",
         changeable=True,
@@ -68,6 +69,13 @@ class BackupOptions:
         "Number of backups to keep; off keeps all.",
         24,
         name="backup-keep",
+        changeable=True,
+    )
+    is_continuous: bool | None = option(
+        SWITCH,
+        "Also back up every few seconds while anything changes, and at a clean stop.",
+        "false",
+        name="backup-continuous",
         changeable=True,
     )
 
@@ -410,6 +418,12 @@ class LaunchOptions:
     backups: BackupOptions = BackupOptions()
 
     # --- restoring ---
+    auto_restore: bool = option(
+        SWITCH,
+        "If no node has the cluster's data, restore the newest backup in --backup-dir; if there is none, "
+        "create the cluster.",
+        unset=False,
+    )
     from_snapshot: str | None = option(
         _FILE,
         "Restore a new cluster from a file of `etcdctl snapshot save` (plain, gzip or zip), or from a "
@@ -417,7 +431,7 @@ class LaunchOptions:
     )
     from_backup: BackupMoment | str | None = option(
         types.Type("DIR", str, python=(tuple,)),
-        "Restore a new cluster from the newest backup in a directory of `etcray backup`.",
+        "Restore a new cluster from the newest backup in a directory or at a URL of `etcray backup`.",
     )
     at: str | datetime | None = option(
         text("TIME"), "Restore --from-backup to this time: '2026-12-20 11:55'."

@@ -61,7 +61,7 @@ def check_options(options: LaunchOptions) -> None:
     if options.has_past and (options.must_exist or options.cluster_id is not None):
         raise OptionsError("a restore creates a cluster, which --must-exist and --cluster-id forbid")
     restore_source(options)
-    restore_options(options).check(has_source=options.has_past)
+    restore_options(options).check(has_source=options.has_past, is_automatic=options.auto_restore)
     history_options.check(options, has_history=options.history is not False)
     tuned(DEFAULT_TUNING, options.durability, options.tune)
     unused_choices(options.gateways_in, options.tune)

@@ -19,9 +19,9 @@ class RestoreOptions(NamedTuple):
     accept_data_loss: bool = False
     history: bool = True
 
-    def check(self, *, has_source: bool) -> None:
+    def check(self, *, has_source: bool, is_automatic: bool = False) -> None:
         """Raises OptionsError. The first two go together, as in etcdutl."""
-        for name in ("bump_revision", "mark_compacted", "accept_data_loss"):
+        for name in ("bump_revision", "mark_compacted", *(() if is_automatic else ("accept_data_loss",))):
             if getattr(self, name) and not has_source:
                 raise OptionsError(f"--{name.replace('_', '-')} needs --from-snapshot or --from-backup")
         if not 0 <= self.bump_revision <= BUMP_REVISION_MAX:

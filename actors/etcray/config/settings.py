@@ -13,6 +13,7 @@ from etcray.config.option_table import OPTIONS
 from etcray.protocol.spec import BackupPlan, ClusterSpec
 from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray.support.quantities import OFF, show_seconds
+from etcray_storage import urls
 
 
 def settings_of(spec: ClusterSpec) -> dict[str, str]:
@@ -41,7 +42,8 @@ def _backups(plan: BackupPlan | None) -> dict[str, str]:
     if plan is None:
         return {"backup-dir": OFF}
     return {
-        "backup-dir": plan.directory,
+        "backup-dir": urls.shown(plan.directory),
+        "backup-continuous": str(plan.is_continuous).lower(),
         "backup-every": show_seconds(plan.every_seconds),
         "backup-keep": OFF if plan.keep is None else str(plan.keep),
     }

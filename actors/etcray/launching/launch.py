@@ -45,7 +45,7 @@ from etcray.config.options import (
 )
 from etcray.config.settings import changes
 from etcray.errors import ClusterRunningError
-from etcray.launching import environments, existing_data, restoring, selecting, survivors
+from etcray.launching import auto_restore, environments, existing_data, restoring, selecting, survivors
 from etcray.launching.awaiting_nodes import wait_for_nodes
 from etcray.launching.platforms import check_platform
 from etcray.protocol.spec import (
@@ -298,7 +298,10 @@ def _start(
     stored = selecting.select(options, directory, inventory.machines(nodes), tell)
     if stored is not None:
         check_against_stored(options, stored)
-    if stored is None and not options.has_past:
+    is_restored = stored is None and options.auto_restore and auto_restore.should_restore(options)
+    if is_restored:
+        new = restoring.founded_by_first(new)
+    elif stored is None and not options.has_past:
         _check_empty_start(options, directory, nodes, tell)
     placement = placement_of((stored or new).placement, options)
     spec = stored or place_members(new, nodes, placement, first_is_here=options.has_past)
@@ -314,7 +317,14 @@ def _start(
     if kept := state_file.keep_damaged(directory):
         tell(f"warning: {state_file.FILE_NAME} is damaged: using a member's copy, and keeping {kept}")
     if options.has_past:
+        auto_restore.check_restored(spec, tell)
         restoring.move_in(spec, directory)
+    elif is_restored:
+        spec = auto_restore.restore(spec, directory, nodes, options.accept_data_loss, tell)
+    elif options.auto_restore and stored is None:
+        auto_restore.create(spec, tell)
+    elif options.auto_restore:
+        auto_restore.check_disks(spec, directory, tell)
     state_file.save(directory, spec)
     record = msgspec.structs.replace(
         record,

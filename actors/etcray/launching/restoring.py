@@ -94,9 +94,10 @@ def restore(
     directory: Path,
     tell: Callable[[str], None],
     options: RestoreOptions = _DEFAULTS,
+    found: Found | None = None,
 ) -> ClusterSpec:
-    """Stage the first member's directory, and the history of a backup. Nothing counts before `move_in`.
-    Returns the spec with its ancestors.
+    """Stage the first member's directory, and the history of a backup. The cluster exists after `move_in`.
+    Returns the spec with its ancestors. `found` is the backup, if the caller has already chosen it.
 
     Raises OptionsError for a source that cannot be used, DataDirectoryError if there is no space or no such
     point in time."""
@@ -119,7 +120,7 @@ def restore(
         DataDirectory.open(work, new.cluster_id, first.id, new.name, first.name).close()
         (work / "tables").mkdir()
         if isinstance(source, BackupMoment):
-            ancestors, notes = _fill_from_backup(source, new, work, options, tell_progress)
+            ancestors, notes = _fill_from_backup(source, new, work, options, tell_progress, found)
         else:
             ancestors, notes = _fill_from_snapshot(source, new, work, options, tell_progress)
     except ForeignFileError as error:
@@ -181,14 +182,20 @@ def _snapshot_file(location: str, downloads: Path) -> Path:
 
 
 def _fill_from_backup(
-    moment: BackupMoment, new: ClusterSpec, member: Path, options: RestoreOptions, tell: Callable[[int], None]
+    moment: BackupMoment,
+    new: ClusterSpec,
+    member: Path,
+    options: RestoreOptions,
+    tell: Callable[[int], None],
+    found: Found | None,
 ) -> tuple[tuple[Ancestor, ...], list[str]]:
     from etcray_storage.backup import choosing, restoring
     from etcray_storage.backup.directories import open_directory
 
-    directory = open_directory(location_to_read(moment.directory), member.with_name(DOWNLOADS))
     bump, now = options.bump_revision, wall_ms()
-    found = choosing.find(directory, moment.check(), show_time, accept_data_loss=options.accept_data_loss)
+    if found is None:
+        directory = open_directory(location_to_read(moment.directory), member.with_name(DOWNLOADS))
+        found = choosing.find(directory, moment.check(), show_time, accept_data_loss=options.accept_data_loss)
     tables, history = member / "tables", member.with_name(HISTORY_NAME)
     leases = restoring.restore_backup(found, tables, _listed(new), now, tell, bump_revision=bump)
     if options.history:
@@ -260,7 +267,7 @@ def founded_by_first(new: ClusterSpec) -> ClusterSpec:
 
 
 def move_in(spec: ClusterSpec, directory: Path) -> None:
-    """From here on the cluster exists. Raises DataDirectoryError."""
+    """Move the staged directories into place, which creates the cluster. Raises DataDirectoryError."""
     first, *others = spec.members
     work = directory / state_file.RESTORING
     here = [member for member in others if _is_here(member, first)]

@@ -21,8 +21,9 @@ def select(
     """The newest spec of the cluster to open, after setting aside the data of other clusters of its name.
     None if one may be created. Raises OptionsError or DataDirectoryError."""
     entries, unanswered = inventory.take(directory, nodes)
+    must_exist = options.must_exist and not options.auto_restore  # a backup would do, too
     decision = identity.decide(
-        entries, unanswered=unanswered, must_exist=options.must_exist, selected=options.cluster_id
+        entries, unanswered=unanswered, must_exist=must_exist, selected=options.cluster_id
     )
     unread = [f"{nodes[node]}: {problem}" for node, problem in unanswered.items()]
     if not isinstance(decision, Open):

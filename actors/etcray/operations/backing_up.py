@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -9,7 +10,7 @@ from typing import Any, Final
 
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.protocol.history import BackupReply, decode_backup_reply
-from etcray.protocol.spec import HISTORY_NAME, history_actor_name, supervisor_actor_name
+from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, history_actor_name, supervisor_actor_name
 from etcray.protocol.status import ClusterStatus, decode_status
 from etcray.runtime import ray_runtime
 from etcray.runtime.ray_runtime import STATUS_SECONDS
@@ -28,6 +29,23 @@ def wait_for_history(status: Callable[[], ClusterStatus]) -> None:
         time.sleep(0.1)
 
 
+def wait_for_continuous_backups(status: Callable[[], ClusterStatus]) -> None:
+    """Before a stop. A history that is still starting cannot make the last backup, so wait for it, for at
+    most `HISTORY_START_SECONDS`. Logs a warning if the last writes will probably not be backed up."""
+    deadline = time.monotonic() + HISTORY_START_SECONDS
+    while (history := (now := status()).history) is not None and history.backup_is_continuous:
+        if history.backup_time_ms and not history.backup_problem and history.phase == "serving":
+            break
+        if history.backup_problem or not now.leader or now.is_history_down or time.monotonic() > deadline:
+            why = history.backup_problem or (
+                "the history does not run" if now.leader else "there is no leader"
+            )
+            warning = f"warning: the last writes may not be in {history.backup_directory}: {why}"
+            logging.getLogger("etcray").warning(warning)
+            break
+        time.sleep(0.1)
+
+
 def _active_copy(cluster: str) -> Any:
     """The actor handle of the active copy, or None."""
     supervisor = ray_runtime.find_actor(supervisor_actor_name(cluster))
@@ -36,9 +54,21 @@ def _active_copy(cluster: str) -> Any:
     return ray_runtime.find_actor(history_actor_name(cluster, history.name if history else HISTORY_NAME))
 
 
-def check_urls_work(history: Any) -> None:
-    if ray_runtime.answer_of(ray_runtime.has_method(history, "backs_up_to_urls")) is False:
-        raise CommandFailedError("a URL needs a newer version of the history: `etcray restart` upgrades it")
+def check_plan(before: ClusterSpec, after: ClusterSpec) -> None:
+    """Raises CommandFailedError if the running history is too old for a new backup schedule."""
+    old, new = (spec.history and spec.history.backups for spec in (before, after))
+    if new and new != old and (new.is_continuous or is_object_url(new.directory)):
+        _check_version(_active_copy(after.name))
+
+
+def _check_version(history: Any) -> None:
+    if (
+        history is not None
+        and ray_runtime.answer_of(ray_runtime.has_method(history, "backs_up_to_urls")) is False
+    ):
+        raise CommandFailedError(
+            "URLs and continuous backups need a newer version of the history: `etcray restart` upgrades it"
+        )
 
 
 def back_up(cluster: str, directory: str, keep: int | None = None) -> BackupReply:
@@ -53,7 +83,7 @@ def back_up(cluster: str, directory: str, keep: int | None = None) -> BackupRepl
         )
     path = directory if is_object_url(directory) else str(Path(directory).expanduser().absolute())
     if is_object_url(directory):
-        check_urls_work(history)
+        _check_version(history)
     # `erase` came in the same version as `keep`.
     if keep is not None and ray_runtime.answer_of(ray_runtime.has_method(history, "erase")) is False:
         raise CommandFailedError("--keep needs a newer version of the history: `etcray restart` upgrades it")

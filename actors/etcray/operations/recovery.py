@@ -22,7 +22,7 @@ from etcray.protocol.history_copies import copy_directories
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, MemberSpec, NodePin, derive_cluster_id
 from etcray.runtime import state_file
 from etcray.support.tick_clock import wall_ms
-from etcray_storage import recover
+from etcray_storage import recover, urls
 from etcray_storage.backup.restoring import copy_history
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, OperatingError
 from etcray_storage.history.manifest import NAME, Manifest, read_checked, write_manifest
@@ -102,8 +102,8 @@ class Recovery:
         self._carry_over_history(prospect, f"{old:x}", f"{spec.cluster_id:x}")
         if spec.history is not None and spec.history.backups is not None:
             self.notes.append(
-                f"The backups in {spec.history.backups.directory} are of the old cluster ID, so scheduled "
-                "backups fail there: start with another --backup-dir"
+                f"The backups in {urls.shown(spec.history.backups.directory)} are of the old cluster ID. "
+                "The recovered cluster takes over that location with its first scheduled backup"
             )
         recover.make_sole_member(chosen.path, old, spec.cluster_id, spec.name, founders)
         state_file.save(chosen.path, spec)

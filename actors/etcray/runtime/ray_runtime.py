@@ -12,7 +12,7 @@ from enum import Enum
 from typing import Any, Final
 
 from etcray.protocol.spec import RAY_NAMESPACE
-from etcray.protocol.status import decode_status
+from etcray.protocol.status import ClusterStatus, decode_status
 from etcray.runtime import actor_settings, ray_private
 from etcray.runtime.client_handles import with_positional_arguments
 from etcray.support.processes import wait_until_gone
@@ -291,16 +291,25 @@ def answer_of(reference: Any) -> Any:
         return None
 
 
-def stop_cluster(supervisor: Any, is_lost: Callable[[], bool]) -> None:
-    """Have the supervisor stop all its actors, and end it. `is_lost`: the connected Ray does not run."""
+def stop_cluster(
+    supervisor: Any,
+    is_lost: Callable[[], bool],
+    prepare: Callable[[Callable[[], ClusterStatus]], None] | None = None,
+) -> None:
+    """Have the supervisor stop all its actors, and end it. `is_lost`: the connected Ray does not run.
+    `prepare` is called first, with a function that returns the cluster's status."""
     if is_lost():
         return
     import ray
 
+    def status() -> ClusterStatus:
+        return decode_status(_answer_within(supervisor.status.remote(), STATUS_SECONDS, is_lost))
+
     process = 0
     try:
-        status = _answer_within(supervisor.status.remote(), STATUS_SECONDS, is_lost)
-        process = decode_status(status).supervisor.process_id
+        process = status().supervisor.process_id
+        if prepare is not None:
+            prepare(status)
         _answer_within(supervisor.stop.remote(), STOP_SECONDS, is_lost)
     except (ray.exceptions.RayError, TimeoutError):
         pass  # Gone already, or beyond help: what follows ends it in any case.

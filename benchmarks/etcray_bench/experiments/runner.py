@@ -22,6 +22,7 @@ from etcray_bench.results.reading import read_runs
 from etcray_bench.results.records import Plan, Run, Value, canonical
 from etcray_bench.results.store import ResultsWriter
 from etcray_bench.systems.spec import ETCD
+from etcray_storage import urls
 
 WARMUP_SECONDS: Final = 2.0
 QUICK_WARMUP_SECONDS: Final = 0.5
@@ -58,6 +59,8 @@ def carry_out(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], req
     plan = _plan_of(experiment, points, settings, request.etcd)
     etcd = _find_etcd(plan.etcd) if plan.etcd else None
     if request.data_dir is not None:
+        if urls.scheme_of(str(request.data_dir)):
+            raise LaboratoryError("--data-dir takes a local path, not a URL")
         request.data_dir.mkdir(parents=True, exist_ok=True)
     writer = ResultsWriter.begin(request.results, plan, describe_environment(etcd=etcd), fresh=request.fresh)
     number = f"run {writer.run_id} in {request.results}"

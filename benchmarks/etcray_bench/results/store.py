@@ -16,6 +16,7 @@ import duckdb
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.results.records import Environment, Plan, Point, Sample, Variables, canonical
 from etcray_bench.results.schema import SCHEMA_VERSION, TABLES
+from etcray_storage import urls
 
 LOCK_SECONDS_MAX: Final = 15.0
 """Another process may have the file open for as long."""
@@ -49,6 +50,8 @@ def opened(path: Path, *, writing: bool = False) -> Generator[duckdb.DuckDBPyCon
 
 
 def _connect(path: Path, writing: bool) -> duckdb.DuckDBPyConnection:
+    if urls.scheme_of(str(path)):
+        raise ResultsError("results are kept in a local file, not at a URL")
     deadline = time.monotonic() + LOCK_SECONDS_MAX
     while True:
         try:

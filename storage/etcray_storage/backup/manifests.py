@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from functools import cached_property
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -71,6 +72,10 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def lineage(self) -> Lineage:
         return Lineage(self.cluster_id, self.ancestors)
+
+    def precedes(self, ancestors: Iterable[Ancestor]) -> bool:
+        """Whether its cluster is one of these, and made it before the restore or recovery."""
+        return any(one.cluster_id == self.cluster_id and self.time_ms <= one.restored_ms for one in ancestors)
 
     @property
     def files(self) -> tuple[Part, ...]:

@@ -140,11 +140,7 @@ def begin_generation(generations: Generations, content: Content) -> Written:
 
 
 def _is_successor(content: Content, current: Generation) -> bool:
-    return any(
-        newest.cluster_id == ancestor.cluster_id and newest.time_ms <= ancestor.restored_ms
-        for newest in current.backups[-1:]
-        for ancestor in content.snapshot.lineage.ancestors
-    )
+    return bool(current.backups) and current.backups[-1].precedes(content.snapshot.lineage.ancestors)
 
 
 def _in_use(directory: Directory) -> DataDirectoryInUseError:

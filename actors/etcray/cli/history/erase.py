@@ -27,6 +27,7 @@ from etcray.protocol.status import HistoryReport
 from etcray.runtime import ray_runtime
 from etcray.support.quantities import show_key
 from etcray.support.terminal import say
+from etcray_storage import urls
 
 
 def erase(key: str, prefix: bool, before: str | None, data_dir: str, at: Running) -> None:
@@ -113,7 +114,7 @@ def _in_directory(request: EraseRequest, data_dir: str, name: str) -> EraseReply
         if copy.name not in here and copy.pin is not None
     ]
     return msgspec.structs.replace(
-        reply, backup_directory=plan.directory if plan else "", other_places=places
+        reply, backup_directory=urls.shown(plan.directory) if plan else "", other_places=places
     )
 
 

@@ -1,0 +1,253 @@
+"""`--auto-restore`: a start uses the disks, else the newest backup in `--backup-dir`, else creates a cluster.
+
+A restored or created cluster writes its first backup before it serves. That takes over the location (see
+`etcray_storage.backup.generations`), and records its first revision, so the next restore begins above it
+however soon the cluster is lost.
+
+Storage modules are imported inside the functions, because they load DuckDB and Arrow.
+"""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from etcray.config.option_table import LaunchOptions
+from etcray.config.restore_options import BackupMoment, RestoreOptions
+from etcray.errors import ClusterError, NodeError, OptionsError
+from etcray.launching import restoring
+from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
+from etcray.runtime import ray_runtime, state_file
+from etcray.supervisor.placement.matching import pin_of
+from etcray.support.job_paths import lasting_location
+from etcray.support.quantities import show_time
+from etcray.support.tick_clock import wall_ms
+from etcray_storage import urls
+from etcray_storage.backup import Point
+from etcray_storage.errors import DataDirectoryError, OperatingError
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from etcray_storage.backup.choosing import Found
+    from etcray_storage.backup.generations import Generations
+
+TELL_SECONDS: Final = 10.0
+"""Between two progress messages about a restore on another node."""
+
+Tell = Callable[[str], None]
+
+
+def location_of(spec: ClusterSpec) -> str:
+    """Where its scheduled backups go; empty if it has none."""
+    return spec.history.backups.directory if spec.history and spec.history.backups else ""
+
+
+@contextmanager
+def _listed(location: str) -> Iterator[Generations]:
+    """Raises DataDirectoryError."""
+    from etcray_storage.backup.directories import open_directory
+    from etcray_storage.backup.generations import Generations
+
+    with tempfile.TemporaryDirectory(prefix="etcray-backups-") as staging:
+        yield Generations(open_directory(location, Path(staging)))
+
+
+def should_restore(options: LaunchOptions) -> bool:
+    """For a start that found no data. Raises as `has_backups` does, and OptionsError for `--must-exist`."""
+    location = lasting_location(options.backups.directory or "")
+    if has_backups(location, options.name):
+        return True
+    if options.must_exist:
+        raise OptionsError(
+            f"no node has the data of {options.name!r}, {urls.shown(location)} has no backup, and "
+            "--must-exist forbids creating it"
+        )
+    return False
+
+
+def has_backups(location: str, name: str) -> bool:
+    """False only if the location can be read and has no trace of a backup. Raises DataDirectoryError, or
+    OptionsError for the backups of a cluster with another name."""
+    from etcray_storage.backup.manifests import newest_part_number
+
+    refusal = f"no node has the data of {name!r}, and --auto-restore cannot tell whether it has backups"
+    if not urls.scheme_of(location) and not Path(location).exists():
+        raise DataDirectoryError(
+            f"{refusal}: {location} does not exist. Mount it, or create it if this is the first start"
+        )
+    try:
+        with _listed(location) as generations:
+            current = generations.current
+            has_parts = not current.has_manifests and any(
+                newest_part_number(one.directory) for one in generations.all
+            )
+    except DataDirectoryError as error:
+        raise DataDirectoryError(f"{refusal}: {error}") from error
+    if has_parts:
+        raise DataDirectoryError(
+            f"{refusal}: {urls.shown(location)} has parts of a backup, but no manifest. Add the "
+            "manifests, or remove the parts"
+        )
+    if current.backups and (other := current.backups[-1].cluster) != name:
+        raise OptionsError(
+            f"{urls.shown(location)} has the backups of {other!r}, not of {name!r}: use --name {other}, or "
+            "another --backup-dir"
+        )
+    return current.has_manifests
+
+
+def check_disks(spec: ClusterSpec, directory: Path, tell: Tell) -> None:
+    """Before a stored cluster starts. Raises OptionsError if its backups show that it was superseded."""
+    from etcray_storage.backup.generations import SupersededError
+
+    try:
+        with _listed(location_of(spec)) as generations:
+            generations.check_not_superseded(f"{spec.cluster_id:x}")
+            _warn_of_other_owner(generations, spec, tell)
+    except SupersededError as error:
+        raise OptionsError(
+            f"the data in {directory} is out of date: {error}. To restore that cluster, first remove "
+            "this data with `etcray delete`. To start the old one, leave out --auto-restore and give another "
+            "--backup-dir"
+        ) from error
+    except DataDirectoryError as error:
+        tell(f"warning: cannot check that no restored cluster has superseded this one: {error}")
+    tell(f"auto-restore: using the data in {directory}")
+
+
+def check_restored(spec: ClusterSpec, tell: Tell) -> None:
+    """After `--from-backup` or `--from-snapshot`: say whether scheduled backups will work."""
+    location = location_of(spec)
+    if not location or (not urls.scheme_of(location) and not Path(location).exists()):
+        return
+    try:
+        with _listed(location) as generations:
+            _warn_of_other_owner(generations, spec, tell)
+    except DataDirectoryError as error:
+        tell(f"warning: scheduled backups may fail: {error}")
+
+
+def _warn_of_other_owner(generations: Generations, spec: ClusterSpec, tell: Tell) -> None:
+    current = generations.current
+    if not current.backups or (newest := current.backups[-1]).cluster_id == f"{spec.cluster_id:x}":
+        return
+    owner = f"cluster {newest.cluster} ({newest.cluster_id})"
+    if newest.precedes(spec.ancestors):
+        tell(f"this cluster takes over the backups in {generations.root}, unless {owner} adds one first")
+    else:
+        tell(
+            f"warning: scheduled backups will fail: {generations.root} has those of {owner}. Use another "
+            "--backup-dir"
+        )
+
+
+def create(spec: ClusterSpec, tell: Tell) -> None:
+    """Write the first, empty backup of a new cluster. Raises OperatingError."""
+    with _listed(location_of(spec)) as generations, tempfile.TemporaryDirectory() as empty:
+        if generations.current.has_manifests:
+            raise DataDirectoryError(
+                f"another cluster has just made a backup in {generations.root}: try again"
+            )
+        _take_over(generations, spec, Path(empty), None)
+        tell(f"auto-restore: created a new cluster: no node has data, and {generations.root} has no backup")
+
+
+def restore(
+    spec: ClusterSpec, directory: Path, nodes: Sequence[dict[str, Any]], accept_data_loss: bool, tell: Tell
+) -> ClusterSpec:
+    """Restore the newest backup into the first member's directory, which may be on another machine. `nodes`
+    are those of a joined Ray, this one first. The cluster exists afterwards. Returns its spec. Raises
+    ClusterError or OperatingError."""
+    home = spec.members[0].pin
+    if not nodes or home == pin_of(nodes[0]):
+        return _restore_here(spec, directory, accept_data_loss, tell)
+    node = next(one["NodeID"] for one in nodes if pin_of(one) == home)
+    task = ray_runtime.run_on(node, _restore_in_task, spec, directory, accept_data_loss, is_last=True)
+    try:
+        while not (done := ray_runtime.outcomes({"": task}, TELL_SECONDS)):
+            tell(f"restoring the newest backup on the node of {spec.members[0].name}")
+    except BaseException:
+        ray_runtime.cancel(task)
+        raise
+    if isinstance(answer := done[""], Exception):
+        raise NodeError(
+            f"the restore failed on Ray node {node}: {ray_runtime.problem_of(answer)}"
+        ) from answer
+    lines, outcome = answer
+    for line in lines:
+        tell(line)
+    if isinstance(outcome, Exception):
+        raise outcome
+    restored: ClusterSpec = outcome
+    return restored
+
+
+def _restore_in_task(spec: ClusterSpec, directory: Path, accept_data_loss: bool) -> tuple[list[str], Any]:
+    """The progress lines, and the spec or the error."""
+    lines: list[str] = []
+    try:
+        state_file.make_directory(directory)
+        return lines, _restore_here(spec, directory, accept_data_loss, lines.append)
+    except (ClusterError, OperatingError) as error:
+        return lines, error
+
+
+def _restore_here(spec: ClusterSpec, directory: Path, accept_data_loss: bool, tell: Tell) -> ClusterSpec:
+    from etcray_storage.backup.choosing import find
+    from etcray_storage.backup.directories import open_directory
+    from etcray_storage.backup.generations import Generations
+    from etcray_storage.backup.manifests import read_backups
+
+    location, staging = location_of(spec), directory / state_file.RESTORING
+    restoring.clear(directory)
+    try:
+        generations = Generations(open_directory(location, staging / restoring.DOWNLOADS))
+        tell(f"verifying the newest backup in {generations.root}")
+        found = find(generations.root, Point(), show_time, accept_data_loss=accept_data_loss)
+        bump = generations.next_revision(found.newest.revision) - found.revision
+        options = RestoreOptions(bump, True, accept_data_loss)
+        spec = restoring.restore(BackupMoment(location), spec, directory, tell, options, found)
+        _take_over(generations, spec, staging / HISTORY_NAME, found)
+        later = [
+            one for one in read_backups(generations.current.directory)[0] if one.number > found.newest.number
+        ]
+        restoring.move_in(spec, directory)
+    finally:
+        restoring.clear(directory)
+    old = found.newest.cluster_id
+    if later:
+        tell(
+            f"warning: cluster {old} still runs: stop it. Its writes after revision {found.revision:,} "
+            "are not restored"
+        )
+    tell(f"auto-restore: restored the newest backup in {generations.root}; this cluster supersedes {old}")
+    return spec
+
+
+def _take_over(generations: Generations, spec: ClusterSpec, history: Path, found: Found | None) -> None:
+    """Back up the history in this directory as the first backup of a new generation."""
+    from etcray_storage.backup.writing import Content, Origin, begin_generation
+    from etcray_storage.history.retention import Retention
+    from etcray_storage.history.store import HistoryStore
+
+    cluster = Origin(spec.name, f"{spec.cluster_id:x}")
+    with closing(HistoryStore.open(history, cluster.id, Retention(), wall_ms)) as store:
+        store.ancestors = spec.ancestors
+        content = Content(cluster, store.snapshot(), wall_ms())
+        if found is not None:
+            leases, users = found.backup.leases, found.newest.users
+            content = content._replace(leases=leases, users=users, current_values=_redacted_values(found))
+        begin_generation(generations, content)
+
+
+def _redacted_values(found: Found) -> Iterator[pa.Table]:
+    from etcray_storage.history.manifest import PARTS
+    from etcray_storage.history.parts import row_groups
+    from etcray_storage.history.rows import ROWS_SCHEMA
+
+    for part in found.values:
+        yield from row_groups(found.directory / PARTS / part.name, ROWS_SCHEMA.names)
