@@ -51,9 +51,9 @@ arguments = ["--config-file", "mypy.ini", "--cache-dir", os.devnull, *modules]
 extensions = mypycify(arguments, opt_level="g", debug_level="0", separate=groups)
 # Calls within a library go straight there. Looking for warnings would take a third of the compiler's time.
 flags = ["-fvisibility=hidden", "-fno-plt", "-Wno-all", "-w"]
-with_loops = ("etcray_storage__mypyc", "etcray_storage_mvcc__mypyc", "etcray_bench_load__mypyc")
+with_loops = ("etcray_storage__mypyc", "etcray_storage_mvcc_", "etcray_bench_load__mypyc")  # prefixes
 for extension in extensions:
-    level = ["-O1"] if extension.name in with_loops else []
+    level = ["-O1"] if extension.name.startswith(with_loops) else []
     extension.extra_compile_args = [*extension.extra_compile_args, *flags, *level]
 extensions.sort(key=lambda one: -os.path.getsize(one.sources[0]))  # so that all cores end together
 build = ["-q", "build_ext", "--inplace", "--parallel", str(os.cpu_count() or 1)]
