@@ -229,7 +229,8 @@ class Engine:
         return self._fetch_all(sql, lambda: self._connection.execute(sql, parameters).fetchall())
 
     def query_often(self, sql: str, parameters: Sequence[object]) -> list[Row]:
-        """As `query`, for a constant text. It is parsed once: that is a quarter of reading one row."""
+        """As `query`, but caches the parsed statement, which saves a quarter of the cost of reading
+        one row."""
 
         def fetch() -> list[Row]:
             if sql not in self._parsed:

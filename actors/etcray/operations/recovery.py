@@ -18,9 +18,9 @@ import msgspec
 
 from etcray.errors import OptionsError
 from etcray.member.recovery import founders_of
-from etcray.protocol.history_copies import copy_directories
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, MemberSpec, NodePin, derive_cluster_id
 from etcray.runtime import state_file
+from etcray.runtime.state_file import copy_directories
 from etcray.support.tick_clock import wall_ms
 from etcray_storage import recover, urls
 from etcray_storage.backup.restoring import copy_history

@@ -4,7 +4,6 @@ copy's actor and of its directory, and is never given to another copy."""
 from __future__ import annotations
 
 import re
-from pathlib import Path
 from typing import Final
 
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, HistoryCopy
@@ -27,10 +26,3 @@ def copies_of(cluster: ClusterSpec) -> tuple[HistoryCopy, ...]:
     if cluster.history is None:
         return ()
     return cluster.history_copies or (HistoryCopy(name=HISTORY_NAME, pin=cluster.history.pin),)
-
-
-def copy_directories(cluster_directory: Path) -> list[Path]:
-    """The directories of the copies on this machine, oldest first."""
-    found = [path for path in cluster_directory.glob(f"{HISTORY_NAME}*") if path.is_dir()]
-    numbers = {path: number for path in found if (number := copy_number(path.name)) is not None}
-    return sorted(numbers, key=numbers.__getitem__)

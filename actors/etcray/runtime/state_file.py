@@ -19,7 +19,8 @@ from typing import Any, Final
 import msgspec
 
 from etcray.errors import ClusterRunningError
-from etcray.protocol.spec import ClusterSpec, derive_cluster_id, with_old_defaults
+from etcray.protocol.history_copies import copy_number
+from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, derive_cluster_id, with_old_defaults
 from etcray.runtime.identity import Entry, Open, Record, decide
 from etcray.runtime.run_file import for_owner
 from etcray_storage.errors import DataDirectoryError
@@ -156,6 +157,13 @@ def _read_copy(directory: Path) -> ClusterSpec | None:
         return read(directory)
     except DataDirectoryError:
         return None
+
+
+def copy_directories(cluster_directory: Path) -> list[Path]:
+    """The directories of the history's copies on this machine, oldest first."""
+    found = [path for path in cluster_directory.glob(f"{HISTORY_NAME}*") if path.is_dir()]
+    numbers = {path: number for path in found if (number := copy_number(path.name)) is not None}
+    return sorted(numbers, key=numbers.__getitem__)
 
 
 def set_aside(member_directory: Path) -> None:

@@ -19,7 +19,7 @@ from etcray_storage.machine.members import ListedMember
 
 DATABASE: Final = "db"
 SAVE_SECONDS_MAX: Final = 3_600.0
-"""A million revisions take 5 s of CPU."""
+"""The conversion's timeout. A million revisions take 5 s of CPU."""
 FULL_STATUS: Final = 28
 """The process's exit status for a full disk."""
 

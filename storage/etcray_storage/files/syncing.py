@@ -38,8 +38,8 @@ class Writeback:
 
 
 def write_at(descriptor: int, parts: list[bytes], offset: int) -> int:
-    """One system call, which may write less than all. It is durable if the file was opened with O_DSYNC.
-    Raises OSError."""
+    """Write with one system call, which may write only a part. The write is durable if the file was opened
+    with O_DSYNC. Raises OSError."""
     if hasattr(os, "pwritev"):
         return os.pwritev(descriptor, parts, offset)
     return os.pwrite(descriptor, b"".join(parts), offset)

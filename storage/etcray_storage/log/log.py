@@ -61,8 +61,8 @@ class CompactedError(Exception):
 
 
 class Log:
-    """Open it with `Log.open`. `append` and `reset` belong to the writer, which calls them one at a time,
-    `maintain` and `compact` to one thread in the background; the rest may be called from any thread."""
+    """The durable Raft log; open it with `Log.open`. One thread at a time calls `append` and `reset`, and one
+    at a time `maintain` and `compact`. Any thread may call the other methods."""
 
     def __init__(
         self,

@@ -24,7 +24,7 @@ from etcray_storage.log.record import Record, merge
 from etcray_storage.types import HardState, Index, Term
 
 LOG_QUEUE_RECORDS_MAX: Final = 65_536
-"""Records that wait for the log's writer thread. Proposals are bounded long before, by bytes."""
+"""The most records that may wait for the writer. The byte limit on proposals applies long before this."""
 
 
 SLOW_WRITE_SECONDS: Final = 0.02

@@ -44,5 +44,5 @@ class KeySet:
         return key < end and range_end != OPEN_END and range_end <= end
 
     def intervals(self) -> tuple[tuple[bytes, bytes], ...]:
-        """[start, end) each, in order and apart from each other; an empty end is open."""
+        """The disjoint, sorted [start, end) intervals; an empty end is unbounded."""
         return tuple(zip(self._starts, self._ends, strict=True))

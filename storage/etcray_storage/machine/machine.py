@@ -372,7 +372,7 @@ class StateMachine:
         return needed_ranges(batch, not self._answers_by_reference())
 
     def entry_needs(self, entry: Entry) -> list[KeyRange]:
-        """The same for all batches of an entry."""
+        """As `needs`, for all batches of an entry."""
         batches = [_decode_batch(data) for data in decode_payload(entry.data).batches] if entry.data else []
         return [one for batch in batches if batch is not None for one in self.needs(batch)]
 
@@ -408,8 +408,8 @@ class StateMachine:
 
     # --- watching -----------------------------------------------------------------------------
     def previous_points(self, points: Sequence[Point]) -> list[Point | None]:
-        """For changes named by (key, main): the row that each of them replaced, as of the revision
-        before; None for a creation, and where compaction has taken that revision."""
+        """The row that each of these changes replaced; None if it created its key, or that row is
+        compacted."""
         return [self._store.previous_point(point) for point in points]
 
     def find_difference(self, rows: Sequence[RevisionRow]) -> RevisionRow | None:

@@ -70,7 +70,7 @@ class RowWriter:
         self, main: i64, sub: i64, key: bytes, value: bytes, create_revision: i64, version: i64, lease: i64,
         time_ms: i64, author: str,
     ) -> None:  # fmt: skip
-        """As in a `RevisionRow`. One without a create revision is a tombstone."""
+        """Append a row with the fields of a `RevisionRow`. A create revision of 0 makes it a tombstone."""
         write_i64_le(self._mains, main)
         write_i32_le(self._subs, i32(sub))
         self._keys.add(key)

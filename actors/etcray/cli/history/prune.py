@@ -18,10 +18,10 @@ from etcray.protocol.history import (
     decode_prune_reply,
     decode_sync_reply,
 )
-from etcray.protocol.history_copies import copy_directories
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, history_actor_name
 from etcray.protocol.status import HistoryReport
 from etcray.runtime import ray_runtime, state_file
+from etcray.runtime.state_file import copy_directories
 from etcray.support.quantities import parse_bytes, show_size
 
 

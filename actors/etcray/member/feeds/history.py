@@ -123,8 +123,8 @@ def _with_previous(
     bytes_max: int,
     may_hold: bool,
 ) -> tuple[EventRows, list[bytes]] | None:
-    """As many whole revisions as fit together with their previous pairs, and the pair before each row: empty
-    where there was none. None if a compaction or a snapshot came in between."""
+    """Return the whole revisions that fit into `bytes_max`, and each row's previous pair (empty for a new
+    key). None if a compaction or a snapshot intervened."""
     rows = found.rows
     here = {(row.key, row.main): row for row in rows}
     previous: list[bytes] = []

@@ -12,9 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from etcray.protocol.history_copies import copy_directories
 from etcray.protocol.member import BACKUPS, HISTORY, MEMBERS, OTHER
 from etcray.protocol.spec import ClusterSpec
+from etcray.runtime.state_file import copy_directories
 from etcray_storage.files.disk_space import directory_bytes, is_nearly_full
 
 MEASURE_SECONDS: Final = 5.0

@@ -187,7 +187,8 @@ class Store:
         return pairs.value(self.whole([pair])[0] if pairs.is_reference(pair) else pair)
 
     def for_response(self, found: list[bytes]) -> list[bytes]:
-        """These pairs as a response holds them: see `inline_bytes`. The response goes through `marked`."""
+        """Prepare pairs for a response: whole up to `inline_bytes`, and as references beyond. Pass the
+        finished response to `marked`."""
         if self.inline_bytes == WHOLE:
             return self.whole(found)
         result: list[bytes] = []
@@ -198,7 +199,7 @@ class Store:
         return result
 
     def one_for_response(self, pair: bytes) -> bytes:
-        """As `for_response`."""
+        """As `for_response`, for a single pair."""
         held = pairs.held_bytes(pair)
         if self.inline_bytes == WHOLE:
             return self.whole([pair])[0] if held < 0 else pair

@@ -32,7 +32,7 @@ def pieces(batches: Iterable[pa.RecordBatch], bytes_max: int = PIECE_BYTES) -> I
 
 
 def read_ahead(items: Iterator[T]) -> Generator[T, None, None]:
-    """The same items; the next one is produced on another thread while the caller works on this one."""
+    """Yield the items, producing the next one on another thread while the caller handles the current one."""
     with ThreadPoolExecutor(1, "read-ahead") as pool:
         coming = pool.submit(next, items, None)
         while (item := coming.result()) is not None:

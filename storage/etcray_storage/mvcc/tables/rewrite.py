@@ -44,7 +44,7 @@ class Rewrite:
     def __init__(
         self, directory: Path, source: Engine, compact_revision: int, compress_all: bool = False
     ) -> None:
-        """`compact_revision`: at which the copy is compacted; the tables' own, or one below it."""
+        """The copy is compacted at `compact_revision`, which is at most the tables' own."""
         self._source = source
         self._compact_revision = compact_revision
         self.builder = Builder(directory, "rewrite", compress_all)
