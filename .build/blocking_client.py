@@ -1,9 +1,9 @@
-"""Makes the blocking client from the asyncio one, so that what both do is written once.
+"""Generates the blocking client from the asyncio one, so that their common logic is written once.
 
     python .build/blocking_client.py        # after an edit of one of SOURCES
 
-Only the waiting differs, and that is a matter of words: `await` goes, and what threads have takes the place
-of what asyncio has. Modules that are not made here, such as those with the sockets, are written for either.
+The two differ only in how they wait, so text substitution is enough: `await` is removed, and asyncio's
+primitives become those of threading. Sockets and background work are written by hand, in `client.sync`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SOURCES: Final = (
 """Modules of `client.aio`. Each becomes the module of the same name in `client.generated`."""
 
 WORDS: Final = (
-    # Sentences of docstrings: what they say of tasks alone has a line of its own.
+    # Docstrings: a sentence that applies only to tasks has a line of its own, and is dropped.
     (r'\n *(The|A) tasks? [^"\n]*', ""),
     (r"\b(a|one) task\b", r"\1 thread"),
     (r"\ban asyncio client", "a blocking client"),
@@ -40,15 +40,15 @@ WORDS: Final = (
     (r"\basyncio\b", "threading"),
     # Ours
     (r"\bAsync(?=[A-Z])", ""),
-    (r"\baio(?=\.(channels|keeper|watch)\b)", "sync"),
+    (r"\baio(?=\.(channels|keep_alive|watch)\b)", "sync"),
     (r"\baio\b", "generated"),
     (r"\brun_in_thread\b", "run"),
 )
-"""Patterns, and what takes their place; in this order."""
+"""Patterns and their replacements, applied in this order."""
 
 
 def blocking_modules() -> dict[Path, str]:
-    """What the blocking client's modules have to be."""
+    """The expected text of each generated module."""
     return {CLIENT / "generated" / f"{name}.py": _blocking(CLIENT / "aio" / f"{name}.py") for name in SOURCES}
 
 
@@ -57,7 +57,7 @@ def _blocking(source: Path) -> str:
     for pattern, replacement in WORDS:
         text = re.sub(pattern, replacement, text)
     origin = f"# Made from aio/{source.name} by .build/blocking_client.py: edit that, and run this.\n"
-    # Names that threads do not need are imported no more, and lines break elsewhere.
+    # Remove the imports that are now unused, and reformat.
     return _ruff(_ruff(origin + text, "check", "--fix-only", "--select=F401,I"), "format")
 
 

@@ -9,10 +9,10 @@ import threading
 import pytest
 
 from etcray.cli.interrupts import until_interrupted
-from etcray.client.core.retry import EndpointRound
+from etcray.client.core.retry import EndpointRotation
 from etcray.client.core.watching import WatchOptions, WatchState
 from etcray.client.sync.channels import Channels
-from etcray.client.sync.keeper import Keeper
+from etcray.client.sync.keep_alive import Keeper
 from etcray.client.sync.watch import WatchStream
 from tests.this_thread import patch_in_this_thread
 
@@ -37,7 +37,7 @@ def test_a_client_closes_though_the_start_of_its_thread_was_interrupted(
         started.append(thread)
         raise KeyboardInterrupt
 
-    endpoints = EndpointRound(("127.0.0.1:1",))
+    endpoints = EndpointRotation(("127.0.0.1:1",))
     watches = WatchStream(Channels(None), endpoints)
     keeper = Keeper(Channels(None), endpoints)
     patch_in_this_thread(monkeypatch, threading.Thread, "start", interrupted)

@@ -32,7 +32,7 @@ from tests.member.local_cluster import make_spec
     ],
 )
 def test_an_error_that_has_a_way_out_names_it(known: errors.EtcdError, advice: str) -> None:
-    told = advice_on(error_for(CallError(known.code, known.message, Reach.SERVER), writes=False))
+    told = advice_on(error_for(CallError(known.code, known.message, Reach.ANSWERED), writes=False))
     assert advice in told
     assert bool(told) == bool(advice)
 

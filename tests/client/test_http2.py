@@ -93,21 +93,25 @@ def test_answer_and_its_status_end_a_call() -> None:
     assert (good.is_over, good.failure, server.connection.take(good)) == (True, None, b"one")
     server.fields(bad, {":status": "200", "grpc-status": "11", "grpc-message": "too%20new"}, is_last=True)
     assert bad.failure is not None
-    assert bad.failure.args == (Code.OUT_OF_RANGE, "too new", Reach.SERVER)
+    assert bad.failure.args == (Code.OUT_OF_RANGE, "too new", Reach.ANSWERED)
 
 
 def test_request_that_has_not_left_completely_was_acted_on_by_nobody() -> None:
     server = Server({frames.MAX_CONCURRENT_STREAMS: 2})
     sent, half_sent, waiting = server.begin(), server.begin(request=bytes(100_000)), server.begin()
     server.connection.lose("the cable was cut")
-    assert [reach_of(call) for call in (sent, half_sent, waiting)] == [Reach.OPEN, Reach.NOBODY, Reach.NOBODY]
+    assert [reach_of(call) for call in (sent, half_sent, waiting)] == [
+        Reach.UNKNOWN,
+        Reach.NOT_RECEIVED,
+        Reach.NOT_RECEIVED,
+    ]
 
 
 def test_server_that_says_goodbye_looks_at_no_later_call() -> None:
     server = Server()
     first, second = server.begin(), server.begin()
     server.say_goodbye(first.number)
-    assert (first.is_over, reach_of(second)) == (False, Reach.NOBODY)
+    assert (first.is_over, reach_of(second)) == (False, Reach.NOT_RECEIVED)
     assert not server.connection.is_usable
     assert not server.connection.is_done
     server.fields(first, {":status": "200", "grpc-status": "0"}, is_last=True)
@@ -121,7 +125,11 @@ def test_refused_call_was_acted_on_by_nobody_unless_its_answer_had_begun() -> No
     server.reset(refused, frames.REFUSED_STREAM)
     server.reset(answered, frames.REFUSED_STREAM)
     server.reset(broken, frames.CANCEL)
-    assert [reach_of(call) for call in (refused, answered, broken)] == [Reach.NOBODY, Reach.OPEN, Reach.OPEN]
+    assert [reach_of(call) for call in (refused, answered, broken)] == [
+        Reach.NOT_RECEIVED,
+        Reach.UNKNOWN,
+        Reach.UNKNOWN,
+    ]
 
 
 def test_calls_above_the_limit_of_the_server_wait_for_their_turn() -> None:
@@ -142,21 +150,21 @@ def test_what_is_no_grpc_server_is_found_out_by_its_first_bytes() -> None:
 
 def test_silent_server_is_asked_and_then_given_up() -> None:
     server = Server()
-    assert server.connection.look_after_silence(1000.0) == PING_SECONDS  # without a call nobody minds
+    assert server.connection.check_keepalive(1000.0) == PING_SECONDS  # without a call nobody minds
     call = Call("/a")
     server.connection.begin(call, 1000.0)
-    assert server.connection.look_after_silence(1000.0 + PING_SECONDS - 1) == 1.0
+    assert server.connection.check_keepalive(1000.0 + PING_SECONDS - 1) == 1.0
     # The process stood still: the server had no chance to answer yet.
     asked_at = 2000.0
-    assert server.connection.look_after_silence(asked_at) == PING_ANSWER_SECONDS
+    assert server.connection.check_keepalive(asked_at) == PING_ANSWER_SECONDS
     server.read()
     assert server.others[-1][0] == frames.PING
     server.send(frames.frame(frames.PING, frames.ACK, 0, bytes(8)), asked_at + 1)
-    assert server.connection.look_after_silence(asked_at + PING_ANSWER_SECONDS) > 0.0
+    assert server.connection.check_keepalive(asked_at + PING_ANSWER_SECONDS) > 0.0
     asked_at = 3000.0
-    server.connection.look_after_silence(asked_at)
+    server.connection.check_keepalive(asked_at)
     with pytest.raises(Fault, match="stopped responding"):
-        server.connection.look_after_silence(asked_at + PING_ANSWER_SECONDS)
+        server.connection.check_keepalive(asked_at + PING_ANSWER_SECONDS)
 
 
 @settings(deadline=None)
@@ -206,6 +214,10 @@ def test_calls_that_wait_when_the_stream_ids_run_out_can_be_sent_elsewhere() -> 
     server.connection._next_number = frames.STREAM_MAX - 4
     first, last, waiting = server.begin(), server.begin(), server.begin()
     server.fields(first, {":status": "200", "grpc-status": "0"}, is_last=True)
-    assert (last.is_over, reach_of(waiting), server.connection.is_usable) == (False, Reach.NOBODY, False)
+    assert (last.is_over, reach_of(waiting), server.connection.is_usable) == (
+        False,
+        Reach.NOT_RECEIVED,
+        False,
+    )
     server.fields(last, {":status": "200", "grpc-status": "0"}, is_last=True)
     assert (last.failure, server.connection.is_done) == (None, True)

@@ -14,7 +14,7 @@ import pytest
 
 from etcray.client import Client, LeaseLostError, Put
 from etcray.client.core import gateways
-from etcray.client.core.retry import EndpointRound, Listing
+from etcray.client.core.retry import EndpointRotation, Listing
 from etcray.client.errors import Reach
 from etcray_storage.errors import Code
 from tests.client.conftest import Blocking, bare
@@ -46,7 +46,7 @@ def instance_of(kind):
         return kind(3, 7)
     parameters = inspect.signature(kind.__init__).parameters.values()
     named = [one for one in list(parameters)[1:] if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)]
-    values = {"Code": Code.NOT_FOUND, "Reach": Reach.OPEN, "int": 7}
+    values = {"Code": Code.NOT_FOUND, "Reach": Reach.UNKNOWN, "int": 7}
     given = {
         one.name: not one.default if isinstance(one.default, bool) else values.get(one.annotation, one.name)
         for one in named
@@ -158,11 +158,11 @@ def test_a_client_follows_gateways_to_addresses_that_it_never_had(make_client, g
 
 def test_a_new_listing_changes_the_endpoint_only_if_that_is_gone_or_a_local_one_has_come():
     source = gateways.Gateways(Finder())
-    round_ = EndpointRound(("a", "b"), source)
+    rotation = EndpointRotation(("a", "b"), source)
     for listing, current in (
         (Listing(("c", "a"), has_local=False), "a"),
         (Listing(("here", "c", "a"), has_local=True), "here"),
         (Listing(("c", "d"), has_local=False), "c"),
     ):
         source.newest = listing
-        assert (round_.current, round_.endpoints) == (current, listing.endpoints)
+        assert (rotation.current, rotation.endpoints) == (current, listing.endpoints)

@@ -25,8 +25,8 @@ from etcray_bench.etcd import EtcdCluster, free_ports
 from etcray_storage.errors import Code
 from tests.client.conftest import Maker, bare
 
-LEADER_CHANGED = CallError(Code.UNAVAILABLE, "etcdserver: leader changed", Reach.SERVER)
-REFUSED = CallError(Code.UNAVAILABLE, "connection refused", Reach.NOBODY)
+LEADER_CHANGED = CallError(Code.UNAVAILABLE, "etcdserver: leader changed", Reach.ANSWERED)
+REFUSED = CallError(Code.UNAVAILABLE, "connection refused", Reach.NOT_RECEIVED)
 
 
 def attempts(*, writes: bool, endpoints: int = 1, deadline: float = 1000.0) -> Attempts:
@@ -47,7 +47,7 @@ def test_every_endpoint_is_tried_before_the_first_pause() -> None:
     assert [pause == 0.0 for pause in pauses] == [True, True, False, True, True, False]
 
 
-@pytest.mark.parametrize("reach", [Reach.SERVER, Reach.OPEN])
+@pytest.mark.parametrize("reach", [Reach.ANSWERED, Reach.UNKNOWN])
 def test_write_that_was_sent_is_never_repeated(reach: Reach) -> None:
     failure = CallError(Code.UNAVAILABLE, "etcdserver: request timed out", reach)
     assert isinstance(attempts(writes=True).after_failure(failure, 0.0), NotAnsweredError)
@@ -60,21 +60,21 @@ def test_write_that_never_left_is_repeated_and_then_reported_as_undone() -> None
 
 
 def test_refusal_ends_a_call_at_once() -> None:
-    refusal = CallError(Code.INVALID_ARGUMENT, "etcdserver: key is not provided", Reach.SERVER)
+    refusal = CallError(Code.INVALID_ARGUMENT, "etcdserver: key is not provided", Reach.ANSWERED)
     assert isinstance(attempts(writes=False).after_failure(refusal, 0.0), InvalidRequestError)
 
 
 @pytest.mark.parametrize(
     ("code", "reach", "writes", "kind"),
     [
-        (Code.DEADLINE_EXCEEDED, Reach.OPEN, True, NotAnsweredError),
-        (Code.DEADLINE_EXCEEDED, Reach.OPEN, False, UnavailableError),
-        (Code.DEADLINE_EXCEEDED, Reach.NOBODY, True, UnavailableError),
-        (Code.INTERNAL, Reach.OPEN, True, NotAnsweredError),
-        (Code.UNKNOWN, Reach.SERVER, True, EtcrayError),
-        (Code.UNKNOWN, Reach.OPEN, True, NotAnsweredError),
-        (Code.RESOURCE_EXHAUSTED, Reach.SERVER, True, ExhaustedError),
-        (Code.RESOURCE_EXHAUSTED, Reach.OPEN, True, NotAnsweredError),
+        (Code.DEADLINE_EXCEEDED, Reach.UNKNOWN, True, NotAnsweredError),
+        (Code.DEADLINE_EXCEEDED, Reach.UNKNOWN, False, UnavailableError),
+        (Code.DEADLINE_EXCEEDED, Reach.NOT_RECEIVED, True, UnavailableError),
+        (Code.INTERNAL, Reach.UNKNOWN, True, NotAnsweredError),
+        (Code.UNKNOWN, Reach.ANSWERED, True, EtcrayError),
+        (Code.UNKNOWN, Reach.UNKNOWN, True, NotAnsweredError),
+        (Code.RESOURCE_EXHAUSTED, Reach.ANSWERED, True, ExhaustedError),
+        (Code.RESOURCE_EXHAUSTED, Reach.UNKNOWN, True, NotAnsweredError),
     ],
 )
 def test_error_says_whether_a_write_may_have_happened(

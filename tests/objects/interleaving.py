@@ -14,7 +14,7 @@ from typing import Any
 
 from etcray.client import Client, EtcrayError, KeyValue, NotAnsweredError, UnavailableError, WatchEvent
 from etcray.client.core import calls
-from etcray.client.core.keeping import OwnedLease
+from etcray.client.core.leases import OwnedLease
 from etcray.client.core.steps import RECEIPTS, Context, Keep, Pause, Wait
 from etcray_storage.errors import Code
 

@@ -22,7 +22,7 @@ OPEN_END: Final = b"\0"
 
 
 class Right(StrEnum):
-    """As etcdctl's."""
+    """The permission types of etcdctl."""
 
     READ = "read"
     WRITE = "write"
@@ -54,7 +54,7 @@ app.add_typer(auth_app, name="auth")
 
 
 class AsksForPassword(TyperCommand):
-    """Takes `--interactive=false`, as Go writes it."""
+    """Also accepts Go's spelling `--interactive=false`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         written = {"--interactive=false": "--no-interactive", "--interactive=true": "--interactive"}
@@ -204,7 +204,7 @@ def list_roles(*, at: At) -> None:
 
 @dataclass(frozen=True)
 class Keys(Options):
-    """More keys than one."""
+    """Options that extend a permission from one key to a range."""
 
     prefix: Annotated[bool, typer.Option("--prefix", help="All keys that start with KEY.")] = False
     from_key: Annotated[bool, typer.Option("--from-key", help="All keys greater than or equal to KEY.")] = (
@@ -212,7 +212,7 @@ class Keys(Options):
     )
 
     def interval(self, key: str, end: str | None) -> tuple[bytes, bytes]:
-        """Which a permission is about: the smallest key stands for an empty one. Raises OptionsError."""
+        """The permission's key range. An empty key stands for the smallest one. Raises OptionsError."""
         from etcray.client.values import key_interval
 
         start, last = (None if text is None else os.fsencode(text) for text in (key, end))
@@ -282,7 +282,7 @@ def _permissions_json(role: FoundRole) -> list[dict[str, Any]]:
     ]
 
 
-# --- whether they count -----------------------------------------------------------------------
+# --- enabling auth ----------------------------------------------------------------------------
 
 
 @auth_app.command()
@@ -297,7 +297,7 @@ def enable(*, at: At) -> None:
         except PreconditionError as error:
             if error.message != ROOT_ROLE_NOT_EXIST.message:
                 raise
-            # The user is there, and lacks no more than the role.
+            # The user exists, and only lacks the role.
             if "root" not in client.auth.roles():
                 client.auth.add_role("root")
             client.auth.grant_role("root", "root")

@@ -18,33 +18,22 @@ a growing pause once all endpoints have failed. A write is resent only if it pro
 was no connection, the server refused it unread, or it was not sent completely (`errors.Reach`). Otherwise its
 outcome is unknown, and the client raises `NotAnsweredError`. Locks, elections and `objects` resend safely.
 
+Packages
+--------
+    core        what both clients share: calls, retries, HTTP/2, and the logic of watches, leases and locks
+    objects     the protocols of dictionaries, counters, semaphores, barriers, queues and actor state
+    aio         the asyncio client
+    generated   the blocking client, which `.build/blocking_client.py` generates from `aio`
+    sync        its hand-written parts: sockets and threads
+
 Modules
 -------
-    calls        one call: method, request bytes, how to read the answer, whether it writes
-    requests, results, compare, values      arguments to messages, and messages to frozen results
-    users        the same for users and roles; identity: the client's own user and token (pure)
-    watching     watches that resume, all on one stream (pure)
-    keeping      when leases are renewed and when they are lost (pure)
-    standby      renews queue leases from a second process, standby_program, while the GIL is held
-    recipes      locks and elections as generators of steps (pure)
-    objects      dictionaries, counters, semaphores, barriers, queues and actor state
-    sql          queries over HTTP; watchers: watcher counts; changes: the change feed's position and queries
-    retry        endpoint rotation and backoff (pure: time is an argument)
-    gateways     the gateway of this machine; following gateways that come and go
-    errors       the exceptions, and which one a status code and text become
-    http2        gRPC on one connection (pure); sockets: an endpoint's addresses; tls: certificates
-    local_sql    duckdb(): the history in a DuckDB connection of this process
-    forks        what a forked child must not share with its parent; time_zone: the local time zone
-
-The asyncio client is built on these, and `.build/blocking_client.py` generates the blocking one from it:
-
-    asynchronous, asynchronous_auth, asynchronous_calls, asynchronous_changes, asynchronous_lease,
-    asynchronous_lock and asynchronous_login are edited; blocking, blocking_auth, blocking_calls,
-    blocking_changes, blocking_lease, blocking_lock and blocking_login are generated
-
-Socket I/O and background work are written twice, because threads need locks there and tasks do not:
-asynchronous_channels and blocking_channels (connections), asynchronous_watch and blocking_watch (the watch
-stream), asynchronous_keeper and blocking_keeper (lease renewal).
+    results, compare, values   results of calls; transaction conditions; keys and values as bytes
+    users                      calls and results for users and roles
+    errors                     the exceptions, and which one a status code and message become
+    sql, time_zone             queries over HTTP; local_sql: the history in a local DuckDB connection
+    changes                    the change feed's position and queries
+    watchers                   watcher counts
 
 grpcio is not used: it is not fork-safe, and its errors do not say whether a request was sent. Watch
 fragmentation is not supported: the events of one revision arrive in one message.

@@ -1,9 +1,9 @@
-"""The change feed: which page of the history to query next, and the changes that a page holds.
+"""The change feed's position, its queries of the history, and the changes in their results.
 
 Every change comes from the history, live ones too, so there is no handover at which one could be lost or
 repeated. Pages are ordered by revision and key, and may end within a revision. One query returns the page,
-each key's row before it, and the next gap, all from one snapshot. Its lineage says whether the position
-still means the same.
+each key's previous row, and the next gap, all from one snapshot. The result's lineage shows whether the
+cluster was restored in between.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ PAGE_ROWS_MIN: Final = 2
 """The last row of a full page is held back: it tells whether the one before it ends its revision."""
 PAGE_ROWS_MAX: Final = 20_000
 PAGE_BYTES: Final = 8 * MIB
-"""The size that pages aim at."""
+"""The target size of a page."""
 
 _REVISION_MAX: Final = 2**63 - 1
 _FIRST_CHANGE: Final = 2
@@ -59,7 +59,7 @@ class Change:
     previous_value: bytes | None
     """None if the key did not exist, and if that value was erased or redacted."""
     previous_revision: int
-    """At which the previous value was written; 0 if the key did not exist."""
+    """The revision of the previous value; 0 if the key did not exist."""
     create_revision: int
     version: int
     lease: int
@@ -67,13 +67,13 @@ class Change:
     author: str
     """The user who made the change, if authentication was enabled."""
     lease_expired: bool
-    """It is a delete because the key's lease expired."""
+    """Whether this is a delete caused by the expiry of the key's lease."""
     sub_revision: int | None
     """Its position within the transaction; None unless you may read all keys."""
     ends_revision: bool
-    """It is the last change of its revision under the prefix. Save `revision` only then."""
+    """Whether this is the last change of its revision under the prefix. Save `revision` only then."""
     cluster_id: str = ""
-    """Whose revision it is. Save it with `revision`."""
+    """The cluster that `revision` belongs to. Save both together."""
 
     @property
     def text(self) -> str | None:
@@ -95,7 +95,7 @@ class ChangeCursor:
         if not isinstance(cluster_id, str):
             raise ValueError(f"cluster_id must be the text that a feed gave, not {cluster_id!r}")
         self.lineage = Lineage(cluster_id)
-        """Of the position. Its ID is empty until the first page, unless it was given."""
+        """The cluster that the position belongs to. Unless given, its ID is empty until the first page."""
         self._relied_on = since
         """The caller has no change of a later revision."""
         self.prefix: Final = prefix
@@ -108,7 +108,7 @@ class ChangeCursor:
         self._ready: deque[Change] = deque()
         self._rows = PAGE_ROWS_FIRST
         self._span = _REVISION_MAX
-        """How many revisions the next query looks at. Unlimited, each page would scan all later ones."""
+        """How many revisions the next query covers. Without a limit, each page would scan all later ones."""
 
     @property
     def rows_max(self) -> int:
@@ -127,12 +127,12 @@ class ChangeCursor:
         return _PAGE.format(keys=keys, first=first, last=self._last, rows=self._rows), parameters
 
     def shrink(self) -> bool:
-        """After a page that was too large. False if pages cannot get smaller."""
+        """Reduce the page size after a result that was too large. False if it is at its minimum."""
         before, self._rows = self._rows, max(self._rows // 8, PAGE_ROWS_MIN)
         return self._rows < before
 
     def move_to(self, lineage: Lineage) -> bool:
-        """Call this with each result, before `add`. False if the result has to be dropped: it is of a
+        """Call this with each result, before `add`. False if the result has to be dropped: it comes from a
         restored cluster, and the position has gone back to the revision of the restore. Raises
         HistoryChangedError if changes after that revision have been taken."""
         if not lineage.cluster_id:  # an earlier etcray

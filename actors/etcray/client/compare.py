@@ -10,7 +10,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Final, Generic, TypeVar
 
-from etcray.client.core.keeping import LeaseOrId, id_of
+from etcray.client.core.leases import LeaseOrId, id_of
 from etcray.client.values import Data, key_interval, to_bytes
 from etcray_storage.proto import rpc_pb2
 
@@ -23,7 +23,7 @@ _NOT_EQUAL: Final = rpc_pb2.Compare.CompareResult.NOT_EQUAL
 
 
 class Condition:
-    """One condition, ready to be sent. Made by comparing, see the module."""
+    """A transaction condition, created by comparing a `Target` with a value."""
 
     def __init__(self, message: rpc_pb2.Compare) -> None:
         self.message = message
@@ -44,7 +44,7 @@ class Target(ABC, Generic[Operand]):
 
     @abstractmethod
     def _message(self, operand: Operand) -> rpc_pb2.Compare:
-        """A comparison with this operand, its keys and its result not yet filled in."""
+        """The `Compare` message for this operand, without keys and operator."""
 
     def _condition(self, result: rpc_pb2.Compare.CompareResult, operand: Operand) -> Condition:
         message = self._message(operand)

@@ -1,6 +1,6 @@
-"""The client's exceptions, told apart by what the caller can do about them.
+"""The client's exceptions, grouped by what the caller can do about them.
 
-Each carries the gRPC code and the server's own text, which for an answer of the store is etcd's.
+Each has the gRPC status code and the server's message. Messages of the store are the same as etcd's.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class UnavailableError(EtcrayError):
     def __init__(self, code: Code, message: str, *, is_passing: bool = True) -> None:
         super().__init__(code, message)
         self.is_passing = is_passing
-        """False: it is so by the cluster's options, and calling again will not help."""
+        """False if the cause is the configuration, so that a retry will not help."""
 
 
 class NotAnsweredError(EtcrayError):
@@ -50,7 +50,7 @@ class CompactedError(InvalidRequestError):
     def __init__(self, code: Code, message: str, compact_revision: int = 0) -> None:
         super().__init__(code, message)
         self.compact_revision = compact_revision
-        """The oldest revision that is left, if the server named it: it does to watches. Else 0."""
+        """The oldest remaining revision. The server reports it only to watches; otherwise it is 0."""
 
     def __str__(self) -> str:
         oldest = f"; the oldest one left is {self.compact_revision}" if self.compact_revision else ""
@@ -65,7 +65,7 @@ class HistoryGapError(InvalidRequestError):
         self.first_revision = first_revision
         """The first revision whose changes may be missing."""
         self.last_revision = last_revision
-        """The last one. The state at it is known, and a feed can go on from there."""
+        """The last such revision. The state at it is known, so a feed can continue from there."""
 
 
 class FutureRevisionError(InvalidRequestError):
@@ -105,8 +105,8 @@ class SqlError(EtcrayError):
         super().__init__(code, message)
         self.args = (code, message, reason)  # what pickle calls the class with
         self.reason = reason
-        """invalid, refused, retention: correct the query. timeout, too_many_rows, out_of_memory: ask for
-        less, or set the limits higher. busy, cancelled: ask again."""
+        """Correct the query after invalid, refused or retention. Ask for less, or raise the limits, after
+        timeout, too_many_rows or out_of_memory. Retry after busy or cancelled."""
 
     def __str__(self) -> str:
         return self.message
@@ -152,7 +152,7 @@ _BY_CODE: Final[dict[Code, type[EtcrayError]]] = {
 }
 
 OLD_REVISION: Final = "auth: revision in header is old"
-"""As etcd 3.5 says it of a command that has come to the log."""
+"""etcd 3.5's message for an outdated token, if it notices that while applying the request."""
 
 _BY_MESSAGE: Final[dict[str, type[EtcrayError]]] = {
     store.COMPACTED.message: CompactedError,
@@ -163,21 +163,23 @@ _BY_MESSAGE: Final[dict[str, type[EtcrayError]]] = {
     OLD_REVISION: AccessDeniedError,
 }
 
-_OPEN_CODES: Final = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.INTERNAL})
-"""An impatient server, or one that is about to end, answers with these while a write is under way."""
+_UNKNOWN_OUTCOME_CODES: Final = frozenset(
+    {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.INTERNAL}
+)
+"""A server that times out or shuts down returns these while a write may still be applied."""
 
 
 class Reach(enum.Enum):
-    """How far a call came that failed."""
+    """How far a failed call got."""
 
-    NOBODY = "no server can have acted on it"
-    NEVER = "as before, and none will until somebody changes a certificate or an endpoint"
-    SERVER = "the server has answered with the error"
-    OPEN = "a server may have acted on it, but has not said so"
+    NOT_RECEIVED = "no server can have acted on it"
+    MISCONFIGURED = "no server has acted on it, and none will until a certificate or an endpoint changes"
+    ANSWERED = "the server has answered with the error"
+    UNKNOWN = "a server may have acted on it, but has not said so"
 
 
 class CallError(Exception):
-    """A call failed on one connection. `error_for` says what that means for who made it."""
+    """A call failed on one connection. `error_for` turns this into the exception for the caller."""
 
     def __init__(self, code: Code, message: str, reach: Reach) -> None:
         super().__init__(code, message, reach)
@@ -187,12 +189,14 @@ class CallError(Exception):
 
 
 def error_for(failure: CallError, *, writes: bool) -> EtcrayError:
-    """The exception for a failed call, retries included."""
+    """The exception for a call whose last attempt has failed."""
     code, message = failure.code, failure.message
-    is_open = failure.reach is Reach.OPEN or (failure.reach is Reach.SERVER and code in _OPEN_CODES)
+    is_open = failure.reach is Reach.UNKNOWN or (
+        failure.reach is Reach.ANSWERED and code in _UNKNOWN_OUTCOME_CODES
+    )
     if writes and is_open:
         return NotAnsweredError(code, message)
-    if failure.reach is Reach.NEVER:
+    if failure.reach is Reach.MISCONFIGURED:
         return UnavailableError(code, message, is_passing=False)
     kind = _BY_MESSAGE.get(message) or _BY_CODE.get(code, EtcrayError)
     return kind(code, message)

@@ -1,4 +1,4 @@
-"""What calls answer: plain frozen values, made from the response messages."""
+"""The results of calls: frozen values, built from the response messages."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class RangeResult:
 @dataclass(frozen=True, slots=True)
 class DeleteResult:
     deleted: int
-    """Number of keys; if 0, the revision did not move."""
+    """The number of deleted keys. If it is 0, the revision did not change."""
     prev_kvs: tuple[KeyValue, ...]
     """The deleted pairs in key order, if they were asked for."""
     revision: int
@@ -92,7 +92,7 @@ class CompactResult:
 class LeaseResult:
     id: int
     ttl: int
-    """Seconds that the server granted; it raises what is too short."""
+    """The granted TTL in seconds. The server raises one that is below its minimum."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
-"""SQL over the history, by `POST /sql` at a gateway: the request, its repetition, and the result.
+"""SQL queries over the history, sent as `POST /sql` to a gateway: the request, retries, and the result.
 
-The connection is the query's own, and closing it cancels the query: so Ctrl-C, a time-out of the caller and
-a cancelled task all end the work at the server, too.
+Each query has its own connection, and closing that cancels the query. So Ctrl-C, the caller's timeout and a
+cancelled task all stop the work at the server too.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import msgspec
 
 from etcray.client.core import forks
 from etcray.client.core.http2 import Metadata
-from etcray.client.core.retry import EndpointRound, pause_seconds
+from etcray.client.core.retry import EndpointRotation, pause_seconds
 from etcray.client.core.sockets import authority
 from etcray.client.core.tls import Tls, explain
 from etcray.client.errors import CallError, EtcrayError, Reach, SqlError, UnavailableError, error_for
@@ -39,10 +39,10 @@ if TYPE_CHECKING:
 
 ARROW: Final = "application/vnd.apache.arrow.stream"
 ANSWER_MARGIN_SECONDS: Final = 15.0
-"""The server ends a query at its time limit; this is for what comes before and after."""
+"""Added to the query's time limit, which the server enforces, for queueing and transfer."""
 DEFAULT_TIMEOUT_SECONDS: Final = 30.0
 ROWS_AT_ONCE: Final = 10_000
-"""So many are Python's objects at a time."""
+"""Rows that are converted to Python objects at a time."""
 REPR_ROWS: Final = 20
 CELL_CHARACTERS: Final = 60
 
@@ -50,7 +50,7 @@ CELL_CHARACTERS: Final = 60
 class SqlResult:
     """The result of a query. Rows are tuples of Python values, as from DuckDB's own client. A time that
     Python cannot represent, such as one after the year 9999, is a string. A notebook shows it as a table,
-    and whatever reads the Arrow stream protocol takes it as it is."""
+    and any consumer of the Arrow stream protocol reads it directly."""
 
     def __init__(self, revision: int, stale: bool, elapsed_ms: float, data: bytes) -> None:
         import pyarrow as pa
@@ -59,15 +59,16 @@ class SqlResult:
         """The answer is the state as of this revision of the store."""
         self.stale: Final = stale
         self.elapsed_ms: Final = elapsed_ms
-        """At the server, waiting included."""
+        """The time at the server, including queueing."""
         self._table: pa.Table = pa.ipc.open_stream(data).read_all()
         metadata = self._table.schema.metadata or {}
         self.warning: Final[str] = metadata.get(b"etcray.warning", b"").decode()
-        """What is missing in the answer, such as revisions that the history lacks; empty if nothing is."""
+        """Describes missing data, such as revisions that the history lacks; empty if the result is
+        complete."""
         self.time_zone: Final[str] = metadata.get(b"etcray.time_zone", b"UTC").decode()
-        """In which the query understood times without a zone."""
+        """The zone in which the query interpreted times without a zone."""
         self.local_times: Final[dict[str, str]] = json.loads(metadata.get(b"etcray.local_times", b"{}"))
-        """Those that it was given, each with the moment that it stood for and its offset."""
+        """The times without a zone in the query, each with the instant and offset that it was read as."""
         self.lineage: Final = msgspec.json.decode(metadata.get(b"etcray.lineage", b"{}"), type=Lineage)
         """The `cluster_id` whose revisions these are, and the `ancestors` from which it was restored."""
 
@@ -137,8 +138,8 @@ class SqlResult:
 
     def _notes(self) -> list[str]:
         more = f", {REPR_ROWS} shown" if len(self) > REPR_ROWS else ""
-        rows_told = "1 row" if len(self) == 1 else f"{len(self)} rows"
-        summary = f"({rows_told}{more}; revision {self.revision}{', stale' if self.stale else ''})"
+        count = "1 row" if len(self) == 1 else f"{len(self)} rows"
+        summary = f"({count}{more}; revision {self.revision}{', stale' if self.stale else ''})"
         return [summary, f"Warning: {self.warning}"] if self.warning else [summary]
 
 
@@ -158,7 +159,7 @@ def _text_of(cell: object) -> str:
 
 
 class SqlCall:
-    """One query on its way. `run` in one thread; `abort` from any other ends it."""
+    """One query. Call `run` in one thread; `abort` from another thread cancels it."""
 
     def __init__(
         self,
@@ -187,35 +188,37 @@ class SqlCall:
         self._connection: http.client.HTTPConnection | None = None
         self._aborted = False
 
-    def run(self, round_: EndpointRound, jitter: random.Random, tls: Tls, token: Metadata = ()) -> SqlResult:
+    def run(
+        self, rotation: EndpointRotation, jitter: random.Random, tls: Tls, token: Metadata = ()
+    ) -> SqlResult:
         """Raises SqlError, or UnavailableError if no gateway and no history could be reached in time.
-        A query changes nothing, so it is sent again as long as there is hope."""
+        A query changes nothing, so it is retried until the deadline."""
         deadline = time.monotonic() + self._retry_seconds
         failures = 0
         while True:
-            endpoint = round_.current
+            endpoint = rotation.current
             try:
                 return self._attempt(endpoint, tls, token)
             except UnavailableError as error:
                 failures += 1
-                round_.after_failure(Code.UNAVAILABLE, endpoint)
-                pause = pause_seconds(failures, len(round_.endpoints), jitter)
+                rotation.after_failure(Code.UNAVAILABLE, endpoint)
+                pause = pause_seconds(failures, len(rotation.endpoints), jitter)
                 if self._aborted or not error.is_passing or time.monotonic() + pause >= deadline:
                     raise
             time.sleep(pause)
 
     async def run_in_thread(
-        self, round_: EndpointRound, jitter: random.Random, tls: Tls, token: Metadata = ()
+        self, rotation: EndpointRotation, jitter: random.Random, tls: Tls, token: Metadata = ()
     ) -> SqlResult:
         """As `run`, for a task, which cancels the query if it is cancelled."""
         try:
-            return await asyncio.to_thread(self.run, round_, jitter, tls, token)
+            return await asyncio.to_thread(self.run, rotation, jitter, tls, token)
         except asyncio.CancelledError:
             self.abort()
             raise
 
     def abort(self) -> None:
-        """End the connection, and so the query."""
+        """Close the connection, which cancels the query."""
         with self._lock:
             self._aborted = True
             sock = None if self._connection is None else self._connection.sock
@@ -232,11 +235,11 @@ class SqlCall:
         if self._aborted:
             raise EtcrayError(Code.CANCELED, "the query was cancelled")
         headers = {"Content-Type": "application/json", "Accept": ARROW}
-        told, data = answer_of(connection, "POST", "/sql", token, self._body, headers)
+        metadata, data = answer_of(connection, "POST", "/sql", token, self._body, headers)
         return SqlResult(
-            int(told["etcray-revision"]),
-            told["etcray-stale"] == "true",
-            float(told["etcray-elapsed-ms"]),
+            int(metadata["etcray-revision"]),
+            metadata["etcray-stale"] == "true",
+            float(metadata["etcray-elapsed-ms"]),
             data,
         )
 
@@ -256,10 +259,11 @@ def answer_of(
     body: bytes | None = None,
     headers: Mapping[str, str] | None = None,
 ) -> tuple[http.client.HTTPMessage, bytes]:
-    """The headers and the body. Raises UnavailableError, or what the gateway says is wrong."""
+    """Send a request, and return the response's headers and body. Raises UnavailableError, or the error that
+    the gateway reports."""
     try:
         connection.connect()
-        forks.keep_file(connection.sock)
+        forks.register_file(connection.sock)
         login = {"Authorization": token[0][1]} if token else {}
         connection.request(method, path, body, {**(headers or {}), **login})
         response = connection.getresponse()
@@ -304,6 +308,6 @@ def error_of(status: int, data: bytes) -> EtcrayError:
         is_passing = status == http.HTTPStatus.SERVICE_UNAVAILABLE
         return UnavailableError(Code.UNAVAILABLE, body.message, is_passing=is_passing)
     code = _CODES.get(body.code, Code.UNKNOWN)
-    if body.message.startswith("etcdserver: "):  # it is about who asks, not about the query
-        return error_for(CallError(code, body.message, Reach.SERVER), writes=False)
+    if body.message.startswith("etcdserver: "):  # an auth error, not one of the query
+        return error_for(CallError(code, body.message, Reach.ANSWERED), writes=False)
     return SqlError(code, body.message, body.code)

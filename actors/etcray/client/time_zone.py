@@ -1,4 +1,4 @@
-"""The time zone of the person who asks."""
+"""Finds the local time zone, which is the default for SQL queries."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import Final
 
 _LOCAL: Final = Path("/etc/localtime")
 _DATABASE: Final = "zoneinfo/"
-"""Behind it a path goes on with the name of a zone."""
+"""The part of a path that precedes the zone's name."""
 
 
 def local_time_zone() -> str:
-    """By its name, such as Europe/Berlin, from TZ or the system's settings. One without a name (a POSIX rule
-    in TZ, a copied file) is given by its offset of now."""
+    """The zone's name, such as Europe/Berlin, from TZ or the system's settings. For a zone without a name (a
+    POSIX rule in TZ, a copied file), the current UTC offset."""
     chosen = os.environ.get("TZ")
     path = str(_LOCAL.resolve()) if chosen is None else chosen.removeprefix(":")
     name = path.rpartition(_DATABASE)[2].removeprefix("posix/")

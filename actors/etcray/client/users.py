@@ -1,4 +1,4 @@
-"""Users, roles and permissions: what is asked about them, and what is answered."""
+"""The calls and results for users, roles and permissions."""
 
 from __future__ import annotations
 
@@ -49,13 +49,13 @@ class User:
 
 
 def _call(method: str, request: Message, read_answer: Callable[[bytes], Result]) -> Call[Result]:
-    """Reads are those that list or show."""
+    """An Auth call. Methods that end in Get, List or Status count as reads."""
     writes = not method.endswith(("Get", "List", "Status"))
     return Call(f"/etcdserverpb.Auth/{method}", request.SerializeToString(), read_answer, writes)
 
 
 def change(method: str, request: Message) -> Call[None]:
-    """One that has nothing to answer."""
+    """A call whose response has no content."""
     return _call(method, request, lambda _: None)
 
 

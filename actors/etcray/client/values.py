@@ -1,4 +1,4 @@
-"""Keys and values as users write them, to bytes; and the end of a prefix."""
+"""Converts keys and values to bytes, and prefixes to key ranges."""
 
 from __future__ import annotations
 

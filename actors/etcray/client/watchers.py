@@ -1,4 +1,4 @@
-"""How many watchers there are, by `GET /watchers` at all gateways."""
+"""Counts watchers with `GET /watchers` at every gateway."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from etcray.client.errors import EtcrayError, UnavailableError
 from etcray.client.sql import answer_of, connect
 
 SECONDS_MAX: Final = 2.0
-"""For one gateway to answer."""
+"""The timeout for one gateway."""
 
 
 class _Answer(msgspec.Struct):
@@ -24,14 +24,14 @@ class _Answer(msgspec.Struct):
 
 
 class WatchersCall:
-    """One look at the gateways behind these endpoints."""
+    """One request to each of these endpoints."""
 
     def __init__(self, endpoints: Iterable[str], depth: int) -> None:
         self._endpoints = tuple(endpoints)
         self._path = f"/watchers?depth={depth}"
 
     def run(self, tls: Tls, token: Metadata = ()) -> dict[str | None, int]:
-        """By prefix. Those that do not answer are left out; raises UnavailableError if none does."""
+        """The counts by prefix. Skips gateways that do not respond; raises UnavailableError if none does."""
         answers: dict[int, _Answer] = {}
         failure: EtcrayError | None = None
         for endpoint in self._endpoints:

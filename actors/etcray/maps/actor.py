@@ -23,13 +23,13 @@ IDLE_SECONDS: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """What goes with every task of a run."""
+    """The data that is sent with every task of a run."""
 
     run_id: str
     manifest: Any
     """A Ray reference to `sources.manifest()`."""
     parts: Any
-    """A Ray reference to the user's function and to what makes the handler of tasks from it."""
+    """A Ray reference to the user's function and to the factory of the task handler."""
     forwards_output: bool
 
 
@@ -43,7 +43,7 @@ _loaded: dict[str, _Loaded] = {}
 
 
 def execute(program: Program, work: Any) -> Any:
-    """What the run's handler returns; None if the task has to be sent again. An error is returned as a
+    """Returns the handler's result, or None if the task has to be sent again. An error is returned as a
     MapError, because Ray logs each raised one that the driver no longer collects."""
     with output.forwarded(program.run_id) if program.forwards_output else nullcontext():
         try:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 Item = TypeVar("Item")
 
 MAP_TIMEOUT_SECONDS: Final = 10.0
-"""Of the client that `map` creates; it outlasts an outage of six times as long."""
+"""The timeout of the client that `map` creates. Its retries last six times as long."""
 
 
 class Programs:

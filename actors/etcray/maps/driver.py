@@ -34,7 +34,7 @@ BATCH_SECONDS: Final = 0.5
 BATCH_ITEMS_MAX: Final = 1_000
 BATCH_GROWTH_MAX: Final = 4
 SUBMIT_SECONDS: Final = 0.05
-"""For pickling the items of a batch. This keeps batches of large items small."""
+"""The time budget for pickling a batch. This keeps batches of large items small."""
 PIECE_ITEMS_MAX: Final = 1_000
 DELAYED_MAX: Final = 10_000
 """While so many items wait for a retry, no more are read."""
@@ -121,7 +121,7 @@ class _Run:
         self._options = options
         self._decoder = results.Decoder(client, opened.job.name, options.codec)
         self._piece, self._offset = first, 0
-        """The items from there on have not been looked at."""
+        """The current piece of input, and the offset of its first unread item."""
         self._waiting: deque[_Entry] = deque()
         self._suspects: deque[list[_Entry]] = deque()
         """Parts of batches that raised, or whose worker died."""
@@ -178,7 +178,7 @@ class _Run:
         return min(max(due, 0.0), WAIT_SECONDS)
 
     def _write(self, *operations: Operation) -> None:
-        """Together with the statistics."""
+        """Commit the operations together with the run's statistics."""
         self._reported_at = time.monotonic()
         self._stats.seconds = self._reported_at - self._started
         stats = Put(self._job.prefix + b"run", msgspec.json.encode(self._stats))

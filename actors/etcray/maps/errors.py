@@ -12,9 +12,9 @@ class MapError(Exception):
         super().__init__(*args)
         # Not class attributes: those would hide the values in the exception that `ray.get` raises.
         self.index: int | None = None
-        """Of the item that failed, if one did."""
+        """The index of the failed item, if one failed."""
         self.key: str | None = None
-        """Of that item, if the job has `key=`."""
+        """The key of that item, if the job has `key=`."""
 
 
 class MapChangedError(MapError):

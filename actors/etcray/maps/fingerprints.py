@@ -37,10 +37,10 @@ BYTES_PER_COST: Final = 64
 REMEMBERED_COST_MIN: Final = 64
 """Cheaper objects are hashed again when they come up again."""
 REMEMBERED_COST_MAX: Final = 1 << 20
-"""For a stream of items, which must not be kept alive."""
+"""The cache limit for a stream of items, which must not all be kept alive."""
 SHORT_BYTES_MAX: Final = REMEMBERED_COST_MIN * BYTES_PER_COST
 FUNCTIONS_MAX: Final = 1_024
-"""Whose disassembly is kept."""
+"""Functions whose disassembly is cached."""
 _HEAP_TYPE: Final = 1 << 9
 """A flag of all classes but the interpreter's own."""
 
@@ -247,7 +247,7 @@ class _Hasher:
     # --- values -----------------------------------------------------------------------------------
 
     def _kind(self, kind: type) -> bytes:
-        """The class of an instance."""
+        """Hash the class of an instance."""
         if self._named_classes is None or self._is_in_code or not is_users_class(kind):
             return self.digest(kind)
         self._named_classes.add(kind)
@@ -298,7 +298,7 @@ class _Hasher:
         kind, ray = type(thing), sys.modules.get("ray")
         if kind.__module__ == "etcray.cluster":
             return self._all(kind, thing.name)
-        if kind.__module__.startswith("etcray.") and hasattr(thing, "_begin_anew"):  # a client
+        if kind.__module__.startswith("etcray.") and hasattr(thing, "_reset_state"):  # a client
             return self._all(kind)
         if ray is None:
             return None
@@ -311,7 +311,7 @@ class _Hasher:
         return None
 
     def _array(self, thing: Any) -> list[bytes] | None:
-        """By values: the pickle of an array may hold addresses, strides and uninitialised padding."""
+        """Hash an array by its values: its pickle may hold addresses, strides and uninitialised padding."""
         numpy: Any = sys.modules.get("numpy")
         kind = type(thing)
         if numpy is None or not hasattr(kind, "__dlpack__") or not hasattr(kind, "dtype"):

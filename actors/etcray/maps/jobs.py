@@ -33,7 +33,7 @@ T = TypeVar("T")
 DRIVER_TTL: Final = 30
 DRIVER_POLL_SECONDS: Final = 1.0
 PARTS_MAX: Final = 500
-"""Of a fingerprint, stored to name what has changed."""
+"""Parts of a fingerprint that are stored, to report which one has changed."""
 NAMES_SHOWN_MAX: Final = 5
 
 _DISCARD: Final = 'use another name, or pass on_change="restart" to discard its results'
@@ -82,7 +82,7 @@ def _wait_for_change(key: bytes, revision: int) -> Steps[None]:
 
 
 def define(function: Any, inputs: Inputs, options: Options) -> Definition:
-    """After the first piece has been read. Raises MapError."""
+    """The definition of this run's job. Call it after the first piece was read. Raises MapError."""
     named = function.func if isinstance(function, partial) else function
     definition = Definition(
         format=records.FORMAT,
@@ -121,7 +121,7 @@ class OpenJob:
         self.job = Job(name, pair.mod_revision if pair else 0)
         self._count = records.decoded(self._run(steps.get(client._objects, prefix + b"count")), int)
         self.is_new = pair is None
-        """No result is stored that this run has not computed."""
+        """Whether the store has no results of earlier runs."""
         if pair is not None:
             try:
                 wanted = self._adopt(records.decoded(pair, Definition), wanted, function, inputs, first)
@@ -224,7 +224,7 @@ class OpenJob:
 
 
 def _code_change(stored: Definition, wanted: Definition) -> str:
-    """What differs; empty if nothing does."""
+    """Describe how the code differs; empty if it does not."""
     if stored.version != wanted.version:
         return f"version={stored.version!r} then, {wanted.version!r} now"
     names = [

@@ -19,7 +19,7 @@ from etcray.runtime import ray_private
 
 SEND_SECONDS: Final = 0.5
 TASK_CHARACTERS_MAX: Final = 1 << 20
-"""Forwarded for one task. The rest is only in the worker's log file."""
+"""The most output that one task forwards. The rest is only in the worker's log file."""
 _STREAMS: Final = ("stdout", "stderr")
 
 
@@ -81,7 +81,7 @@ def _prefix(run_id: str) -> bytes:
 
 @contextmanager
 def forwarded(run_id: str) -> Iterator[None]:
-    """In a worker."""
+    """In a worker: forward the block's output to the driver."""
     global _capture
     if (store := ray_private.head_store()) is None:  # the output stays in Ray's log files
         yield

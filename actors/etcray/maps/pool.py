@@ -25,7 +25,7 @@ TASKS_PER_CPU: Final = 2
 RESIZE_SECONDS: Final = 2.0
 WAIT_SECONDS: Final = 0.5
 START_FAILURES_MAX: Final = 5
-"""Of actors, in a row."""
+"""Consecutive failed actor starts after which the run fails."""
 
 
 @dataclass(frozen=True)
@@ -38,14 +38,17 @@ class RayAccess:
 
 @dataclass(frozen=True, slots=True)
 class Lost:
-    """In place of the result of a task whose worker died."""
+    """Stands for the result of a task whose worker died."""
 
     reason: str
 
 
 class Pool:
-    """`make_handler(function, verify)` is called once in each worker. It returns what is called with the
-    work of each task, and has a `close` method; `verify()` raises MapError if the worker has other code."""
+    """The Ray tasks or actors of one run.
+
+    Each worker calls `make_handler(function, verify)` once. The handler is called with the work of each task,
+    and has a `close` method. `verify()` raises MapError if the worker's code differs from the driver's.
+    """
 
     def __init__(
         self, access: RayAccess, label: str, function: Any, make_handler: Callable[..., Any], most: int | None

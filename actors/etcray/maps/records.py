@@ -57,7 +57,7 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     item_classes: dict[str, str] = {}
     items: int = 0
     items_hash: str = ""
-    """This and `items` are of format 1."""
+    """Only format 1 uses this and `items`."""
 
 
 class Driver(msgspec.Struct, frozen=True):
@@ -89,7 +89,7 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class Job(msgspec.Struct, frozen=True):
-    """One run's right to write."""
+    """A job's name, and the revision that fences the writes of one run."""
 
     name: str
     revision: int
@@ -123,7 +123,7 @@ def decoded(pair: KeyValue | None, kind: type[T]) -> T | None:
 
 
 def write(context: Context, job: Job, *operations: Operation) -> Steps[None]:
-    """Operations that may be repeated. Raises MapError if the job is no longer this run's."""
+    """Commit idempotent operations. Raises MapError if the job no longer belongs to this run."""
     if not (yield from steps.commit(context, when(job.is_current).then(*operations)))[0].succeeded:
         raise job.replaced()
 
@@ -163,7 +163,7 @@ def read_digests(context: Context, job: Job, start: int, end: int) -> Steps[byte
 
 
 def write_digests(context: Context, job: Job, start: int, digests: bytes, stored: int) -> Steps[None]:
-    """The first `stored` bytes of them are there already."""
+    """Store the items' hashes, except the first `stored` bytes, which are in the store already."""
     offsets = range(stored - stored % CHUNK_BYTES, len(digests), CHUNK_BYTES) if len(digests) > stored else ()
     puts = (
         Put(job.prefix + b"items/" + index_id(start + at // CHUNK_BYTES * CHUNK_ITEMS), chunk)
@@ -175,7 +175,7 @@ def write_digests(context: Context, job: Job, start: int, digests: bytes, stored
 
 
 def discard_from(context: Context, job: Job, start: int) -> Steps[None]:
-    """The results and hashes from this index on. At most once in a run."""
+    """Delete the results and hashes from this index on. Call this at most once in a run."""
     folders = (job.prefix + name for name in (b"results/", b"items/", b"timings/"))
     deletes = [Delete(folder + index_id(start), prefix_end(folder)) for folder in folders]
     # The marker keeps a late copy of this request from deleting what the run has written since.
@@ -231,7 +231,7 @@ class Summary:
     total: int | None
     errors: int
     seconds: float | None
-    """Of the last run."""
+    """The duration of the last run."""
     seconds_per_item: float | None
     error: str
     """Why the last run stopped, or else the first error that it collected."""

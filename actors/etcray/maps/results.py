@@ -26,7 +26,7 @@ from etcray_storage.errors import Code
 INLINE_BYTES_MAX: Final = 16 * 1024
 """With `storage`, a larger result goes to a file."""
 FOLDERS_MAX: Final = 16
-"""Whose file systems a process keeps open."""
+"""Folders whose file systems a process keeps open."""
 RESULTS_PER_READ: Final = 100
 
 _FILE_MARK: Final = b"@"
@@ -52,7 +52,7 @@ def folder_in(storage: str | os.PathLike[str], job_id: str) -> str:
 
 @lru_cache(FOLDERS_MAX)
 def _opened(folder: str) -> tuple[Any, str]:
-    """Its file system and path. The name is checked, because it may come from the store."""
+    """The folder's file system and path. The name is checked, because it may come from the store."""
     from pyarrow import fs
 
     system, path = fs.FileSystem.from_uri(folder) if "://" in folder else (fs.LocalFileSystem(), folder)
@@ -77,7 +77,7 @@ def create_folder(folder: str) -> None:
 
 
 def remove_folder(folder: str) -> None:
-    """Only the files of results, and the folder if nothing else is in it."""
+    """Remove the result files, and the folder if it holds nothing else."""
     from pyarrow import fs
 
     system, path = _opened(folder)
@@ -90,7 +90,7 @@ def remove_folder(folder: str) -> None:
 
 
 def _sync(system: Any, *paths: str) -> None:
-    """An object store is durable once a file is closed."""
+    """Sync local files. An object store needs no sync: a closed file is durable."""
     for path in paths if system.type_name == "local" else ():
         descriptor = os.open(path, os.O_RDONLY)
         try:
@@ -100,7 +100,7 @@ def _sync(system: Any, *paths: str) -> None:
 
 
 def _plain(value: Any) -> Any:
-    """Numbers and arrays of NumPy and its kin."""
+    """Convert the numbers and arrays of NumPy and similar libraries for JSON."""
     if hasattr(value, "tolist"):
         return value.tolist()
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
@@ -129,7 +129,7 @@ def encode(value: Any, codec: codecs.Codec, folder: str | None, classes: dict[st
 
 
 def _write(folder: str, data: bytes) -> _Reference:
-    """Under a new name, so that a second computation of the item cannot damage the committed one."""
+    """Write a result under a new name, so that a second computation cannot damage the committed file."""
     (system, path), name = _opened(folder), secrets.token_hex(16) + ".result"
     try:
         with system.open_output_stream(f"{path}/{name}", compression=None) as file:

@@ -27,7 +27,7 @@ from etcray.maps.errors import MapError
 from etcray.support.processes import process_started
 
 NOT_RELOADED: Final = "not reloaded"
-"""In place of the hash of a module whose file differs from what the driver has loaded."""
+"""Replaces the hash of a module whose file differs from the code that the driver has loaded."""
 
 _OWN_PACKAGES: Final = (
     os.path.dirname(os.path.dirname(__file__)) + os.sep,
@@ -59,7 +59,7 @@ def is_users(module: object) -> bool:
 
 
 def _source_file(module: object) -> str | None:
-    """Of a module of the user's that a worker would import from a plain source file."""
+    """The path of a user's module that a worker would import from a plain source file; else None."""
     if not is_users(module):
         return None
     loader = object.__getattribute__(module, "__dict__").get("__loader__")
@@ -81,7 +81,7 @@ def _hash(path: str) -> str:
 
 
 def _was_edited(path: str) -> bool:
-    """Since this process started."""
+    """Whether the file has changed since this process started."""
     try:
         started = process_started(os.getpid()) / os.sysconf("SC_CLK_TCK")
         return os.stat(path).st_ctime >= time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + started
@@ -125,7 +125,7 @@ def nested_codes(code: CodeType) -> Iterator[CodeType]:
 
 
 def _shape(code: Any) -> object:
-    """Without line numbers."""
+    """The code without line numbers, for comparison."""
     if not isinstance(code, CodeType):
         return code
     return code.co_code, code.co_names, tuple(map(_shape, code.co_consts))

@@ -18,7 +18,7 @@ from etcray.maps.errors import MapError
 QUOTA_SHARE: Final = 0.5
 """From this use of the quota on, discarding results compacts the store."""
 WATCH_GRACE_SECONDS: Final = 1.0
-"""For watchers to receive the deletions before those are compacted."""
+"""Time for watchers to receive the deletions before they are compacted."""
 ALARM_SECONDS_MAX: Final = 30.0
 ALARM_POLL_SECONDS: Final = 0.2
 

@@ -49,7 +49,7 @@ class Outcome:
 
     items: int = 0
     seconds: float = 0.0
-    """How many were computed, and their time."""
+    """The total time of the `items` that were computed."""
     failures: dict[bytes, tuple[str, bool]] = field(default_factory=dict)
     """By id: the traceback, and whether the item may be retried."""
     suspects: set[bytes] = field(default_factory=set)

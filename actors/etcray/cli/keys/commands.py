@@ -1,7 +1,6 @@
-"""The command line of keys: get, put, del, txn and watch. As in `main`: names, options and help; what the
-commands do is imported when they run.
+"""Declares get, put, del, txn and watch: names, options and help. Their code is imported when they run.
 
-A line of a transaction, or of a dialogue with `watch`, has the options of these commands, too (`read_line`).
+The input lines of `txn` and `watch --interactive` take the same options; `read_line` parses them.
 """
 
 from __future__ import annotations
@@ -127,7 +126,7 @@ def txn(
 
 
 class CommandBehindDashes(TyperCommand):
-    """What follows `--` is a command, and nothing else is: the arguments before it are optional."""
+    """Takes only the words after `--` as the command, since the arguments before it are optional."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         own, command = args, None
@@ -173,7 +172,7 @@ def watch(
 
 
 def read_line(verb: str, words: list[str]) -> dict[str, Any]:
-    """The options of a command that is not in the shell's words. Raises OptionsError."""
+    """Parse the options of a command in an input line. Raises OptionsError."""
     from typer.exceptions import TyperException
 
     try:

@@ -1,7 +1,7 @@
 """get, put, del and txn: options to requests, results to output.
 
 The options of one command are read in one place, whether they come from the shell or from a line of a
-transaction: `*_from` take what typer parsed, by the parameter names in `kv_commands`.
+transaction: `*_from` take what typer parsed, by the parameter names in `commands`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from etcray.errors import OptionsError
 
 Parameters = Mapping[str, Any]
 ReadLine = Callable[[str, list[str]], Parameters]
-"""The options of a command that stands in a line: its name and its words. Raises OptionsError."""
+"""Parses the options of an input line, given the command's name and its words. Raises OptionsError."""
 
 _SORT_TARGETS: Final[dict[str, SortTarget]] = {
     "KEY": "key",
@@ -34,7 +34,7 @@ _SORT_TARGETS: Final[dict[str, SortTarget]] = {
 
 
 class Shown(NamedTuple):
-    """What of the pairs `get` prints."""
+    """Which parts of the pairs `get` prints."""
 
     keys_only: bool
     count_only: bool
@@ -127,7 +127,7 @@ def range_from(parameters: Parameters) -> RangeArguments:
 
 
 def put_from(parameters: Parameters, *, standard_input: bool) -> PutArguments:
-    """A missing value is read from standard input, if that may be. Raises OptionsError."""
+    """With `standard_input`, a missing value is read from there. Raises OptionsError."""
     lease = lease_id_from(parameters["lease"])
     if lease and parameters["ignore_lease"]:
         raise OptionsError("--lease and --ignore-lease are mutually exclusive")
@@ -190,7 +190,7 @@ def key_of(parameters: Parameters) -> bytes:
 
 
 def range_end_of(parameters: Parameters) -> bytes | None:
-    """Raises OptionsError for two ways to say the end."""
+    """Raises OptionsError if the end of the range is given in more than one way."""
     text: str | None = parameters["range_end"]
     if (text is not None) + parameters["prefix"] + parameters["from_key"] > 1:
         raise OptionsError("RANGE_END, --prefix and --from-key are mutually exclusive")

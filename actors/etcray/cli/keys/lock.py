@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 POLL_SECONDS: Final = 0.1
 KILL_SECONDS: Final = 5.0
-"""A command that is told to end has so long before it is killed."""
+"""The time between SIGTERM and SIGKILL for the command."""
 
 ELECT_TTL_SECONDS: Final = 10
 
@@ -86,7 +86,7 @@ def _run_command(command: list[str], held: Lock) -> int:
 
 
 def _end(child: subprocess.Popen[bytes]) -> None:
-    """It must not go on without the lock."""
+    """Stop the command, which must not run without the lock."""
     if child.poll() is None:
         child.terminate()
         try:

@@ -28,7 +28,7 @@ def _queue(client: Client, name: str) -> Queue[object]:
 
 
 def client_of(at: At) -> Client:
-    """One whose retries end with --command-timeout."""
+    """A client whose retries end within --command-timeout."""
     client = at.client()
     client._objects.retry_seconds = client.timeout / 2
     return client

@@ -56,23 +56,23 @@ def arguments_from(parameters: Parameters) -> WatchArguments:
 
 
 def watch(arguments: WatchArguments, at: At) -> None:
-    """Until it is interrupted. Raises the error that ended the watch."""
+    """Watch until interrupted. Raises the error that ended the watch."""
     with until_interrupted(), at.client() as client, _open(client, arguments) as opened:
         _follow(opened, arguments, at)
 
 
 def interactive(at: At, read_line: ReadLine) -> None:
-    """Reads `watch` and `progress` from standard input until it ends. What is wrong with a line, or
-    ends one watch, is said on standard error and ends nothing else."""
+    """Run the `watch` and `progress` lines of standard input. An invalid line or a failed watch is reported
+    on standard error, and the other watches continue."""
     with until_interrupted(), at.client() as client:
         for line in sys.stdin:
             try:
-                _obey(client, line.strip(), read_line, at)
+                _run_line(client, line.strip(), read_line, at)
             except (OptionsError, EtcrayError) as error:
                 say(f"Error: {error}", sys.stderr)
 
 
-def _obey(client: Client, line: str, read_line: ReadLine, at: At) -> None:
+def _run_line(client: Client, line: str, read_line: ReadLine, at: At) -> None:
     if not line:
         return
     try:
@@ -90,7 +90,7 @@ def _obey(client: Client, line: str, read_line: ReadLine, at: At) -> None:
         raise OptionsError(f"{line!r}: {error}") from error
     arguments = arguments_from(parameters)
     opened = _open(client, arguments)
-    follower = threading.Thread(target=_follow_aside, args=(opened, arguments, at), daemon=True)
+    follower = threading.Thread(target=_follow_in_thread, args=(opened, arguments, at), daemon=True)
     follower.start()
 
 
@@ -98,7 +98,7 @@ def _open(client: Client, arguments: WatchArguments) -> Watch:
     return client.watch(arguments.key, arguments.range_end, **arguments.options)
 
 
-def _follow_aside(opened: Watch, arguments: WatchArguments, at: At) -> None:
+def _follow_in_thread(opened: Watch, arguments: WatchArguments, at: At) -> None:
     try:
         _follow(opened, arguments, at)
     except WatchCancelledError:
@@ -122,7 +122,8 @@ def _follow(opened: Watch, arguments: WatchArguments, at: At) -> None:
 
 
 def _run_command(command: list[str], event: WatchEvent, batch: WatchBatch) -> None:
-    """With what etcdctl tells its commands, quoted as it does. Raises OptionsError if that fails."""
+    """Run the command with etcdctl's environment variables and quoting. Raises OptionsError if it cannot
+    start, and CommandFailedError if it fails."""
     environment = {
         **os.environ,
         "ETCD_WATCH_REVISION": str(batch.header_revision),
@@ -154,7 +155,7 @@ def event_json(event: WatchEvent) -> dict[str, Any]:
 
 
 def go_quoted(data: bytes) -> str:
-    """A string as Go's %q writes it: what cannot be printed as an escape, bytes that are no text too."""
+    """Quote as Go's %q does: unprintable characters and invalid UTF-8 become escapes."""
     parts = []
     for char in data.decode("utf-8", "surrogateescape"):
         code = ord(char)

@@ -1,4 +1,4 @@
-"""The asyncio client's methods about users and roles."""
+"""The asyncio client's methods for users and roles."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class AsyncAuth:
         await self._client._call(users.change("UserChangePassword", request))
         identity = self._client._identity
         if identity is not None and identity.user == name:
-            identity.has_new_password(password)
+            identity.set_password(password)
 
     async def user(self, name: str) -> User:
         return await self._client._call(users.user(name))

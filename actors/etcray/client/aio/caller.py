@@ -1,4 +1,4 @@
-"""How the asyncio client makes its calls: at one endpoint after the other, and again where that is right."""
+"""Sends the calls of the asyncio client, with endpoint failover and retries."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Self, TypeVar
 
 from etcray.client.aio.channels import AsyncChannels
-from etcray.client.aio.keeper import AsyncKeeper
+from etcray.client.aio.keep_alive import AsyncLeaseRenewer
 from etcray.client.aio.login import AsyncLogin
 from etcray.client.aio.watch import AsyncWatchStream
 from etcray.client.core import calls, forks, gateways
 from etcray.client.core.http2 import Metadata
 from etcray.client.core.identity import Identity, identity_of
-from etcray.client.core.retry import Attempts, EndpointRound, parse_endpoints
+from etcray.client.core.retry import Attempts, EndpointRotation, parse_endpoints
 from etcray.client.core.steps import Context
 from etcray.client.core.tls import Tls, TlsOptions
 from etcray.client.errors import CallError, EtcrayError
@@ -26,7 +26,7 @@ Result = TypeVar("Result")
 
 
 class AsyncCaller:
-    """What leases, locks and transactions need of a client."""
+    """The part of the client that leases, locks and transactions use."""
 
     def __init__(
         self,
@@ -43,28 +43,28 @@ class AsyncCaller:
     ) -> None:
         self._identity = identity_of(user, password, token)
         self._tls_options = TlsOptions(ca, cert, key, insecure_skip_tls_verify, server_cert)
-        self._round = EndpointRound(parse_endpoints(endpoints, is_secure=self._tls_options.is_wanted))
+        self._rotation = EndpointRotation(parse_endpoints(endpoints, is_secure=self._tls_options.is_wanted))
         self._finder: gateways.Finder | None = None
         self.timeout = timeout
-        self._begin_anew()
+        self._reset_state()
         self._tls.check()
-        forks.keep_client(self)
+        forks.register_client(self)
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """Those of a client from `Cluster.client` change when gateways come and go."""
-        return self._round.endpoints
+        """The endpoints. For a client from `Cluster.client`, they change as gateways start and stop."""
+        return self._rotation.endpoints
 
     def _follow(self, finder: gateways.Finder | None) -> Self:
-        """Before the first call."""
+        """Take endpoints from `finder`. Call this before the first request."""
         self._finder = finder
-        self._begin_anew()
+        self._reset_state()
         return self
 
-    def _begin_anew(self) -> None:
-        """With no connection, no watch and no lease that is kept alive: what a forked child does first."""
+    def _reset_state(self) -> None:
+        """Start with no connection, watch or lease renewal. A forked child calls this too."""
         source = None if self._finder is None else gateways.gateways_of(self._finder)
-        self._round = EndpointRound(self.endpoints, source)
+        self._rotation = EndpointRotation(self.endpoints, source)
         self._tls = Tls(self._tls_options)
         identity = self._identity
         self._channels = AsyncChannels(self._tls) if identity is None else AsyncLogin(self._tls, identity)
@@ -74,8 +74,8 @@ class AsyncCaller:
             (os.getpid(), frozenset(self.endpoints), user, self._tls_options, self.timeout)
         )
         self._objects = Context(self.timeout, time.monotonic, time.time_ns, random.Random(), receipts)
-        self._watches = AsyncWatchStream(self._channels, self._round)
-        self._keeper = AsyncKeeper(self._channels, self._round)
+        self._watches = AsyncWatchStream(self._channels, self._rotation)
+        self._renewer = AsyncLeaseRenewer(self._channels, self._rotation)
 
     async def _call(self, call: calls.Call[Result]) -> Result:
         method, request = call.method, call.request
@@ -86,7 +86,7 @@ class AsyncCaller:
         return call.read_answer(answer)
 
     async def _as_user(self, ask: Callable[[Metadata], Awaitable[Result]]) -> Result:
-        """What is no gRPC call: with a token, and with another one if that is refused."""
+        """Send an HTTP request with the client's token, and again with a new one if that is refused."""
         token = await self._repeat(self._channels.token, writes=False)
         try:
             return await ask(token)
@@ -96,7 +96,7 @@ class AsyncCaller:
         return await ask(await self._repeat(self._channels.token, writes=False))
 
     async def _repeat(self, attempt: Callable[[str, float], Awaitable[Result]], *, writes: bool) -> Result:
-        """At the endpoint in use, which has so many seconds."""
+        """Call `attempt(endpoint, seconds_left)` until it succeeds or the retry rules end the call."""
         attempts = Attempts(
             writes=writes,
             endpoints=len(self.endpoints),
@@ -104,12 +104,12 @@ class AsyncCaller:
             jitter=self._jitter,
         )
         while True:
-            endpoint = self._round.current
+            endpoint = self._rotation.current
             seconds = attempts.seconds_left(time.monotonic())
             try:
                 return await attempt(endpoint, seconds)
             except CallError as error:
-                self._round.after_failure(error.code, endpoint)
+                self._rotation.after_failure(error.code, endpoint)
                 decision = attempts.after_failure(error, time.monotonic())
                 if isinstance(decision, EtcrayError):
                     raise decision from error
@@ -122,7 +122,7 @@ class AsyncCaller:
     def __setstate__(self, state: tuple[Identity | None, gateways.Finder | None] | Identity) -> None:
         # An earlier release pickled the identity alone.
         self._identity, finder = (state, None) if isinstance(state, Identity) else state
-        self._round = EndpointRound(gateways.on_arrival(self.endpoints, finder))
+        self._rotation = EndpointRotation(gateways.on_arrival(self.endpoints, finder))
         self._follow(finder)
 
     def __repr__(self) -> str:

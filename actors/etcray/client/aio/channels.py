@@ -1,5 +1,5 @@
-"""The asyncio client's connections, one per endpoint, made when they are first needed. `blocking_channels`
-is the twin; here the event loop attends to the sockets."""
+"""The asyncio client's connections: one per endpoint, opened on first use. `sync.channels` is the blocking
+counterpart."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from typing import Self, cast
 
-from etcray.client.core.http2 import Call, Http2, Metadata, nobody
+from etcray.client.core.http2 import Call, Http2, Metadata, no_listener
 from etcray.client.core.sockets import (
     STREAM_CONNECT_SECONDS_MAX,
     Address,
@@ -28,7 +28,7 @@ from etcray_storage.errors import Code
 
 
 class Connection(asyncio.Protocol):
-    """One socket, on which all tasks call. What is sent in one turn of the loop leaves in one write."""
+    """One socket, shared by all tasks. The requests of one event loop iteration are sent in one write."""
 
     def __init__(self, endpoint: str, tls: Tls) -> None:
         self._loop = asyncio.get_running_loop()
@@ -38,14 +38,14 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._loss = ""
         """Why the connection has ended."""
-        self._is_told = asyncio.Event()
-        """The server has greeted, or the connection has ended."""
-        self._flush_comes = False
-        self._looking: asyncio.TimerHandle | None = None
-        """For a server that is silent, while there are calls."""
+        self._is_settled = asyncio.Event()
+        """Set when the server's preface has arrived, or the connection has ended."""
+        self._is_flush_scheduled = False
+        self._keepalive_timer: asyncio.TimerHandle | None = None
+        """The timer of the keepalive check. It runs while there are calls."""
 
     async def open(self, address: Address) -> None:
-        """Return when the server has greeted. Raises OSError, `CallError`."""
+        """Connect, and wait for the server's preface. Raises OSError, `CallError`."""
         context = self._tls.context(self._endpoint)
         connected = open_socket(address)
         connected.setblocking(False)
@@ -56,9 +56,9 @@ class Connection(asyncio.Protocol):
             raise
         name = None if context is None else server_name(self._endpoint)
         await self._loop.create_connection(lambda: self, sock=connected, ssl=context, server_hostname=name)
-        await self._is_told.wait()
+        await self._is_settled.wait()
         if self._loss:
-            raise CallError(Code.UNAVAILABLE, self._loss, Reach.NOBODY)
+            raise CallError(Code.UNAVAILABLE, self._loss, Reach.NOT_RECEIVED)
 
     @property
     def is_usable(self) -> bool:
@@ -66,29 +66,29 @@ class Connection(asyncio.Protocol):
         return self._http2.is_usable
 
     def begin(self, call: Call, request: bytes | None = None) -> None:
-        """With its only request, if there is just one. Raises `CallError`."""
+        """Start a call. Pass `request` for a unary one. Raises `CallError`."""
         if not self._http2.is_usable:
-            raise CallError(Code.UNAVAILABLE, self._loss or "the server is shutting down", Reach.NOBODY)
+            raise CallError(Code.UNAVAILABLE, self._loss or "the server is shutting down", Reach.NOT_RECEIVED)
         self._http2.begin(call, time.monotonic())
         if request is not None:
             self._http2.send(call, request, is_last=True)
         self._flush_soon()
-        if self._looking is None:
-            self._look_after_silence()
+        if self._keepalive_timer is None:
+            self._check_keepalive()
 
     def send(self, call: Call, request: bytes, *, is_last: bool) -> None:
         self._http2.send(call, request, is_last=is_last)
         self._flush_soon()
 
     async def answer(self, call: Call, until: float) -> bytes:
-        """The only message of a complete answer. Raises `CallError`."""
+        """Wait for the response of a unary call. Raises `CallError`."""
         await self._wait(call, until, lambda: call.is_over)
         if call.failure is None and call.messages:
             return self._http2.take(call)
-        raise call.failure or CallError(Code.INTERNAL, "the response has no message", Reach.OPEN)
+        raise call.failure or CallError(Code.INTERNAL, "the response has no message", Reach.UNKNOWN)
 
     async def next_message(self, call: Call, until: float) -> bytes | None:
-        """None at the end. Raises `CallError`."""
+        """Wait for the next response message; None at the end of the stream. Raises `CallError`."""
         await self._wait(call, until, lambda: bool(call.messages) or call.is_over)
         if call.messages:
             message = self._http2.take(call)
@@ -99,16 +99,16 @@ class Connection(asyncio.Protocol):
         return None
 
     def cancel(self, call: Call) -> None:
-        """Whoever waits for its answer is told."""
+        """Cancel the call, and wake the task that waits for it."""
         self._http2.cancel(call)
         self._flush_soon()
 
     def close(self) -> None:
-        """All calls end."""
+        """Close the socket, and fail all calls."""
         self._lose("the client was closed")
 
     async def _wait(self, call: Call, until: float, is_enough: Callable[[], bool]) -> None:
-        """Cancels the call if the time is up before, or if the task is cancelled."""
+        """Wait until `is_enough()`. A timeout, or the cancellation of the task, cancels the call."""
         changed = asyncio.Event()
         call.changed = changed.set
         try:
@@ -124,7 +124,7 @@ class Connection(asyncio.Protocol):
             self.cancel(call)
             raise
         finally:
-            call.changed = nobody
+            call.changed = no_listener
 
     # --- the socket -------------------------------------------------------------------------------
 
@@ -138,8 +138,8 @@ class Connection(asyncio.Protocol):
         except Fault as fault:
             self._lose(fault.text)
             return
-        if self._http2.is_greeted:
-            self._is_told.set()
+        if self._http2.has_preface:
+            self._is_settled.set()
         self._flush()
         if self._http2.is_done:
             self._lose("the server is shutting down")
@@ -149,47 +149,47 @@ class Connection(asyncio.Protocol):
         self._lose(explain(exc) if exc else "the server has closed the connection")
 
     def _flush_soon(self) -> None:
-        if not self._flush_comes:
-            self._flush_comes = True
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        self._flush_comes = False
+        self._is_flush_scheduled = False
         out = self._http2.out
         if out and self._transport is not None:
             self._transport.write(bytes(out))
             out.clear()
 
-    def _look_after_silence(self) -> None:
-        self._looking = None
+    def _check_keepalive(self) -> None:
+        self._keepalive_timer = None
         try:
-            seconds = self._http2.look_after_silence(time.monotonic())
+            seconds = self._http2.check_keepalive(time.monotonic())
         except Fault as fault:
             self._lose(fault.text)
             return
         self._flush()
         if not self._http2.is_idle:
-            self._looking = self._loop.call_later(seconds, self._look_after_silence)
+            self._keepalive_timer = self._loop.call_later(seconds, self._check_keepalive)
 
     def _lose(self, reason: str) -> None:
         if not self._loss:
             self._loss = reason
             self._http2.lose(reason)
-            self._is_told.set()
-        if self._looking is not None:
-            self._looking.cancel()
-            self._looking = None
+            self._is_settled.set()
+        if self._keepalive_timer is not None:
+            self._keepalive_timer.cancel()
+            self._keepalive_timer = None
         if self._transport is not None:
             self._transport.abort()
 
 
 class Stream:
-    """A call whose messages go both ways. Iterate it for the server's."""
+    """A bidirectional streaming call. Iterating over it yields the server's messages."""
 
     def __init__(self, connection: Connection, call: Call, until: float) -> None:
         self._connection, self._call, self._until = connection, call, until
         self.failed: Callable[[CallError], object] = _ignore
-        """To be told why it ended, by whoever iterates it."""
+        """The reader calls this with the error that ended the stream, so that a refused token is dropped."""
 
     def send(self, request: bytes, *, is_last: bool = False) -> None:
         self._connection.send(self._call, request, is_last=is_last)
@@ -209,11 +209,11 @@ class Stream:
 
 
 def _ignore(_error: CallError) -> None:
-    """There is no token that could be the reason."""
+    """A client without a user has no token to drop."""
 
 
 async def _connect(endpoint: str, tls: Tls) -> Connection | CallError:
-    """To the first of its addresses that answers."""
+    """Connect to the first address of the endpoint that responds."""
     loop = asyncio.get_running_loop()
     addresses, reason = known_addresses(endpoint), ""
     if not addresses:
@@ -221,7 +221,7 @@ async def _connect(endpoint: str, tls: Tls) -> Connection | CallError:
         try:
             addresses = [*await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
         except OSError as error:
-            return CallError(Code.UNAVAILABLE, f"cannot resolve {host}: {error}", Reach.NOBODY)
+            return CallError(Code.UNAVAILABLE, f"cannot resolve {host}: {error}", Reach.NOT_RECEIVED)
     for address in addresses:
         connection = Connection(endpoint, tls)
         try:
@@ -238,15 +238,15 @@ async def _connect(endpoint: str, tls: Tls) -> Connection | CallError:
 
 
 class AsyncChannels:
-    """Belongs to the event loop that first uses it."""
+    """The connections of one client. They belong to the event loop that first uses them."""
 
     has_user = False
-    """Whether its calls say who asks."""
+    """Whether calls carry an auth token."""
 
     def __init__(self, tls: Tls) -> None:
         self._tls = tls
         self._newest: dict[str, asyncio.Task[Connection | CallError]] = {}
-        """Whoever comes while a connection is being made waits for the same one."""
+        """By endpoint. Concurrent callers wait for the same connection attempt."""
 
     async def call(
         self, endpoint: str, path: str, request: bytes, seconds: float, metadata: Metadata = ()
@@ -261,7 +261,7 @@ class AsyncChannels:
     async def stream(
         self, endpoint: str, path: str, metadata: Metadata = (), seconds: float = math.inf
     ) -> Stream:
-        """Begin a call whose messages go both ways. Raises `CallError`."""
+        """Start a bidirectional streaming call. Raises `CallError`."""
         now = time.monotonic()
         call = Call(path, metadata)
         connection = await self._connection(endpoint, now + min(seconds, STREAM_CONNECT_SECONDS_MAX))
@@ -269,7 +269,7 @@ class AsyncChannels:
         return Stream(connection, call, now + seconds)
 
     async def token(self, _endpoint: str, _seconds: float) -> Metadata:
-        """Tells who asks: nobody in particular."""
+        """The metadata that authenticates a call: empty, since there is no user."""
         return ()
 
     def was_refused(self, _token: Metadata, _message: str) -> bool:
@@ -286,7 +286,7 @@ class AsyncChannels:
             found = None if task.cancelled() else task.result()
             if isinstance(found, Connection):
                 found.close()
-        await asyncio.sleep(0)  # in which the loop closes the sockets
+        await asyncio.sleep(0)  # lets the loop close the sockets
 
     async def _connection(self, endpoint: str, until: float) -> Connection:
         newest = self._newest.get(endpoint)
@@ -298,7 +298,9 @@ class AsyncChannels:
             async with asyncio.timeout(until - time.monotonic()):
                 found = await asyncio.shield(newest)
         except TimeoutError:
-            found = CallError(Code.DEADLINE_EXCEEDED, f"timed out connecting to {endpoint}", Reach.NOBODY)
+            found = CallError(
+                Code.DEADLINE_EXCEEDED, f"timed out connecting to {endpoint}", Reach.NOT_RECEIVED
+            )
         if isinstance(found, CallError):
             raise CallError(*found.args)
         return found

@@ -19,7 +19,7 @@ from etcray.client.aio.queue import AsyncQueue
 from etcray.client.aio.synchronization import AsyncBarrier, AsyncSemaphore
 from etcray.client.aio.watch import AsyncWatch
 from etcray.client.core import calls, steps
-from etcray.client.core.keeping import LeaseOrId, OnLost, id_of
+from etcray.client.core.leases import LeaseOrId, OnLost, id_of
 from etcray.client.core.requests import (
     DeleteOptions,
     FilterOptions,
@@ -243,7 +243,7 @@ class AsyncClient(AsyncCaller):
             time_zone=time_zone,
         )
         return await self._as_user(
-            lambda token: call.run_in_thread(self._round, self._jitter, self._tls, token)
+            lambda token: call.run_in_thread(self._rotation, self._jitter, self._tls, token)
         )
 
     async def duckdb(self, directory: Directory = None) -> Connection:
@@ -276,7 +276,7 @@ class AsyncClient(AsyncCaller):
         """Close the connections. Pending calls fail, watches end and keep-alives stop; a later call
         reconnects."""
         await self._watches.close()
-        await self._keeper.close()
+        await self._renewer.close()
         await self._channels.close()
 
     async def __aenter__(self) -> Self:

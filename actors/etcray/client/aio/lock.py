@@ -10,13 +10,13 @@ from itertools import takewhile
 from typing import Self
 
 from etcray.client.aio.caller import AsyncCaller
-from etcray.client.aio.keeper import Owner
+from etcray.client.aio.keep_alive import Owner
 from etcray.client.aio.lease import AsyncSession, call_once, leave_block
 from etcray.client.aio.object_base import run
 from etcray.client.aio.watch import AsyncWatch
 from etcray.client.core import calls, recipes
 from etcray.client.core.forks import PARENT
-from etcray.client.core.keeping import logger
+from etcray.client.core.leases import logger
 from etcray.client.core.recipes import PlaceHolder
 from etcray.client.errors import (
     CompactedError,
@@ -33,7 +33,7 @@ from etcray_storage.errors import Code
 
 
 class _Contender(PlaceHolder):
-    """What locks and elections have in common: a place in a queue, which hangs on a session."""
+    """The base of locks and elections: a place in a queue of waiters, tied to a session."""
 
     def __init__(self, client: AsyncCaller, name: Data, ttl: int, session: AsyncSession | None) -> None:
         super().__init__(name)
@@ -42,7 +42,7 @@ class _Contender(PlaceHolder):
         self._given = session
         self._session: AsyncSession | None = None
         self._owner: Owner | None = None
-        """Who is inside our `async with` block, and needs the place."""
+        """The code inside the `async with` block."""
         refusal = f"this handle of {name!r} is in use. It is not reentrant: create one for each holder"
         self._block, self._attempt = SingleUser(refusal), SingleUser(refusal)
 
@@ -61,7 +61,7 @@ class _Contender(PlaceHolder):
         await self._client._call(recipes.leave(self.name, session.lease.id))
 
     async def _give_up(self, session: AsyncSession) -> None:
-        """Leave the queue; whatever goes wrong with that, the lease ends it."""
+        """Leave the queue. If that fails, the key is deleted when its lease expires."""
         try:
             await self._leave(session)
         except EtcrayError as error:
@@ -86,7 +86,7 @@ class AsyncLock(_Contender):
         super().__init__(client, name, ttl, session)
         self._timeout = timeout
         self._was_lost = False
-        """What the last `release` found."""
+        """Whether the last `release` found the lock lost."""
 
     async def acquire(self, timeout: float | None = None) -> bool:
         """Return True once the lock is held, or False after `timeout` seconds; 0 tries once.

@@ -15,7 +15,7 @@ from etcray.client.errors import CallError
 
 
 class AsyncLogin(AsyncChannels):
-    """Whoever needs a token while one is being had waits for the same one."""
+    """Channels that log in. Concurrent callers wait for the same login."""
 
     has_user = True
 
@@ -42,7 +42,7 @@ class AsyncLogin(AsyncChannels):
     async def stream(
         self, endpoint: str, path: str, metadata: Metadata = (), seconds: float = math.inf
     ) -> Stream:
-        """Begin a call whose messages go both ways. Raises `CallError`."""
+        """Start a bidirectional streaming call. Raises `CallError`."""
         until = time.monotonic() + seconds
         token = await self.token(endpoint, min(seconds, STREAM_CONNECT_SECONDS_MAX))
         stream = await super().stream(endpoint, path, (*metadata, *token), until - time.monotonic())
@@ -50,7 +50,7 @@ class AsyncLogin(AsyncChannels):
         return stream
 
     async def token(self, endpoint: str, seconds: float) -> Metadata:
-        """Raises `CallError`: it was asked for in vain, and nothing else was."""
+        """The metadata with the token, after a login if necessary. Raises `CallError` if the login fails."""
         identity = self._identity
         while (token := identity.metadata()) is None:
             logins = identity.logins

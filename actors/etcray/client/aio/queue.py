@@ -10,7 +10,7 @@ from etcray.client.aio.lease import leave_block
 from etcray.client.aio.object_base import AsyncHandle
 from etcray.client.compare import Condition
 from etcray.client.core import steps
-from etcray.client.core.keeping import logger
+from etcray.client.core.leases import logger
 from etcray.client.core.requests import Operation, Put
 from etcray.client.core.steps import BATCH_ITEMS_MAX
 from etcray.client.errors import EtcrayError

@@ -6,12 +6,12 @@ import asyncio
 from typing import Self, cast
 
 from etcray.client.aio.caller import AsyncCaller
-from etcray.client.aio.keeper import Owner
+from etcray.client.aio.keep_alive import Owner
 from etcray.client.aio.lease import AsyncGrantedLease, leave_block
 from etcray.client.aio.object_base import AsyncHandle
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import steps
-from etcray.client.core.keeping import logger
+from etcray.client.core.leases import logger
 from etcray.client.errors import EtcrayError, LeaseLostError, LockLostError
 from etcray.client.objects import permits
 from etcray.client.objects.handles import enter_block, exit_block, held_in_block
@@ -20,7 +20,7 @@ from etcray_storage.errors import Code
 
 
 async def _give_up(lease: AsyncGrantedLease) -> None:
-    """After another error, which is the one to report."""
+    """Revoke the lease after another error. A failure is only logged, so as not to hide that error."""
     try:
         await lease.revoke()
     except EtcrayError as error:

@@ -1,5 +1,5 @@
 """The asyncio client's watches: one task reads the stream that all of them share, while there are any.
-`blocking_watch` is the twin."""
+`sync.watch` is the blocking counterpart."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import Self, Unpack
 
 from etcray.client.aio.channels import AsyncChannels, Stream
 from etcray.client.core import watching
-from etcray.client.core.forks import PARENT, Belonging
-from etcray.client.core.retry import EndpointRound
+from etcray.client.core.forks import PARENT, ProcessBound
+from etcray.client.core.retry import EndpointRotation
 from etcray.client.core.watching import ClientWatches, WatchBatch, WatchEvent, WatchOptions, WatchState
 from etcray.client.errors import CallError, InvalidRequestError, Reach, UnavailableError, WatchCancelledError
 from etcray.client.values import Data
@@ -19,9 +19,9 @@ from etcray_storage.errors import Code
 
 
 class AsyncWatchStream:
-    """The one stream of a client, opened when a first watch comes, dropped when the last one goes."""
+    """A client's watch stream. It is opened for the first watch, and dropped after the last."""
 
-    def __init__(self, channels: AsyncChannels, endpoints: EndpointRound) -> None:
+    def __init__(self, channels: AsyncChannels, endpoints: EndpointRotation) -> None:
         self.hub = ClientWatches(random.Random(), has_user=channels.has_user)
         self._channels = channels
         self._endpoints = endpoints
@@ -66,7 +66,7 @@ class AsyncWatchStream:
         self._task = None
 
     async def _read(self, endpoint: str) -> CallError:
-        """One stream until it ends; why it did."""
+        """Read one stream to its end, and return the error that ended it."""
         stream: Stream | None = None
         try:
             stream = await self._channels.stream(endpoint, watching.METHOD, watching.METADATA)
@@ -80,10 +80,10 @@ class AsyncWatchStream:
                 stream.failed(error)
                 stream.cancel()
             return error
-        return CallError(Code.UNAVAILABLE, "the server ended the stream", Reach.SERVER)
+        return CallError(Code.UNAVAILABLE, "the server ended the stream", Reach.ANSWERED)
 
 
-class AsyncWatch(Belonging):
+class AsyncWatch(ProcessBound):
     """The events of a key range, in order and exactly once, across reconnects and server restarts.
 
     Entering `async with` waits until the server has accepted the watch. Iterate over it, or take whole

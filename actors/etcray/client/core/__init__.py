@@ -1,1 +1,15 @@
-"""What the asyncio client and the blocking client share: requests, retries, HTTP/2, watch and lease logic."""
+"""The code that the asyncio client and the blocking client share.
+
+    calls, requests   a call as data: method, request bytes, response parser, and whether it writes
+    retry             endpoint rotation and backoff; gateways: finding the current endpoints
+    http2             gRPC on one connection; sockets: addresses; tls: certificates
+    identity          the client's user and token
+    watching          watches that resume, all on one stream
+    leases            when leases are renewed, and when they are lost
+    standby           renews queue leases from a second process, standby_program, while the GIL is held
+    steps             protocols as generators, and transactions that apply exactly once
+    recipes           locks and elections as such protocols
+    forks             separates a forked child from its parent's connections
+
+Modules marked `pure` do no I/O and read no clock, so tests drive them directly.
+"""

@@ -1,6 +1,6 @@
-"""Every call of the API as data: where it goes, what it sends, how its answer is read.
+"""Each API call as data: its method, its request, and the parser of its response.
 
-The two clients differ only in how they wait, so everything else about a call is here.
+The two clients differ only in how they wait, so they share these.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def _call(
     *,
     writes: bool,
 ) -> Call[Result]:
-    """`read` makes the result of the message that comes back."""
+    """`read` converts the response message to the result."""
     return Call(
         f"/etcdserverpb.{method}",
         request.SerializeToString(),
@@ -75,7 +75,7 @@ def txn(request: rpc_pb2.TxnRequest) -> Call[results.TxnResult]:
 
 
 def _only_reads(request: rpc_pb2.TxnRequest) -> bool:
-    """As the server sees it: a nested transaction counts as a write, whatever is in it."""
+    """Whether the server treats it as read-only. Any nested transaction counts as a write."""
     return all(
         operation.HasField("request_range")
         for branch in (request.success, request.failure)
@@ -94,7 +94,7 @@ def compact(revision: int, physical: bool) -> Call[results.CompactResult]:
 
 
 def grant_lease(ttl: int, lease_id: int) -> Call[results.LeaseResult]:
-    """Not a write if the server chooses the id: a second lease that nobody knows of expires by itself."""
+    """Safe to retry if the server chooses the ID: a duplicate lease is unused, and expires."""
     return _call(
         "Lease/LeaseGrant",
         rpc_pb2.LeaseGrantRequest(TTL=ttl, ID=lease_id),
@@ -105,8 +105,8 @@ def grant_lease(ttl: int, lease_id: int) -> Call[results.LeaseResult]:
 
 
 def revoke_lease(lease_id: int) -> Call[int]:
-    """Answers with the store's revision. Sent again without an answer, so a lease that is not found may
-    have been revoked by the first attempt."""
+    """Returns the store's revision. It is resent if there is no response, so "not found" may mean that the
+    first attempt revoked the lease."""
     return _call(
         "Lease/LeaseRevoke",
         rpc_pb2.LeaseRevokeRequest(ID=lease_id),
@@ -120,8 +120,8 @@ KEEP_ALIVE_METHOD: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 
 
 def keep_alive(lease_id: int) -> Call[int]:
-    """Answers with the TTL, 0 if there is no such lease. A stream with one message in each direction is,
-    on the wire, what a plain call is."""
+    """Returns the TTL, or 0 if there is no such lease. The RPC is a stream, but with one message in each
+    direction it is the same on the wire as a unary call."""
     return Call(
         KEEP_ALIVE_METHOD,
         keep_alive_message(lease_id),
@@ -171,5 +171,5 @@ def status() -> Call[results.StatusResult]:
 
 
 def first(found: results.RangeResult) -> results.KeyValue | None:
-    """The answer to the read of one key."""
+    """The first pair of a range result, or None."""
     return found.kvs[0] if found.kvs else None

@@ -1,14 +1,13 @@
-"""What a child must not share with the process that it was forked from.
+"""Separates a forked child from its parent's connections, leases, locks and watches.
 
-A child begins with a copy of its parent's memory, the parent's open files, and one thread: the one that
-forked. So it has clients whose threads are gone, whose locks may be held by nobody, and whose sockets are
-the parent's, who goes on with them.
+A child has a copy of its parent's memory and open files, but only the thread that forked. So its clients have
+lost their threads, may have locks that no thread will release, and share sockets with the parent.
 
-1. Every socket of ours becomes /dev/null in the child, under the same number. The parent's connection is as
-   it was, and ends when the parent ends it. Whoever still has the number in the child, such as an event
-   loop, finds nothing there that it could harm.
-2. Every client begins anew: with no connection, and nothing that it keeps alive.
-3. Leases, locks and watches stay with the parent. Each knows the process that it belongs to (`Belonging`).
+1. Each client socket is replaced by /dev/null in the child, under the same descriptor. The parent's
+   connection is unaffected, and ends when the parent closes it. Code in the child that still has the
+   descriptor, such as an event loop, can do no harm with it.
+2. Each client is reset: it has no connection and renews no lease.
+3. Leases, locks and watches stay with the parent. Each knows the process that it belongs to (`ProcessBound`).
 """
 
 from __future__ import annotations
@@ -19,49 +18,49 @@ from weakref import WeakSet
 
 
 class HasFile(Protocol):
-    """A socket, or what has one."""
+    """A socket, or an object that wraps one."""
 
     def fileno(self) -> int:
         """-1 if it is closed."""
 
 
-class BeginsAnew(Protocol):
-    def _begin_anew(self) -> None:
-        """In a child, before anything else happens there."""
+class Resettable(Protocol):
+    def _reset_state(self) -> None:
+        """Called in a forked child, before any other code runs there."""
 
 
 PARENT: Final = "the parent process"
-"""For messages."""
+"""The wording for error messages."""
 
 _generation = 0
 """How many forks lie between the first process and this one."""
 _files: Final[WeakSet[HasFile]] = WeakSet()
-_clients: Final[WeakSet[BeginsAnew]] = WeakSet()
+_clients: Final[WeakSet[Resettable]] = WeakSet()
 
 
-def keep_file(file: HasFile) -> None:
-    """Children must not have it."""
+def register_file(file: HasFile) -> None:
+    """Have the file replaced by /dev/null in forked children."""
     _files.add(file)
 
 
-def keep_client(client: BeginsAnew) -> None:
-    """Have it begin anew in children."""
+def register_client(client: Resettable) -> None:
+    """Have the client reset in forked children."""
     _clients.add(client)
 
 
-class Belonging:
-    """Belongs to the process in which it was made."""
+class ProcessBound:
+    """An object that belongs to the process that created it."""
 
     def __init__(self) -> None:
         self._generation = _generation
 
     @property
     def is_inherited(self) -> bool:
-        """This is a child of that process."""
+        """Whether this process is a forked child of the one that created the object."""
         return self._generation != _generation
 
 
-def _begin_anew() -> None:
+def _reset_state() -> None:
     global _generation
     _generation += 1
     try:
@@ -72,7 +71,7 @@ def _begin_anew() -> None:
         os.close(nothing)
     finally:
         for client in list(_clients):
-            client._begin_anew()
+            client._reset_state()
 
 
-os.register_at_fork(after_in_child=_begin_anew)
+os.register_at_fork(after_in_child=_reset_state)

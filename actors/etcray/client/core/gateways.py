@@ -1,4 +1,4 @@
-"""Which gateway is on this machine, and how a client of `Cluster` follows gateways that come and go.
+"""Finds the local gateway, and keeps the endpoints of a client from `Cluster` up to date.
 
 Such a client has a `Finder`, which asks the cluster's supervisor. It is called in a background thread, so
 that no call of the client waits for Ray. All clients of a cluster in one process share its answers.
@@ -21,14 +21,14 @@ from etcray.support.own_address import is_loopback
 
 AFTER_FAILURE_SECONDS: Final = 0.5
 ON_ARRIVAL_SECONDS: Final = 5.0
-"""The least time between two questions to a supervisor: when an endpoint has failed, and when a client has
-arrived on a machine without a known gateway."""
+"""The minimum intervals between requests to a supervisor: after an endpoint has failed, and after a client
+was unpickled on a machine without a known gateway."""
 CLUSTERS_MAX: Final = 64
-"""Whose gateways a process remembers for clients that it does not have yet."""
+"""Clusters whose gateways a process caches for future clients."""
 
 
 class Finder(Hashable, Protocol):
-    """Can be pickled, and equals other finders of the same cluster."""
+    """Lists a cluster's gateways. It can be pickled, and equals other finders of the same cluster."""
 
     def __call__(self) -> Sequence[str]:
         """The endpoints, the nearest first; empty if they cannot be found now."""
@@ -44,7 +44,7 @@ class Gateways:
         self._asking = threading.Lock()
 
     def refresh(self, unless_within: float = AFTER_FAILURE_SECONDS) -> None:
-        """Start asking, unless that is under way or was done in the last seconds."""
+        """Start a lookup, unless one is running or ended less than `unless_within` seconds ago."""
         if time.monotonic() >= self._asked_at + unless_within and self._asking.acquire(blocking=False):
             try:
                 # Not a daemon: Ray's exit handler must not run during a call into Ray.

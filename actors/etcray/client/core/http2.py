@@ -1,10 +1,10 @@
 # etcray: pure
-"""gRPC over HTTP/2 (RFC 9113), the client's side of one connection. Pure: bytes in, bytes out, and the time
-is an argument.
+"""The client side of one gRPC connection over HTTP/2 (RFC 9113). Pure: bytes in, bytes out, and the time is
+an argument.
 
-It knows what no code and no text of an error says reliably: how far a call came that failed (`Reach`). No
-server has acted on it if there was no connection, if a part of the request has not left, if the server
-refused the stream, or if it said goodbye before it came to it.
+It tracks how far a failed call got (`Reach`), which status codes and messages do not tell reliably. No server
+has acted on a call if there was no connection, if part of the request was not sent, if the server refused the
+stream, or if its GOAWAY excluded the stream.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ from etcray_storage.limits import KIB, MIB
 Metadata = tuple[tuple[str, str], ...]
 
 STREAM_WINDOW_BYTES: Final = 8 * MIB
-"""So much of one call's answer may be on its way, or wait for whoever takes its messages."""
+"""The most of one call's response that may be in flight or buffered."""
 CONNECTION_WINDOW_BYTES: Final = 64 * MIB
 HEADER_BLOCK_BYTES_MAX: Final = 64 * KIB
 HEADER_TABLE_BYTES_MAX: Final = 4 * KIB
-"""What both ends begin with."""
+"""The initial size of the HPACK table."""
 FIELDS_KEPT_MAX: Final = 256
-"""Blocks of header fields whose meaning is remembered."""
+"""Decoded header blocks that are cached."""
 PING_SECONDS: Final = 10.0
-"""A server that says nothing for so long while a call is open is asked whether it is there."""
+"""A server is pinged after this much silence during a call."""
 PING_ANSWER_SECONDS: Final = 5.0
 _PREFIX_BYTES: Final = 5
-"""Of a message: whether it is compressed, and its length."""
+"""The prefix of a gRPC message: the compression flag and the length."""
 _read_head: Final = struct.Struct(">HBBBI").unpack_from
 
 _CODES: Final = {int(code): code for code in Code}
@@ -46,7 +46,7 @@ _RESET_CODES: Final = {
     frames.CANCEL: Code.CANCELED,
     frames.ENHANCE_YOUR_CALM: Code.RESOURCE_EXHAUSTED,
 }
-"""What gRPC makes of the reasons for which a stream is reset; all others are Internal."""
+"""gRPC's status for each RST_STREAM error code; any other is Internal."""
 _HTTP_CODES: Final = {
     "400": Code.INTERNAL,
     "401": Code.UNAUTHENTICATED,
@@ -57,65 +57,65 @@ _HTTP_CODES: Final = {
     "503": Code.UNAVAILABLE,
     "504": Code.UNAVAILABLE,
 }
-"""What it makes of HTTP's, which proxies answer with; all others are Unknown."""
+"""gRPC's status for each HTTP status, as a proxy may send; any other is Unknown."""
 
 
-def nobody() -> None:
+def no_listener() -> None:
     pass
 
 
 class Call:
-    """One call: what has not left of its requests, and what has come of its answer."""
+    """One call, with its unsent requests and its received responses."""
 
     def __init__(self, path: str, metadata: Metadata = ()) -> None:
         self.path = path
         self.metadata = metadata
         self.number = 0
-        """Of its stream; 0 before it has one."""
+        """The stream ID; 0 until the stream is opened."""
         self.window = 0
-        """What the server still takes of this call."""
+        """The stream's send window in bytes."""
         self.unsent: deque[memoryview] = deque()
-        self.is_asked = False
-        """There are no further requests."""
+        self.is_half_closed = False
+        """Whether the last request has been queued."""
         self.is_answered = False
-        """The answer has begun."""
+        """Whether the response headers have arrived."""
         self.incoming = bytearray()
-        """The beginning of a message."""
+        """An incomplete response message."""
         self.messages: deque[bytes] = deque()
-        """To be taken with `Http2.take`."""
+        """Complete response messages. Remove them with `Http2.take`."""
         self.kept_bytes = 0
-        """Of `messages`."""
+        """The total size of `messages`."""
         self.received_bytes = 0
-        """The server was not told yet that it may send as many more."""
+        """Received bytes for which no WINDOW_UPDATE has been sent yet."""
         self.is_over = False
-        """No further message comes."""
+        """Whether the call has ended."""
         self.failure: CallError | None = None
-        """Why it is over, unless the server says that all is well."""
-        self.changed: Callable[[], None] = nobody
-        """Called when there is something new; set by the shell."""
+        """The error that ended the call; None after status OK."""
+        self.changed: Callable[[], None] = no_listener
+        """Called after a new message and at the end. The connection's owner sets it."""
 
     @property
     def reach(self) -> Reach:
-        """If it ends now, without a word of the server's."""
-        return Reach.OPEN if self.number and not self.unsent else Reach.NOBODY
+        """How far the call got, if it ends now without a status from the server."""
+        return Reach.UNKNOWN if self.number and not self.unsent else Reach.NOT_RECEIVED
 
 
 class Http2:
-    """One connection. What has to leave collects in `out`."""
+    """One connection. Bytes to send accumulate in `out`."""
 
     def __init__(self, authority: str, now: float, scheme: str = "http") -> None:
         self.out = bytearray(frames.PREFACE)
-        self.is_greeted = False
-        """The server has said what it takes: calls can begin."""
+        self.has_preface = False
+        """Whether the server's first SETTINGS have arrived, so that calls can start."""
         self._authority, self._scheme = authority, scheme
         self._rest = b""
-        """The beginning of a frame."""
+        """An incomplete frame."""
         self._calls: dict[int, Call] = {}
         self._calls_max = frames.STREAM_MAX
         self._waiting: deque[Call] = deque()
-        """For a stream to become free."""
+        """Calls that wait for a free stream."""
         self._stalled: dict[int, Call] = {}
-        """They wait for a window."""
+        """Calls that wait for a send window."""
         self._next_number = 1
         self._is_leaving = False
         """The server takes no further calls."""
@@ -123,15 +123,15 @@ class Http2:
         self._received_bytes = 0
         self._encoder = hpack.Encoder()
         self._heads: dict[tuple[str, Metadata], bytes] = {}
-        """Blocks that mean the same until the server's table changes."""
+        """Encoded request headers, valid until the encoder's HPACK table changes."""
         self._decoder = hpack.Decoder()
         self._fields: dict[bytes, dict[str, str]] = {}
-        """The same for our table."""
+        """Decoded response headers, valid until the decoder's HPACK table changes."""
         self._block, self._block_flags = b"", 0
-        """Header fields whose end has not come, and how they began."""
-        self._heard_at = now
+        """An incomplete header block, and the flags of its first frame."""
+        self._received_at = now
         self._pinged_at: float | None = None
-        """Without an answer."""
+        """When the unanswered ping was sent."""
         first = {frames.ENABLE_PUSH: 0, frames.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES}
         self.out += frames.settings(first)
         self._write_number(frames.WINDOW_UPDATE, 0, CONNECTION_WINDOW_BYTES - frames.WINDOW_BYTES)
@@ -139,7 +139,7 @@ class Http2:
     @property
     def is_usable(self) -> bool:
         """Calls can begin here."""
-        return self.is_greeted and not self._is_leaving
+        return self.has_preface and not self._is_leaving
 
     @property
     def is_idle(self) -> bool:
@@ -148,29 +148,29 @@ class Http2:
 
     @property
     def is_done(self) -> bool:
-        """Nothing is under way, and nothing can begin."""
+        """Whether no call is running, and none can start."""
         return self._is_leaving and not self._calls
 
     # --- calls ------------------------------------------------------------------------------------
 
     def begin(self, call: Call, now: float) -> None:
-        """Whatever is sent with it before there is a stream for it follows then."""
+        """Start a call. If no stream is free, its requests are buffered until one is."""
         assert self.is_usable, "no call can begin here"
         if not self._calls:
-            self._heard_at, self._pinged_at = now, None
+            self._received_at, self._pinged_at = now, None
         self._waiting.append(call)
         self._open_waiting()
 
     def send(self, call: Call, message: bytes, *, is_last: bool) -> None:
-        assert not call.is_asked, f"a request of {call.path} behind the last one"
-        call.is_asked = is_last
+        assert not call.is_half_closed, f"a request of {call.path} behind the last one"
+        call.is_half_closed = is_last
         if not call.is_over:
             call.unsent.append(memoryview(b"\0" + len(message).to_bytes(4, "big") + message))
             if call.number:
                 self._send_unsent(call)
 
     def take(self, call: Call) -> bytes:
-        """The call's next message; there is one."""
+        """Remove the call's next message, which must exist."""
         message = call.messages.popleft()
         call.kept_bytes -= len(message)
         if not call.is_over:
@@ -178,21 +178,21 @@ class Http2:
         return message
 
     def cancel(self, call: Call) -> None:
-        """Nobody waits for it any more."""
+        """Cancel a call whose caller no longer waits."""
         self._reset(call, CallError(Code.CANCELED, "the call was cancelled", call.reach))
 
     def lose(self, reason: str) -> None:
-        """The connection has ended."""
+        """Fail all calls, because the connection has ended."""
         self._is_leaving = True
         for call in [*self._calls.values(), *self._waiting]:
             self._end(call, CallError(Code.UNAVAILABLE, reason, call.reach))
 
-    def look_after_silence(self, now: float) -> float:
-        """Ask a silent server whether it is there. Returns after how many seconds to look again. Raises
-        `Fault` if it has not answered."""
+    def check_keepalive(self, now: float) -> float:
+        """Ping a silent server. Returns the seconds until the next check. Raises `Fault` if the ping has
+        timed out."""
         if not self._calls:
             return PING_SECONDS
-        left = self._heard_at + PING_SECONDS - now
+        left = self._received_at + PING_SECONDS - now
         if left > 0.0:
             return left
         if self._pinged_at is None:
@@ -225,14 +225,14 @@ class Http2:
                 ("content-type", "application/grpc"),
             ]
             block = self._encoder.encode([*fields, *call.metadata], huffman=False)
-            if _is_steady(block):
+            if _is_indexed_only(block):
                 self._heads[call.path, call.metadata] = block
             else:
                 self._heads.clear()
         return block
 
     def _send_unsent(self, call: Call) -> None:
-        """As far as the windows allow."""
+        """Send as much of the call's requests as the windows allow."""
         unsent = call.unsent
         while unsent:
             room = min(self._window, call.window, frames.FRAME_BYTES_MAX)
@@ -245,7 +245,7 @@ class Http2:
                 unsent.popleft()
             self._window -= len(piece)
             call.window -= len(piece)
-            flags = frames.END_STREAM if call.is_asked and not unsent else 0
+            flags = frames.END_STREAM if call.is_half_closed and not unsent else 0
             self.out += frames.frame(frames.DATA, flags, call.number, piece)
 
     def _reset(self, call: Call, failure: CallError) -> None:
@@ -261,16 +261,16 @@ class Http2:
             call.changed()
             self._open_waiting()
 
-    # --- frames that come -------------------------------------------------------------------------
+    # --- incoming frames --------------------------------------------------------------------------
 
     def received(self, data: bytes, now: float) -> None:
-        """Raises `Fault` if it cannot be understood: then the connection is of no use."""
-        self._heard_at, self._pinged_at = now, None
+        """Process received bytes. Raises `Fault` on a protocol error; the connection is then unusable."""
+        self._received_at, self._pinged_at = now, None
         data = self._rest + data
         at = 0
         while len(data) - at >= frames.FRAME_HEAD_BYTES:
             high, low, kind, flags, number = _read_head(data, at)
-            if not self.is_greeted and kind not in (frames.SETTINGS, frames.GOAWAY):
+            if not self.has_preface and kind not in (frames.SETTINGS, frames.GOAWAY):
                 raise Fault(frames.PROTOCOL_ERROR, "the endpoint does not speak gRPC")
             start = at + frames.FRAME_HEAD_BYTES
             after = start + (high << 8 | low)
@@ -278,7 +278,7 @@ class Http2:
                 raise Fault(frames.FRAME_SIZE_ERROR, f"frame too large: {after - start} bytes")
             if after > len(data):
                 break
-            if not self.is_greeted and kind == frames.GOAWAY:
+            if not self.has_preface and kind == frames.GOAWAY:
                 raise Fault(frames.NO_ERROR, data[start + 8 : after].decode(errors="replace"))
             self._take_frame(kind, flags, number & frames.STREAM_MAX, data[start:after])
             at = after
@@ -299,7 +299,7 @@ class Http2:
         elif kind == frames.PING and not flags & frames.ACK:
             self.out += frames.frame(frames.PING, frames.ACK, 0, payload)
         elif kind == frames.GOAWAY:
-            self._take_goodbye(payload)
+            self._take_goaway(payload)
         elif kind == frames.WINDOW_UPDATE:
             self._take_credit(number, frames.number(payload))
 
@@ -325,12 +325,12 @@ class Http2:
             call.kept_bytes += len(message)
             call.changed()
         if flags & frames.END_STREAM:
-            self._end(call, CallError(Code.INTERNAL, "the response has no gRPC status", Reach.OPEN))
+            self._end(call, CallError(Code.INTERNAL, "the response has no gRPC status", Reach.UNKNOWN))
         else:
             self._return_credit(call)
 
     def _return_credit(self, call: Call) -> None:
-        """But for messages that are still here."""
+        """Send a WINDOW_UPDATE if one is due. Messages that were not taken yet do not count."""
         done_bytes = call.received_bytes - call.kept_bytes
         if done_bytes >= STREAM_WINDOW_BYTES // 2:
             self._write_number(frames.WINDOW_UPDATE, call.number, done_bytes)
@@ -349,7 +349,7 @@ class Http2:
             return
         if not call.is_answered and fields.get(":status") != "200":
             code = _HTTP_CODES.get(fields.get(":status", ""), Code.UNKNOWN)
-            self._reset(call, CallError(code, f"HTTP status {fields.get(':status')}", Reach.OPEN))
+            self._reset(call, CallError(code, f"HTTP status {fields.get(':status')}", Reach.UNKNOWN))
             return
         call.is_answered = True
         if flags & frames.END_STREAM:
@@ -362,7 +362,7 @@ class Http2:
                 fields = {str(name): str(value) for name, value in self._decoder.decode(block)}
             except hpack.HPACKError as error:
                 raise Fault(frames.COMPRESSION_ERROR, f"cannot decode headers: {error}") from error
-            if _is_steady(block) and len(self._fields) < FIELDS_KEPT_MAX:
+            if _is_indexed_only(block) and len(self._fields) < FIELDS_KEPT_MAX:
                 self._fields[block] = fields
             else:
                 self._fields.clear()
@@ -371,9 +371,9 @@ class Http2:
     def _take_reset(self, number: int, reason: int) -> None:
         call = self._calls.get(number)
         if call is not None:
-            # An answer that was begun tells that the request was not refused, whatever is said of it later.
+            # If the response has begun, the server has read the request, whatever the error code says.
             is_refused = reason == frames.REFUSED_STREAM and not call.is_answered
-            reach = Reach.NOBODY if is_refused else call.reach
+            reach = Reach.NOT_RECEIVED if is_refused else call.reach
             code = _RESET_CODES.get(reason, Code.INTERNAL)
             self._end(call, CallError(code, f"the server reset the stream with error code {reason}", reach))
 
@@ -389,11 +389,11 @@ class Http2:
                     call.window += value - self._stream_window
                 self._stream_window = value
         self.out += frames.frame(frames.SETTINGS, frames.ACK, 0, b"")
-        self.is_greeted = True
-        self._go_on()
+        self.has_preface = True
+        self._resume()
 
-    def _take_goodbye(self, payload: bytes) -> None:
-        """Calls behind the last one that the server names are not looked at by it."""
+    def _take_goaway(self, payload: bytes) -> None:
+        """Handle GOAWAY. The server has not processed the streams after the one that it names."""
         last = int.from_bytes(payload[:4], "big") & frames.STREAM_MAX
         self._leave(last, f"the server sent GOAWAY: {payload[8:].decode(errors='replace')}")
 
@@ -402,17 +402,17 @@ class Http2:
         self._is_leaving = True
         for call in [*self._calls.values(), *self._waiting]:
             if call.number == 0 or call.number > last:
-                self._end(call, CallError(Code.UNAVAILABLE, reason, Reach.NOBODY))
+                self._end(call, CallError(Code.UNAVAILABLE, reason, Reach.NOT_RECEIVED))
 
     def _take_credit(self, number: int, more: int) -> None:
         if number == 0:
             self._window += more
         elif number in self._calls:
             self._calls[number].window += more
-        self._go_on()
+        self._resume()
 
-    def _go_on(self) -> None:
-        """With what waited for a window or a stream."""
+    def _resume(self) -> None:
+        """Resume the calls that waited for a window or a stream."""
         stalled, self._stalled = self._stalled, {}
         for call in stalled.values():
             self._send_unsent(call)
@@ -422,8 +422,8 @@ class Http2:
         self.out += frames.frame(kind, 0, number, value.to_bytes(4, "big"))
 
 
-def _is_steady(block: bytes) -> bool:
-    """Whether it is nothing but references to the table: then it means the same until that changes."""
+def _is_indexed_only(block: bytes) -> bool:
+    """Whether the block has only indexed fields, so that it can be cached until the table changes."""
     return min(block, default=0) >= 0x80
 
 
@@ -432,12 +432,12 @@ def _without_padding(flags: int, payload: bytes) -> bytes:
 
 
 def _failure_in(fields: dict[str, str]) -> CallError | None:
-    """What the server says at the end of an answer."""
+    """The error in a response's trailers; None for status OK."""
     status = fields.get("grpc-status", "")
     if status == "0":
         return None
     if not status.isdecimal():
-        return CallError(Code.INTERNAL, "the response has no gRPC status", Reach.OPEN)
+        return CallError(Code.INTERNAL, "the response has no gRPC status", Reach.UNKNOWN)
     return CallError(
-        _CODES.get(int(status), Code.UNKNOWN), unquote(fields.get("grpc-message", "")), Reach.SERVER
+        _CODES.get(int(status), Code.UNKNOWN), unquote(fields.get("grpc-message", "")), Reach.ANSWERED
     )

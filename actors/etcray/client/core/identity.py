@@ -1,8 +1,8 @@
 # etcray: pure
-"""Who a client says it is: a user, a password, and the token that it got for them. Pure.
+"""A client's credentials: its user, password and token. Pure.
 
-A token is had before the first call. It is renewed when a server refuses it, or misses one: auth may have
-been enabled meanwhile. Whatever was refused for its token has not been done, so it is sent again.
+The client logs in before its first call. It logs in again when a server rejects the token, or requires one
+because auth was enabled meanwhile. A request that was rejected for its token had no effect, so it is resent.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from etcray_storage.proto import rpc_pb2
 
 METHOD: Final = "/etcdserverpb.Auth/Authenticate"
 TOKEN: Final = "token"
-"""The metadata that carries it."""
+"""The metadata key of the token."""
 LOGINS_MAX: Final = 3
-"""In a row for one call, or for the watches of a client, if each new token is refused as well."""
+"""Consecutive logins for one call, or for a client's watches, while each new token is rejected too."""
 
 TOKEN_REFUSALS: Final = frozenset(
     {
@@ -32,7 +32,7 @@ TOKEN_REFUSALS: Final = frozenset(
 
 
 class Secret:
-    """A text that no repr, log or traceback shows, and no pickle in clear."""
+    """A string that is hidden from reprs, logs and tracebacks, and is not plain text in a pickle."""
 
     __slots__ = ("_text",)
 
@@ -54,27 +54,27 @@ def _revealed(coded: bytes) -> Secret:
 
 
 class Identity:
-    """Goes with copies of its client, which need not log in again."""
+    """The credentials and the token. They are pickled with the client, so a copy need not log in again."""
 
     def __init__(self, user: str, password: str) -> None:
         self.user = user
         self._password = Secret(password)
         self._token: Secret | None = None
-        """None: to be had. Empty: the server wants none."""
+        """None: a login is needed. Empty: auth is disabled."""
         self._failure: CallError | None = None
-        """Of the last login."""
+        """The error of the last login."""
         self.logins = 0
-        """How many have ended, either way."""
+        """The number of finished logins, successful or not."""
 
     def metadata(self) -> Metadata | None:
-        """For a call. None: log in first."""
+        """The metadata for a call; None if a login is needed first."""
         token = self._token
         if token is None:
             return None
         return ((TOKEN, token.reveal()),) if token.reveal() else ()
 
     def request(self) -> bytes:
-        """To log in with."""
+        """The Authenticate request."""
         message = rpc_pb2.AuthenticateRequest(name=self.user, password=self._password.reveal())
         return message.SerializeToString()
 
@@ -84,29 +84,29 @@ class Identity:
         self._token = Secret(rpc_pb2.AuthenticateResponse.FromString(answer).token)
 
     def failed(self, error: CallError) -> None:
-        """The login did. Without auth nobody has to log in."""
+        """Record a failed login. If auth is disabled, the client continues without a token."""
         self.logins += 1
         if error.message == store.AUTH_NOT_ENABLED.message:
             self._token = Secret("")
         else:
-            reach = Reach.NEVER if error.reach is Reach.NEVER else Reach.NOBODY
+            reach = Reach.MISCONFIGURED if error.reach is Reach.MISCONFIGURED else Reach.NOT_RECEIVED
             self._failure = CallError(error.code, error.message, reach)
 
     def check(self) -> None:
-        """Raises `CallError` if the last login failed: what it was for has reached nobody."""
+        """Raises `CallError` if the last login failed. The call that needed it was not sent."""
         if self._failure is not None and self._token is None:
             raise CallError(*self._failure.args)
 
     def was_refused(self, metadata: Metadata, message: str) -> bool:
-        """A call with this metadata has failed: whether a new token may help."""
+        """Whether a new token may help a call that failed with `message`. Drops a rejected token."""
         if message not in TOKEN_REFUSALS:
             return False
         if self.metadata() == metadata:
             self._token = None  # nobody has renewed it yet
         return True
 
-    def has_new_password(self, password: str) -> None:
-        """Also ends the tokens that were had for the old one."""
+    def set_password(self, password: str) -> None:
+        """Switch to a new password. The old token is dropped, since the change has invalidated it."""
         self._password, self._token = Secret(password), None
 
     def __getstate__(self) -> tuple[str, Secret, Secret | None]:
@@ -121,7 +121,7 @@ class Identity:
 
 
 class Bearer(Identity):
-    """Has a token from elsewhere, such as a JWT, which nobody here can renew."""
+    """An external token, such as a JWT, which the client cannot renew."""
 
     def __init__(self, token: str) -> None:
         super().__init__("", "")
@@ -132,7 +132,7 @@ class Bearer(Identity):
 
 
 def identity_of(user: str | None, password: str | None, token: str | None) -> Identity | None:
-    """Raises ValueError if they do not go together."""
+    """The identity for these arguments. Raises ValueError for an invalid combination."""
     if token is not None:
         if user is not None or password is not None:
             raise ValueError("pass either a token, or a user and a password")

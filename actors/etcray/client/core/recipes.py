@@ -1,17 +1,17 @@
 # etcray: pure
-"""The protocols of locks and elections, as generators of `objects.steps`.
+"""The protocols of locks and elections, as generators of `steps`.
 
-The keys are those of etcd's Go package `concurrency`, so everybody who uses it, `etcdctl lock` and
-`elect` among them, stands in the same queue:
+The keys are those of etcd's Go package `concurrency`, so its users, such as `etcdctl lock` and `elect`, share
+the queue with this client:
 
-1. Everybody puts a key `name/<lease in hexadecimal>` with their lease, if it is not there yet.
-2. The one whose key was created first holds the lock, or leads. The key's create revision is the place in
-   the queue, and the fencing token: it grows from holder to holder.
-3. Everybody else waits for the newest key that is older than their own to be deleted, then looks again:
-   so a release wakes one waiter, not all.
+1. Each contender puts the key `name/<lease in hexadecimal>` with its lease, unless the key exists.
+2. The contender whose key was created first holds the lock, or leads. The key's create revision is the place
+   in the queue, and the fencing token: it grows from holder to holder.
+3. Each of the others waits for the deletion of the newest key that is older than its own, and then reads
+   again. So a release wakes only one waiter.
 4. Releasing is deleting the key, which the end of the lease does as well.
 
-Every step can be repeated: a lost answer is asked for again, not guessed.
+Every step is idempotent, so a request without a response is sent again.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import Final
 from etcray.client import results
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import calls
-from etcray.client.core.keeping import OwnedLease
+from etcray.client.core.leases import OwnedLease
 from etcray.client.core.requests import Delete, DeleteOptions, Operation, Put, Range, RangeOptions, TxnParts
 from etcray.client.core.steps import Context, Steps, Wait
 from etcray.client.errors import LeaseLostError, NotLeaderError
@@ -48,12 +48,12 @@ class Place:
 
     @property
     def is_taken(self) -> Condition:
-        """Holds in a transaction as long as the place is kept."""
+        """A transaction condition that holds while the key exists."""
         return CreateRevision(self.key) == self.create_revision
 
 
 class PlaceHolder:
-    """What is known of a lock or a leadership while it is held: what both clients' classes have in common."""
+    """The state of a held lock or leadership, for both clients."""
 
     def __init__(self, name: Data) -> None:
         self.name = name
@@ -99,7 +99,7 @@ def acquire(context: Context, name: Data, lease: OwnedLease, timeout: float | No
 
 
 def leave(name: Data, lease_id: int) -> calls.Call[results.DeleteResult]:
-    """Release the lock, or the place in its queue. Nobody else uses this key, so it may be repeated."""
+    """Release the lock, or leave its queue. No other client uses this key, so the call may be repeated."""
     return replace(calls.delete(_place_key(name, lease_id), None, DeleteOptions()), writes=False)
 
 
@@ -117,7 +117,7 @@ def campaign(context: Context, name: Data, lease: OwnedLease, value: Data) -> St
 
 
 def proclaim(place: Place, value: Data) -> Steps[int]:
-    """Change our value; the revision. Raises NotLeaderError if our place is gone."""
+    """Change the leader's value, and return the revision. Raises NotLeaderError if the key is gone."""
     put = Put(place.key, value, lease=place.lease_id)
     answer: TxnResult = yield _transaction(place.is_taken, [put], [])
     if not answer.succeeded:
@@ -168,7 +168,7 @@ def _place_key(name: Data, lease_id: int) -> bytes:
 def _transaction(
     condition: Condition, then: Iterable[Operation], otherwise: Iterable[Operation]
 ) -> calls.Call[TxnResult]:
-    """One that may be repeated: done twice, it has the effect of once."""
+    """An idempotent transaction, which may therefore be resent."""
     parts = TxnParts().compare(condition).then(*then).otherwise(*otherwise)
     return replace(calls.txn(parts.request()), writes=False)
 

@@ -1,11 +1,11 @@
-"""Arguments to request messages, once for both clients and for the operations of a transaction."""
+"""Builds request messages from arguments, for both clients and for the operations of a transaction."""
 
 from __future__ import annotations
 
 from typing import Any, Final, Literal, Self, TypedDict, Unpack
 
 from etcray.client.compare import Condition
-from etcray.client.core.keeping import LeaseOrId, id_of
+from etcray.client.core.leases import LeaseOrId, id_of
 from etcray.client.values import Data, key_interval, to_bytes
 from etcray_storage.proto import rpc_pb2
 
@@ -102,7 +102,7 @@ def range_request(key: Data, range_end: Data | None, options: RangeOptions) -> r
 
 
 def _interval(key: Data, range_end: Data | None, fields: dict[str, Any]) -> tuple[bytes, bytes]:
-    """Takes away what of the fields says where it ends."""
+    """The key range. Removes `prefix` and `from_key` from `fields`."""
     return key_interval(
         key, range_end, prefix=fields.pop("prefix", False), from_key=fields.pop("from_key", False)
     )

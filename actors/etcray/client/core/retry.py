@@ -1,8 +1,8 @@
 # etcray: pure
-"""Endpoints in turn, and what to do after a failed attempt. Pure: the time is an argument.
+"""Endpoint rotation, retry rules and backoff. Pure: the time is an argument.
 
 The rules are those of etcd's Go client: a read is repeated while the code is Unavailable, a write
-only while no server can have acted on it; see the package's essay.
+only while no server can have acted on it; see the docstring of `etcray.client`.
 """
 
 from __future__ import annotations
@@ -28,9 +28,11 @@ _NOT_ANSWERING: Final = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED})
 
 
 def parse_endpoints(endpoints: str | Sequence[str], *, is_secure: bool = False) -> tuple[str, ...]:
-    """`host:port`s from a list, or from one text with commas. A leading `http://` is dropped; `https://`
-    stays, and is added if `is_secure` and nothing else is said. A host alone means etcd's port. IPv6
-    addresses are in brackets then, whether they were before or not."""
+    """Parse a list, or a comma-separated string, into `host:port` strings.
+
+    `http://` is dropped. `https://` stays, and is added to an endpoint without a scheme if `is_secure`. The
+    default port is etcd's. IPv6 addresses are put in brackets.
+    """
     listed = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
     parsed = tuple(_parse_endpoint(endpoint.strip(), is_secure) for endpoint in listed if endpoint.strip())
     if not parsed:
@@ -69,25 +71,25 @@ class Listing(NamedTuple):
     endpoints: tuple[str, ...]
     """The nearest first."""
     has_local: bool
-    """The first is on this machine."""
+    """Whether the first endpoint is on this machine."""
 
 
 class ListingSource(Protocol):
-    """Knows gateways that come and go; see `gateways`."""
+    """Provides the current gateways; see `gateways`."""
 
     newest: Listing | None
 
     def refresh(self) -> None:
-        """Does not block."""
+        """Start a lookup, without blocking."""
 
 
-class EndpointRound:
+class EndpointRotation:
     """Which endpoint is used now. All calls of a client stay on one until it fails, or until the `source`
     lists a new one on this machine."""
 
     def __init__(self, endpoints: tuple[str, ...], source: ListingSource | None = None) -> None:
         self._state = endpoints, 0
-        """With the index of the current one. Replaced as a whole, because threads share it."""
+        """The endpoints and the index of the current one. Replaced as a whole, because threads share it."""
         self._source = source
         self._seen = None if source is None else source.newest
 
@@ -134,9 +136,9 @@ class Attempts:
         """Seconds to wait before the next attempt, or the error that ends the call."""
         self._failures += 1
         pause = pause_seconds(self._failures, self._endpoints, self._jitter)
-        was_seen = failure.reach in (Reach.SERVER, Reach.OPEN)
+        was_seen = failure.reach in (Reach.ANSWERED, Reach.UNKNOWN)
         repeatable = failure.code is Code.UNAVAILABLE and not (self._writes and was_seen)
-        if failure.reach is Reach.NEVER and self._failures >= self._endpoints:
+        if failure.reach is Reach.MISCONFIGURED and self._failures >= self._endpoints:
             repeatable = False
         if not repeatable or now + pause >= self._deadline:
             return error_for(failure, writes=self._writes)
@@ -144,7 +146,7 @@ class Attempts:
 
 
 def pause_seconds(failures: int, endpoints: int, jitter: random.Random) -> float:
-    """None until every endpoint has failed once, then doubling with every round."""
+    """The backoff: 0 until every endpoint has failed once, then doubling with every round."""
     rounds, within = divmod(failures, endpoints)
     if within != 0:
         return 0.0

@@ -1,4 +1,4 @@
-"""Endpoints as sockets, for both clients."""
+"""Turns endpoints into socket addresses and sockets, for both clients."""
 
 from __future__ import annotations
 
@@ -9,37 +9,36 @@ from typing import Any, Final
 from etcray.client.core import forks
 
 Address = tuple[Any, ...]
-"""As `socket.getaddrinfo` gives it: family, kind and protocol, a name, and what to connect to."""
+"""An entry of `socket.getaddrinfo`."""
 
 CONNECT_SECONDS_MAX: Final = 1.0
-"""For one address, until the server has greeted. A server that restarts should be found again soon."""
+"""The timeout for one address, until the server's preface. Short, to find a restarted server soon."""
 SECURE_CONNECT_SECONDS_MAX: Final = 4.0
-"""The same with TLS: a server may have to shake many hands at once, and begins anew with who comes again."""
+"""The same with TLS. Longer, because a server may have many handshakes queued, and a retry adds one."""
 STREAM_CONNECT_SECONDS_MAX: Final = 5.0
-"""With the look-up of the name, for calls that may last for ever."""
+"""The connect timeout, including name resolution, for calls without a deadline."""
 UNACKNOWLEDGED_MILLISECONDS_MAX: Final = 5_000
-"""For what was sent: then that machine is gone, and the next call connects anew."""
+"""TCP_USER_TIMEOUT: the peer then counts as gone, and the next call reconnects."""
 _UNIX: Final = "unix:"
 SECURE: Final = "https://"
 
 
 def is_secure(endpoint: str) -> bool:
-    """It speaks TLS."""
+    """Whether the endpoint uses TLS."""
     return endpoint.startswith(SECURE)
 
 
 def scheme(endpoint: str) -> str:
-    """Of the URLs of its requests."""
     return "https" if is_secure(endpoint) else "http"
 
 
 def connect_seconds(endpoint: str) -> float:
-    """For one of its addresses."""
+    """The connect timeout for each address of the endpoint."""
     return SECURE_CONNECT_SECONDS_MAX if is_secure(endpoint) else CONNECT_SECONDS_MAX
 
 
 def authority(endpoint: str) -> str:
-    """Whom requests name as their receiver."""
+    """The value of the `:authority` header."""
     return "localhost" if endpoint.startswith(_UNIX) else endpoint.removeprefix(SECURE)
 
 
@@ -52,7 +51,7 @@ def host_and_port(endpoint: str) -> tuple[str, int]:
 
 
 def known_addresses(endpoint: str) -> list[Address]:
-    """Those that need no look-up: empty for a host's name."""
+    """The addresses that need no name resolution; empty for a host name."""
     if endpoint.startswith(_UNIX):
         path = endpoint.removeprefix(_UNIX).removeprefix("//")
         return [(socket.AF_UNIX, socket.SOCK_STREAM, 0, "", path)]
@@ -66,10 +65,10 @@ def known_addresses(endpoint: str) -> list[Address]:
 
 
 def open_socket(address: Address) -> socket.socket:
-    """For that address, and not connected yet."""
+    """An unconnected socket for the address."""
     family, kind, protocol, _, _ = address
     opened = socket.socket(family, kind, protocol)
-    forks.keep_file(opened)
+    forks.register_file(opened)
     if family != socket.AF_UNIX:
         opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if hasattr(socket, "TCP_USER_TIMEOUT"):  # on Linux only

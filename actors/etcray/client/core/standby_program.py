@@ -16,7 +16,7 @@ from typing import IO, Any, Final
 
 ROUND_SECONDS: Final = 0.25
 OVERDUE_SHARE: Final = 0.6
-"""Of the TTL: it renews when less is left. The owner renews when two thirds are left."""
+"""A lease is renewed here when less than this share of its TTL is left. The owner renews at two thirds."""
 CLIENTS_MAX: Final = 64
 
 Report = list[tuple[bytes, int, int, float]]

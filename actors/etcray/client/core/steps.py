@@ -1,5 +1,5 @@
 # etcray: pure
-"""What all protocols are made of: steps, retries, and transactions that are applied exactly once.
+"""The building blocks of all protocols: steps, retries, and transactions that are applied exactly once.
 
 A protocol is a generator. It yields a `Call`, `Pause`, `Wait` or `Keep` and is sent the result.
 """
@@ -16,7 +16,7 @@ from urllib.parse import unquote
 
 from etcray.client.compare import Condition, Value
 from etcray.client.core import calls
-from etcray.client.core.keeping import OwnedLease
+from etcray.client.core.leases import OwnedLease
 from etcray.client.core.requests import Delete, Nested, Operation, Put, Range, TxnParts
 from etcray.client.core.watching import WatchEvent
 from etcray.client.errors import (
@@ -60,8 +60,8 @@ class Pause:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Answered with the first relevant events in a key range after a revision. May be answered with none
-    at any time, and is when `seconds` have passed or `lease` is lost."""
+    """A step that returns the first relevant events in a key range after a revision. It returns no events
+    after `seconds` or when `lease` is lost, and may do so at any other time."""
 
     key: bytes
     range_end: bytes | None
@@ -73,12 +73,12 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class Keep:
-    """Answered with an `OwnedLease` that the client keeps alive."""
+    """A step that returns an `OwnedLease`, which the client keeps alive."""
 
     granted: LeaseResult
     deadline: float
     has_standby: bool = False
-    """For a lease on whose local deadline no guarantee rests; see `client.core.standby`."""
+    """Set it only if no guarantee depends on the lease's local deadline; see `standby`."""
 
 
 Steps = Generator[calls.Call[Any] | Pause | Wait | Keep, Any, T]
@@ -128,7 +128,7 @@ def object_prefix(kind: str, name: str) -> bytes:
 
 
 def is_receipt(key: bytes) -> bool:
-    """Whatever the object's prefix: one dictionary may contain another."""
+    """Whether the key is a receipt of any object: one dictionary may contain another."""
     return _RECEIPT_KEY.search(key) is not None
 
 
@@ -141,7 +141,7 @@ def positive(name: str, number: int) -> int:
 def batches(
     things: Iterable[T], size_of: Callable[[T], int], bytes_max: int = VALUE_BYTES_MAX
 ) -> Iterator[list[T]]:
-    """In lists that each fit one transaction."""
+    """Split into lists that each fit one transaction."""
     batch: list[T] = []
     size = 0
     for thing in things:
@@ -170,8 +170,8 @@ def as_txn(result: OperationResult) -> TxnResult:
 
 
 def _attempts(context: Context, call_for: Callable[[bool], calls.Call[T]]) -> Steps[tuple[T, bool]]:
-    """The answer, and whether an earlier copy of the request may have been applied, which `call_for` is
-    told too. Once that is possible, every failure becomes NotAnsweredError."""
+    """Send with retries. Returns the response, and whether an earlier copy of the request may have been
+    applied; `call_for` gets that flag too. Once it is set, every failure becomes NotAnsweredError."""
     deadline = context.clock() + context.retry_seconds
     is_resent = False
     while True:
@@ -198,12 +198,12 @@ def _is_temporary(error: EtcrayError) -> bool:
 
 
 def send(context: Context, call: calls.Call[T]) -> Steps[T]:
-    """For a request that does no harm if it is applied twice, or late."""
+    """Send, with retries, a request that does no harm if it is applied twice, or late."""
     return (yield from _attempts(context, lambda _: call))[0]
 
 
 def repeatable(call: calls.Call[T]) -> calls.Call[T]:
-    """For a write whose errors mean the same after an attempt without an answer."""
+    """Mark a write as safe to resend: its errors mean the same after an unanswered attempt."""
     return replace(call, writes=False)
 
 
@@ -214,7 +214,7 @@ def commit(context: Context, parts: TxnParts) -> Steps[tuple[TxnResult, bool]]:
 
 
 def read(context: Context, *ranges: Range) -> Steps[list[RangeResult]]:
-    """All at one revision."""
+    """Read all ranges at one revision."""
     answer, _ = yield from commit(context, TxnParts().then(*ranges))
     return [as_range(response) for response in answer.responses]
 
@@ -224,7 +224,7 @@ def get(context: Context, key: bytes) -> Steps[KeyValue | None]:
 
 
 def object_names(context: Context, folder: bytes) -> Steps[list[str]]:
-    """Of all objects in the folder that have a key: one read for each."""
+    """The names of all objects in the folder that have a key. Takes one read per object."""
     found: list[str] = []
     start = folder
     while True:
@@ -258,7 +258,7 @@ def kept_lease(context: Context, ttl: int, *, has_standby: bool = False) -> Step
 
 
 def revoke(context: Context, lease: OwnedLease) -> Steps[bool]:
-    """False if the lease had already ended by itself, or somebody else had revoked it."""
+    """Revoke the lease. Returns False if it had expired, or another client had revoked it."""
     lease.check_process()
     has_ended, was_released = lease.has_ended(context.clock()), lease.is_released
     lease.is_abandoned = lease.is_released = True

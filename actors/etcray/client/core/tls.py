@@ -1,4 +1,4 @@
-"""How a client speaks TLS: whom it believes, what it shows, and what went wrong in one sentence."""
+"""The client's TLS: trusted certificates, the client certificate, and readable error messages."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from etcray.client.errors import Reach
 from etcray.support.tls_files import Renewed, TlsFileError, check_readable, load_authorities, load_identity
 
 BEGIN: Final = "-----BEGIN CERTIFICATE-----"
-NOT_NOW: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
-"""Of a socket that does not wait, with TLS or without."""
+WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+"""Raised by a non-blocking socket that is not ready, with or without TLS."""
 
 
 class TlsOptions(NamedTuple):
-    """Paths of files in PEM, and None for what is left out. `server_cert` may be the certificate itself."""
+    """Paths of PEM files, or None. `server_cert` may also be the certificate's text."""
 
     ca: str | None = None
     cert: str | None = None
@@ -26,26 +26,26 @@ class TlsOptions(NamedTuple):
 
     @property
     def is_wanted(self) -> bool:
-        """Endpoints without a scheme speak TLS then, as with etcdctl."""
+        """Whether any option is set. Endpoints without a scheme then use TLS, as with etcdctl."""
         return any(self)
 
 
 class Tls:
-    """That of one client. Files are read anew for new connections once they have changed."""
+    """The TLS contexts of one client. Changed files are reloaded for new connections."""
 
     def __init__(self, options: TlsOptions) -> None:
         self._options = options
         self._lock = threading.Lock()
         self._contexts: dict[str, Renewed] = {}
-        """By what is spoken inside."""
+        """By ALPN protocol."""
 
     def check(self) -> None:
-        """Raises TlsFileError, a ValueError, if a file is of no use."""
+        """Raises TlsFileError, a ValueError, for an unusable file."""
         if self._options.is_wanted:
             self._renewed("h2")
 
     def context(self, endpoint: str, protocol: str = "h2") -> ssl.SSLContext | None:
-        """None: no TLS there. Raises TlsFileError, an OSError."""
+        """The context for an endpoint; None if it does not use TLS. Raises TlsFileError, an OSError."""
         return self._renewed(protocol).context() if is_secure(endpoint) else None
 
     def _renewed(self, protocol: str) -> Renewed:
@@ -71,7 +71,7 @@ def _make(options: TlsOptions, protocol: str) -> ssl.SSLContext:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     elif options.server_cert:
-        context.check_hostname = False  # nobody else has the key of this very certificate
+        context.check_hostname = False  # a pinned certificate identifies the server
         context.load_verify_locations(cadata=_first_certificate(options.server_cert))
     elif options.ca:
         load_authorities(context, options.ca)
@@ -85,7 +85,7 @@ def _make(options: TlsOptions, protocol: str) -> ssl.SSLContext:
 
 
 def _first_certificate(path: str) -> str:
-    """Without those of authorities behind it. Raises TlsFileError."""
+    """The leaf certificate of a chain. Raises TlsFileError."""
     text = path
     if not text.startswith(BEGIN):
         check_readable(path, "certificate")
@@ -99,12 +99,12 @@ def _first_certificate(path: str) -> str:
 
 
 def server_name(endpoint: str) -> str:
-    """For whom its certificate has to be."""
+    """The name that the server's certificate must have."""
     return host_and_port(endpoint)[0]
 
 
-LASTING: Final = "TLS: "
-"""So begins what will not be better in a moment. Gateways write it, too."""
+PERMANENT_PREFIX: Final = "TLS: "
+"""The prefix of errors that a retry cannot fix. Gateways use it too."""
 
 _REASONS: Final = {
     "CERTIFICATE_EXPIRED": "the server rejected the client certificate: it has expired",
@@ -126,25 +126,25 @@ _REASONS: Final = {
     "PACKET_LENGTH_TOO_LONG": "the server does not use TLS: use http://",
     "RECORD_LAYER_FAILURE": "the server does not use TLS: use http://",
 }
-"""By how OpenSSL calls what went wrong, without what stands before it."""
+"""Messages by the suffix of OpenSSL's reason code."""
 
 
 def explain(error: BaseException) -> str:
-    """What ended a connection, or kept it from beginning."""
+    """A readable message for a connection error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         advice = "; if it is the right server, pass its CA certificate as ca (--cacert)"
         is_unknown = "self-signed" in error.verify_message or "issuer" in error.verify_message
         return (
-            f"{LASTING}the server's certificate cannot be verified: "
+            f"{PERMANENT_PREFIX}the server's certificate cannot be verified: "
             f"{error.verify_message}{advice * is_unknown}"
         )
     reason = getattr(error, "reason", None) or ""
     for name, sentence in _REASONS.items():
         if reason.endswith(name):
-            return LASTING + sentence
-    return f"{LASTING}{error}" if isinstance(error, TlsFileError) else str(error)
+            return PERMANENT_PREFIX + sentence
+    return f"{PERMANENT_PREFIX}{error}" if isinstance(error, TlsFileError) else str(error)
 
 
 def reach_after(reason: str) -> Reach:
-    """Of a call for which there was no connection."""
-    return Reach.NEVER if reason.startswith(LASTING) else Reach.NOBODY
+    """The `Reach` of a call that could not connect for this reason."""
+    return Reach.MISCONFIGURED if reason.startswith(PERMANENT_PREFIX) else Reach.NOT_RECEIVED

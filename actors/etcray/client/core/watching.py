@@ -1,11 +1,11 @@
 # etcray: pure
-"""What a watch is, and how all watches of a client share one stream. Pure: bytes in, bytes out, no clock.
+"""The state of watches, and their multiplexing on one stream. Pure: bytes in, bytes out, no clock.
 
 A `WatchState` knows which revision its consumer needs next. Whatever happens to the stream, the watch
 is created again from there, so the consumer sees every event once and in order:
 
-1. A batch of events moves `next_revision` behind its last event, a progress notification behind the
-   revision that it names, the first answer to a watch "from now" behind the revision of its header.
+1. A batch of events moves `next_revision` past its last event, and a progress notification past its revision.
+   For a watch "from now", the create response moves it past the revision in its header.
 2. When the stream breaks, the hub forgets the ids that the server gave, and the next stream begins with
    a create request per watch.
 3. When a consumer is slower than the events, its watch alone is cancelled at the server (paused) and
@@ -146,12 +146,12 @@ class Phase(enum.Enum):
     ENDED = "cancelled, or failed with `error`"
 
 
-def _nobody() -> None:
+def _no_listener() -> None:
     pass
 
 
 class WatchState:
-    """One watch: what it asks for, where it is, and what its consumer has not taken yet."""
+    """One watch: its request, its position, and the batches that its consumer has not taken yet."""
 
     def __init__(self, key: Data, range_end: Data | None, options: WatchOptions) -> None:
         start, end = key_interval(
@@ -170,16 +170,16 @@ class WatchState:
         )
         self.phase = Phase.WAITING
         self.watch_id: int | None = None
-        """What the server calls it on the present stream; not None if and only if it is active."""
+        """The server's ID on the current stream. It is set exactly while the watch is active."""
         self.next_revision = options.get("start_revision", 0)
         """The first revision that the consumer may still lack; 0 until the server said what "now" is."""
         self.was_created = False
         """True once a server has accepted it: from then on, nothing is missed."""
         self.was_denied = False
-        """Once, with the token that there was then."""
+        """Whether it was denied once. The first denial is retried with a new token."""
         self.error: EtcrayError | None = None
-        self.changed: Callable[[], None] = _nobody
-        """Called when the consumer has something to see; set by the shell."""
+        self.changed: Callable[[], None] = _no_listener
+        """Called when there is a new batch, state or error. The watch's owner sets it."""
         self._newest_event_revision = 0
         self._batches: deque[WatchBatch] = deque()
         self._events_pending = 0
@@ -212,7 +212,7 @@ class WatchState:
         )
 
     def was_accepted(self, watch_id: int, revision: int) -> None:
-        """The server created it, when the store was at this revision."""
+        """Record that the server created the watch at `revision`."""
         assert self.phase is Phase.CREATING, f"a watch was created while it was {self.phase}"
         self.phase = Phase.ACTIVE
         self.watch_id = watch_id
@@ -244,7 +244,7 @@ class WatchState:
         return True
 
     def end(self, error: EtcrayError) -> None:
-        """The first reason stays."""
+        """End the watch. The first error is kept."""
         self.phase = Phase.ENDED
         self.watch_id = None
         if self.error is None:
@@ -274,21 +274,21 @@ class WatchState:
 
 
 class ClientWatches:
-    """All watches of one client. Its methods answer with the messages to send on the present stream."""
+    """All watches of one client. Its methods return the messages to send on the current stream."""
 
     def __init__(self, jitter: random.Random, *, has_user: bool = False) -> None:
         self._has_user = has_user
         self._logins = 0
-        """In a row, of which none had a watch accepted."""
+        """Consecutive logins after which no watch was accepted."""
         self._watches: set[WatchState] = set()
         self._by_id: dict[int, WatchState] = {}
         self._unanswered: deque[WatchState] = deque()
-        """Whose create requests the present stream carries, oldest first."""
+        """The watches whose create requests are unanswered on the current stream, oldest first."""
         self._is_connected = False
         self._failures = 0
         self._jitter = jitter
         self.last_failure = (Code.DEADLINE_EXCEEDED, "timed out waiting for a response")
-        """Why the last stream ended; for those who waited in vain."""
+        """Why the last stream ended; reported if a watch does not start in time."""
 
     @property
     def is_idle(self) -> bool:
@@ -300,7 +300,7 @@ class ClientWatches:
         return self._create(watch) if self._is_connected else []
 
     def cancel(self, watch: WatchState) -> list[bytes]:
-        """The consumer wants no more: not even what is queued."""
+        """Cancel a watch, and discard its queued batches."""
         self._watches.discard(watch)
         watch_id = watch.watch_id
         watch.discard()
@@ -321,15 +321,15 @@ class ClientWatches:
         return [rpc_pb2.WatchRequest(progress_request=request).SerializeToString()]
 
     def connected(self) -> list[bytes]:
-        """A new stream is there."""
+        """Call this when a new stream is open."""
         assert not self._is_connected, "a second stream was opened"
         self._is_connected = True
         waiting = [watch for watch in self._watches if watch.phase is Phase.WAITING]
         return [message for watch in waiting for message in self._create(watch)]
 
     def disconnected(self, code: Code, message: str, endpoints: int) -> float:
-        """The stream ended. Answers how many seconds to wait before the next; if a next one cannot
-        help, all watches are ended."""
+        """Call this when the stream has ended. Returns the seconds to wait before reconnecting. Ends all
+        watches if reconnecting cannot help."""
         self.dropped()
         self.last_failure = (code, message)
         if self._needs_token(message):
@@ -341,7 +341,7 @@ class ClientWatches:
         return pause_seconds(self._failures, endpoints, self._jitter)
 
     def dropped(self) -> None:
-        """The stream is gone, because nobody needed it or because it failed."""
+        """Forget the stream, after it was closed as idle or has failed."""
         self._is_connected = False
         self._by_id.clear()
         self._unanswered.clear()
@@ -356,8 +356,8 @@ class ClientWatches:
             self._watches.pop().end(error)
 
     def received(self, data: bytes) -> list[bytes]:
-        """One message of the stream. Raises `CallError` if the stream's token is not good any more: the next
-        stream has another, and all watches."""
+        """Process one response. Raises `CallError` if the stream's token was rejected; the next stream then
+        recreates all watches with a new one."""
         self._failures = 0
         message = rpc_pb2.WatchResponse.FromString(data)
         if message.created:
@@ -366,7 +366,7 @@ class ClientWatches:
             return [sent for watch in [*self._by_id.values()] for sent in self._offer(watch, message, 0)]
         watch = self._by_id.get(message.watch_id)
         if watch is None:
-            return []  # what was under way when the watch was cancelled
+            return []  # it was in flight when the watch was cancelled
         if message.canceled:
             self._check_token(watch, message)
             del self._by_id[message.watch_id]
@@ -383,9 +383,9 @@ class ClientWatches:
         reason = refusal[2] if refusal is not None else ""
         if self._has_user and reason == store.PERMISSION_DENIED.message and not watch.was_denied:
             watch.was_denied = True
-            reason = store.INVALID_AUTH_TOKEN.message  # older etcds say one for the other
+            reason = store.INVALID_AUTH_TOKEN.message  # older etcd reports a bad token as a denial
         if self._needs_token(reason):
-            raise CallError(store.INVALID_AUTH_TOKEN.code, reason, Reach.SERVER)
+            raise CallError(store.INVALID_AUTH_TOKEN.code, reason, Reach.ANSWERED)
 
     def _on_created(self, message: rpc_pb2.WatchResponse) -> list[bytes]:
         if not self._unanswered:
@@ -434,7 +434,7 @@ def _cancel_message(watch_id: int) -> bytes:
 
 
 def _refusal(code: Code, message: str) -> EtcrayError:
-    return error_for(CallError(code, message, Reach.SERVER), writes=False)
+    return error_for(CallError(code, message, Reach.ANSWERED), writes=False)
 
 
 def _error_of(message: rpc_pb2.WatchResponse, watch: WatchState) -> EtcrayError:
@@ -455,7 +455,7 @@ def _error_of(message: rpc_pb2.WatchResponse, watch: WatchState) -> EtcrayError:
 
 
 def _code_named(name: str) -> Code:
-    """As Go writes it: `PermissionDenied`."""
+    """Parse Go's name of a status code, such as `PermissionDenied`."""
     words = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name).upper()
     return Code[words] if words in Code.__members__ else Code.UNKNOWN
 

@@ -1,5 +1,5 @@
 # Made from aio/auth.py by .build/blocking_client.py: edit that, and run this.
-"""The blocking client's methods about users and roles."""
+"""The blocking client's methods for users and roles."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Auth:
         self._client._call(users.change("UserChangePassword", request))
         identity = self._client._identity
         if identity is not None and identity.user == name:
-            identity.has_new_password(password)
+            identity.set_password(password)
 
     def user(self, name: str) -> User:
         return self._client._call(users.user(name))

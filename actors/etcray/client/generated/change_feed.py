@@ -33,7 +33,7 @@ _PASSING: Final = ("busy", "cancelled")
 
 
 class Source(Protocol):
-    """What the feed needs of the client."""
+    """The client methods that the feed uses."""
 
     def sql(
         self, query: str, parameters: Parameters | None = None, *, rows_max: int | None = None
@@ -66,7 +66,7 @@ class Changes:
 
     @property
     def cluster_id(self) -> str:
-        """Whose revision that is. Pass it with `since`, so that a restore in between is noticed."""
+        """The cluster that `revision` belongs to. Pass it with `since`, to detect a restore."""
         return self._cursor.lineage.cluster_id
 
     def poll(self, timeout: float | None = None) -> Change | None:
@@ -95,19 +95,19 @@ class Changes:
         return self._has_answer and (not isinstance(error, UnavailableError) or error.is_passing)
 
     def _wait(self, deadline: float) -> bool:
-        """Whether it is time to query again."""
+        """Wait for a change under the prefix. Returns whether it is time to query again."""
         until = min(deadline, self._queried_at + IDLE_SECONDS)
         try:
             with self._client.watch(
                 self._cursor.prefix, prefix=True, start_revision=self.revision + 1
             ) as watch:
-                has_news = watch.next_batch(max(0.0, until - time.monotonic())) is not None
+                has_events = watch.next_batch(max(0.0, until - time.monotonic())) is not None
         except CompactedError:
-            has_news = True
-        if has_news:
+            has_events = True
+        if has_events:
             time.sleep(max(0.0, self._queried_at + PACE_SECONDS - time.monotonic()))
         # A short timeout may end before a new watch delivers anything.
-        return has_news or time.monotonic() >= self._queried_at + RETRY_SECONDS
+        return has_events or time.monotonic() >= self._queried_at + RETRY_SECONDS
 
     def _fetch(self) -> None:
         cursor = self._cursor

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from etcray.client import results
 from etcray.client.core import calls, steps
-from etcray.client.core.keeping import LeaseOrId, OnLost, id_of
+from etcray.client.core.leases import LeaseOrId, OnLost, id_of
 from etcray.client.core.requests import (
     DeleteOptions,
     FilterOptions,
@@ -233,7 +233,7 @@ class Client(Caller):
             retry_seconds=self.timeout,
             time_zone=time_zone,
         )
-        return self._as_user(lambda token: call.run(self._round, self._jitter, self._tls, token))
+        return self._as_user(lambda token: call.run(self._rotation, self._jitter, self._tls, token))
 
     def duckdb(self, directory: Directory = None) -> Connection:
         """A DuckDB connection in this process with the history's tables and functions, for joins with
@@ -265,7 +265,7 @@ class Client(Caller):
         """Close the connections. Pending calls fail, watches end and keep-alives stop; a later call
         reconnects."""
         self._watches.close()
-        self._keeper.close()
+        self._renewer.close()
         self._channels.close()
 
     def __enter__(self) -> Self:

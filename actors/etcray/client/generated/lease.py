@@ -1,5 +1,5 @@
 # Made from aio/lease.py by .build/blocking_client.py: edit that, and run this.
-"""The blocking client's leases, and sessions that keep one."""
+"""The blocking client's leases and sessions."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from typing import Self, TypeVar
 
 from etcray.client import results
 from etcray.client.core import calls
-from etcray.client.core.keeping import OnLost, OwnedLease, logger, loss_is_news
+from etcray.client.core.leases import OnLost, OwnedLease, logger, should_raise_loss
 from etcray.client.errors import EtcrayError, LeaseLostError, NotAnsweredError, NotFoundError
 from etcray.client.generated.caller import Caller
 from etcray.client.objects.handles import SingleUser
-from etcray.client.sync.keeper import Loss, Owner
+from etcray.client.sync.keep_alive import Loss, Owner
 from etcray_storage import errors as store
 from etcray_storage.errors import Code
 
@@ -37,7 +37,7 @@ class GrantedLease(OwnedLease):
         self.lost = Loss()
         self._client = client
         self._is_copy = False
-        """Its deadline is from another process, which may have renewed it since."""
+        """Whether it was unpickled. The original's process may have renewed it since."""
 
     def keep_alive_once(self) -> int:
         """Renew the lease now and return the new TTL. Raises LeaseLostError if it no longer exists."""
@@ -61,7 +61,7 @@ class GrantedLease(OwnedLease):
             self.keep_alive_once()
         if on_lost is not None:
             self.tell_when_lost(on_lost)
-        self._client._keeper.add(self)
+        self._client._renewer.add(self)
 
     def check(self) -> None:
         """Raises LeaseLostError if the lease is lost, or has expired by this process's clock."""
@@ -85,11 +85,11 @@ class GrantedLease(OwnedLease):
         self._revoke()
 
     def _revoke(self) -> bool:
-        """False if the lease had already ended by itself, or somebody else had revoked it."""
+        """Revoke the lease. Returns False if it had expired, or another client had revoked it."""
         self.check_process()
         has_ended, was_released = self.has_ended(time.monotonic()), self.is_released
         self.is_released = True
-        self._client._keeper.remove(self)
+        self._client._renewer.remove(self)
         try:
             call_once(self._client, calls.revoke_lease(self.id))
         except NotFoundError:
@@ -110,8 +110,8 @@ class GrantedLease(OwnedLease):
 
 
 def call_once(client: Caller, call: calls.Call[T]) -> T | None:
-    """The answer to a repeatable call. None if it had to be repeated: the second answer may only show what
-    the first copy did."""
+    """Send a repeatable call. Returns None if it had to be resent, because the second response may only show
+    the effect of the first request."""
     try:
         return client._call(replace(call, writes=True))
     except NotAnsweredError:
@@ -201,8 +201,12 @@ def leave_block(
     lease: OwnedLease | None = None,
     loss: Callable[[], LeaseLostError] | None = None,
 ) -> None:
-    """End a block. Raises `loss()` if `lease` ended during it, which `release` may be the first to find out,
-    or else the error of `release`; but never in place of an error of the block that says more."""
+    """End a block by calling `release`.
+
+    Raises `loss()` if `lease` ended during the block, which `release` may be the first to notice. That does
+    not replace a LeaseLostError or an interrupt of the block. An error of `release` is raised only if the
+    block succeeded and the lease was not lost.
+    """
     if owner is not None:
         owner.release()
     if lease is not None and lease.has_ended(time.monotonic()):
@@ -214,6 +218,6 @@ def leave_block(
             raise
         if not isinstance(failure, LeaseLostError):
             logger.warning("could not release; it expires with its lease: %s", failure)
-    is_news = loss_is_news(error) or (owner is not None and owner.was_interrupted(error))
-    if is_news and lease is not None and lease.lost.is_set():
+    should_raise = should_raise_loss(error) or (owner is not None and owner.was_interrupted(error))
+    if should_raise and lease is not None and lease.lost.is_set():
         raise (loss or lease.loss)() from error

@@ -12,7 +12,7 @@ from typing import Self
 
 from etcray.client.core import calls, recipes
 from etcray.client.core.forks import PARENT
-from etcray.client.core.keeping import logger
+from etcray.client.core.leases import logger
 from etcray.client.core.recipes import PlaceHolder
 from etcray.client.errors import (
     CompactedError,
@@ -27,14 +27,14 @@ from etcray.client.generated.lease import Session, call_once, leave_block
 from etcray.client.generated.object_base import run
 from etcray.client.objects.handles import SingleUser
 from etcray.client.results import KeyValue
-from etcray.client.sync.keeper import Owner
+from etcray.client.sync.keep_alive import Owner
 from etcray.client.sync.watch import Watch
 from etcray.client.values import Data
 from etcray_storage.errors import Code
 
 
 class _Contender(PlaceHolder):
-    """What locks and elections have in common: a place in a queue, which hangs on a session."""
+    """The base of locks and elections: a place in a queue of waiters, tied to a session."""
 
     def __init__(self, client: Caller, name: Data, ttl: int, session: Session | None) -> None:
         super().__init__(name)
@@ -43,7 +43,7 @@ class _Contender(PlaceHolder):
         self._given = session
         self._session: Session | None = None
         self._owner: Owner | None = None
-        """Who is inside our `with` block, and needs the place."""
+        """The code inside the `with` block."""
         refusal = f"this handle of {name!r} is in use. It is not reentrant: create one for each holder"
         self._block, self._attempt = SingleUser(refusal), SingleUser(refusal)
 
@@ -62,7 +62,7 @@ class _Contender(PlaceHolder):
         self._client._call(recipes.leave(self.name, session.lease.id))
 
     def _give_up(self, session: Session) -> None:
-        """Leave the queue; whatever goes wrong with that, the lease ends it."""
+        """Leave the queue. If that fails, the key is deleted when its lease expires."""
         try:
             self._leave(session)
         except EtcrayError as error:
@@ -86,7 +86,7 @@ class Lock(_Contender):
         super().__init__(client, name, ttl, session)
         self._timeout = timeout
         self._was_lost = False
-        """What the last `release` found."""
+        """Whether the last `release` found the lock lost."""
 
     def acquire(self, timeout: float | None = None) -> bool:
         """Return True once the lock is held, or False after `timeout` seconds; 0 tries once.

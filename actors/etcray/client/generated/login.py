@@ -16,7 +16,7 @@ from etcray.client.sync.channels import Channels, Stream
 
 
 class Login(Channels):
-    """Whoever needs a token while one is being had waits for the same one."""
+    """Channels that log in. Concurrent callers wait for the same login."""
 
     has_user = True
 
@@ -41,7 +41,7 @@ class Login(Channels):
                     raise
 
     def stream(self, endpoint: str, path: str, metadata: Metadata = (), seconds: float = math.inf) -> Stream:
-        """Begin a call whose messages go both ways. Raises `CallError`."""
+        """Start a bidirectional streaming call. Raises `CallError`."""
         until = time.monotonic() + seconds
         token = self.token(endpoint, min(seconds, STREAM_CONNECT_SECONDS_MAX))
         stream = super().stream(endpoint, path, (*metadata, *token), until - time.monotonic())
@@ -49,7 +49,7 @@ class Login(Channels):
         return stream
 
     def token(self, endpoint: str, seconds: float) -> Metadata:
-        """Raises `CallError`: it was asked for in vain, and nothing else was."""
+        """The metadata with the token, after a login if necessary. Raises `CallError` if the login fails."""
         identity = self._identity
         while (token := identity.metadata()) is None:
             logins = identity.logins

@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, Self, TypeVar
 
 from etcray.client.compare import Condition
 from etcray.client.core import steps
-from etcray.client.core.keeping import logger
+from etcray.client.core.leases import logger
 from etcray.client.core.requests import Operation, Put
 from etcray.client.core.steps import BATCH_ITEMS_MAX
 from etcray.client.errors import EtcrayError

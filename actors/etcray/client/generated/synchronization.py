@@ -8,7 +8,7 @@ from typing import Self, cast
 
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import steps
-from etcray.client.core.keeping import logger
+from etcray.client.core.leases import logger
 from etcray.client.errors import EtcrayError, LeaseLostError, LockLostError
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.lease import GrantedLease, leave_block
@@ -16,12 +16,12 @@ from etcray.client.generated.object_base import Handle
 from etcray.client.objects import permits
 from etcray.client.objects.handles import enter_block, exit_block, held_in_block
 from etcray.client.objects.rounds import Participant
-from etcray.client.sync.keeper import Owner
+from etcray.client.sync.keep_alive import Owner
 from etcray_storage.errors import Code
 
 
 def _give_up(lease: GrantedLease) -> None:
-    """After another error, which is the one to report."""
+    """Revoke the lease after another error. A failure is only logged, so as not to hide that error."""
     try:
         lease.revoke()
     except EtcrayError as error:

@@ -13,7 +13,7 @@ What it promises
 
 Modules
 -------
-Protocols are pure generators of `steps`, which tests interleave under a seed:
+Protocols are pure generators of `core.steps`, which tests interleave under a seed:
 
     updates          dictionaries, counters and actor state
     permits, rounds  semaphores, barriers
@@ -21,9 +21,8 @@ Protocols are pure generators of `steps`, which tests interleave under a seed:
     codecs, errors   values to bytes; the exceptions
     pickling         pickles whose instances keep their class
 
-asynchronous_base runs a protocol with a client. asynchronous_values, asynchronous_sync and asynchronous_queue
-are the handles that users get; blocking_base, blocking_values, blocking_sync and blocking_queue are generated
-from these four by `.build/blocking_client.py`. `handles` has what cannot be generated.
+The handles that users get are in `client.aio`. `handles` has the parts of them that cannot be generated for
+the blocking client.
 
 What it leaves out
 ------------------

@@ -1,4 +1,4 @@
-"""What the blocking and the asyncio handles do not get from the generator: operators, and `with` blocks."""
+"""The hand-written parts of the object handles: dictionary operators, and the state of `with` blocks."""
 
 from __future__ import annotations
 
@@ -98,11 +98,11 @@ class Operators(MutableMapping[str, V]):
         return iter(self.sorted_keys())
 
     def items(self) -> ItemsView[str, V]:
-        """Of one snapshot."""
+        """The entries at one revision."""
         return self.snapshot().items()
 
     def values(self) -> ValuesView[V]:
-        """Of one snapshot."""
+        """The values at one revision."""
         return self.snapshot().values()
 
     def popitem(self) -> tuple[str, V]:

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 
 from etcray.client.compare import CreateRevision, Version
 from etcray.client.core import calls, steps
-from etcray.client.core.keeping import OwnedLease
+from etcray.client.core.leases import OwnedLease
 from etcray.client.core.requests import Put, Range
 from etcray.client.core.steps import WAIT_SECONDS_MAX, Context, Steps, Wait, as_range, when
 from etcray.client.errors import LockTimeoutError, PreconditionError

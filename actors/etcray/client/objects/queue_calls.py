@@ -59,7 +59,7 @@ def put(
 
 
 def split_ready(context: Context, layout: Layout, pair: KeyValue, item: Item, size: int) -> Steps[None]:
-    """Into packs of `size` items."""
+    """Split a ready pack into packs of `size` items."""
     items = list(unpacked(pair.key, item))
     pieces = (layout.put_ready(*packed(items[at : at + size])) for at in range(0, len(items), size))
     splitting = layout.leave_ready(pair, *(put for piece in pieces for put in piece))
@@ -67,7 +67,7 @@ def split_ready(context: Context, layout: Layout, pair: KeyValue, item: Item, si
 
 
 def _split_active(context: Context, pair: KeyValue | None) -> Steps[None]:
-    """Into single items."""
+    """Split an active pack into single items."""
     if pair is not None and (item := item_in(pair)) is not None:
         folder = pair.key.removesuffix(id_in(pair.key))
         puts = (Put(folder + name, encode_item(one)) for name, one in unpacked(pair.key, item))

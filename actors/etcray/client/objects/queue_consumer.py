@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from etcray.client.compare import CreateRevision
 from etcray.client.core import calls, steps
-from etcray.client.core.keeping import OwnedLease
+from etcray.client.core.leases import OwnedLease
 from etcray.client.core.requests import Put, Range, TxnParts
 from etcray.client.core.steps import BATCH_ITEMS_MAX, VALUE_BYTES_MAX, Context, Steps, Wait, as_range, as_txn
 from etcray.client.errors import CompactedError
@@ -55,7 +55,7 @@ narrowed to about this many."""
 
 
 class Holder:
-    """A consumer's lease. It is renewed for as long as somebody can still settle an item that it holds."""
+    """A consumer's lease. It is renewed while any item that it holds can still be settled."""
 
     def __init__(self, lease: OwnedLease) -> None:
         self.lease = lease
@@ -64,8 +64,8 @@ class Holder:
         self.outstanding: set[object] = set()
 
     def forget(self, token: object, *, is_settled: bool) -> None:
-        """An item that nobody will settle returns only if the lease ends, so no more are claimed with it.
-        Called by finalizers, so it takes no lock."""
+        """Stop tracking a delivery. An unsettled item returns only when the lease ends, so the lease then
+        claims no more items. Finalizers call this, so it takes no lock."""
         self.outstanding.discard(token)
         if not is_settled:
             self.is_retired = True
@@ -108,7 +108,7 @@ class Consumer:
             candidates = ()
         while True:
             if not candidates:
-                page, wake_at = yield from self._look(context, limit)
+                page, wake_at = yield from self._read_head(context, limit)
                 candidates = page.kvs
             if not candidates:
                 if context.clock() >= deadline:
@@ -164,7 +164,7 @@ class Consumer:
             span = (self._high_ns or context.wall_ns()) - first
             self._high_ns = first + 1 + span * WINDOW_KEYS // page.count if first and span > 0 else None
 
-    def _look(self, context: Context, limit: int) -> Steps[tuple[RangeResult, float]]:
+    def _read_head(self, context: Context, limit: int) -> Steps[tuple[RangeResult, float]]:
         """The head of the queue, and when to look again if it is empty."""
         layout = self._layout
         if context.clock() < self._maintain_at:
@@ -254,8 +254,8 @@ class Consumer:
         for pair in self._choose(context, candidates, limit) or candidates[:1]:
             item = item_in(pair)
             if item is None:
-                burial = layout.leave_ready(pair, Put(layout.dead + id_in(pair.key), pair.value))
-                yield from steps.commit(context, TxnParts().then(burial))
+                dead_letter = layout.leave_ready(pair, Put(layout.dead + id_in(pair.key), pair.value))
+                yield from steps.commit(context, TxnParts().then(dead_letter))
             elif len(item.items) > limit:
                 yield from queue_calls.split_ready(context, layout, pair, item, limit)
             else:

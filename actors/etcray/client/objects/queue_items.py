@@ -10,7 +10,7 @@
     owners/LEASE           the same without a lease: what is left of a dead consumer until its items are back
 
 Servers pay per key, so items that are put together share one: a *pack* `ID+COUNT` below `ready/` or `active/`
-holds COUNT items with consecutive IDs. Whoever needs only some of them splits it first. Each ready pack has
+holds COUNT items with consecutive IDs. A consumer that needs only some splits it first. Each ready pack has
 an empty key `packs/ID+COUNT`, so that counting items does not list the queue.
 
 Every move compares the item's mod revision, so of two competing moves one wins, and a late copy does nothing.
@@ -45,7 +45,7 @@ class Item(msgspec.Struct, frozen=True, omit_defaults=True):
     value: msgspec.Raw = msgspec.Raw()
     pickle: bytes = b""
     items: tuple[Item, ...] = ()
-    """Of a pack; the fields below then apply to all of them."""
+    """The items of a pack. The fields below then apply to all of them."""
     attempts: int = 0
     """Deliveries so far."""
     is_last: bool = False
@@ -100,7 +100,7 @@ def count_in(key: bytes) -> int:
 
 
 def packed(entries: Sequence[tuple[bytes, Item]]) -> tuple[bytes, Item]:
-    """Items with consecutive ids as one."""
+    """Combine items with consecutive ids into a pack."""
     if len(entries) == 1:
         return entries[0]
     return entries[0][0] + b"+%d" % len(entries), Item(items=tuple(item for _, item in entries))
@@ -170,7 +170,7 @@ class Layout:
 class ActivePack:
     key: bytes
     is_split: bool = False
-    """As far as this process knows."""
+    """Whether this process knows that the pack was split."""
 
 
 @dataclass(frozen=True, slots=True)

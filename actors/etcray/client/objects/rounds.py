@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from etcray.client.compare import Condition, CreateRevision, Version
 from etcray.client.core import calls, steps
-from etcray.client.core.keeping import OwnedLease
+from etcray.client.core.leases import OwnedLease
 from etcray.client.core.requests import Delete, Put, Range, TxnParts
 from etcray.client.core.steps import WAIT_SECONDS_MAX, Context, Steps, Wait, as_range, when
 from etcray.client.errors import PreconditionError
@@ -76,7 +76,7 @@ class Participant:
             return index
         is_incomplete = Version(self._arrivals) < target
         while True:
-            view = yield from self._look()
+            view = yield from self._read_state()
             now = view.arrivals
             if now is not None and now.create_revision == arrived.create_revision and now.version >= target:
                 return index
@@ -101,7 +101,7 @@ class Participant:
     def _arrive(self) -> Steps[KeyValue]:
         """The key `arrivals` as this arrival left it."""
         while True:
-            view = yield from self._look()
+            view = yield from self._read_state()
             self._check(view)
             if view.has_dead:
                 yield from self._break(_DIED)
@@ -120,7 +120,7 @@ class Participant:
                 )
                 return then.kvs[0]
 
-    def _look(self) -> Steps[_View]:
+    def _read_state(self) -> Steps[_View]:
         arrivals, broken, own, joined, live = yield from steps.read(
             self._context,
             Range(self._arrivals),

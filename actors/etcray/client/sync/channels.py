@@ -1,7 +1,7 @@
-"""The blocking client's connections, one per endpoint, made when they are first needed.
+"""The blocking client's connections: one per endpoint, opened on first use.
 
-They have no threads of their own. Whoever waits for an answer attends to the socket for everybody; when it
-has its own, the next one does. So a call that is alone is a write and a read, as on any socket.
+A connection has no thread of its own. One waiting caller polls the socket for all of them, and hands that job
+to the next when its own response has arrived. So a lone call is one write and one read.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Final
 
 from etcray.client.core import forks
-from etcray.client.core.http2 import PING_SECONDS, Call, Http2, Metadata, nobody
+from etcray.client.core.http2 import PING_SECONDS, Call, Http2, Metadata, no_listener
 from etcray.client.core.sockets import (
     STREAM_CONNECT_SECONDS_MAX,
     Address,
@@ -28,7 +28,7 @@ from etcray.client.core.sockets import (
     open_socket,
     scheme,
 )
-from etcray.client.core.tls import NOT_NOW, Tls, explain, reach_after, server_name
+from etcray.client.core.tls import WOULD_BLOCK, Tls, explain, reach_after, server_name
 from etcray.client.errors import CallError, Reach
 from etcray.protocol.http2_frames import Fault
 from etcray_storage.errors import Code
@@ -38,54 +38,56 @@ READ_BYTES: Final = 64 * KIB
 
 
 class Connection:
-    """One socket, on which all threads call."""
+    """One socket, shared by all threads."""
 
     def __init__(self, endpoint: str, connected: socket.socket) -> None:
-        self._alarm, self._bell = socket.socketpair()
-        """To wake the thread that waits for the socket."""
-        self._alarm.setblocking(False)
+        self._wake_sender, self._wake_receiver = socket.socketpair()
+        """A socket pair that wakes the polling thread."""
+        self._wake_sender.setblocking(False)
         connected.setblocking(False)
         self._socket = connected
         self._http2 = Http2(authority(endpoint), time.monotonic(), scheme(endpoint))
         self._loss = ""
         """Why the connection has ended."""
         self._lock = threading.Lock()
-        """For all of this. Methods that begin with _ are called with it held."""
-        self._is_attended = False
-        """A thread waits for the socket, with the lock free."""
-        self._bystanders: dict[Call, threading.Condition] = {}
-        """They wait for what it reads, each for its own call."""
+        """Guards all state. Methods that begin with _ are called with it held."""
+        self._is_polling = False
+        """Whether a thread is polling the socket. It releases the lock for that."""
+        self._waiters: dict[Call, threading.Condition] = {}
+        """The other waiting threads, by their call."""
 
     def __del__(self) -> None:
-        """Of a client that nobody closed."""
+        """Close the sockets of a client that was never closed."""
         self._close_sockets()
 
-    def greet(self, until: float) -> None:
-        """Return when the server has greeted. Raises `CallError`."""
+    def await_preface(self, until: float) -> None:
+        """Wait for the server's preface. Raises `CallError`."""
         with self._lock:
             self._write()
-            while not self._http2.is_greeted and not self._loss:
+            while not self._http2.has_preface and not self._loss:
                 left = until - time.monotonic()
                 if left > 0.0:
-                    self._attend(left)
+                    self._poll(left)
                 else:
                     self._lose("it is not a gRPC server")
             if self._loss:
-                raise CallError(Code.UNAVAILABLE, self._loss, Reach.NOBODY)
+                raise CallError(Code.UNAVAILABLE, self._loss, Reach.NOT_RECEIVED)
 
     @property
     def is_usable(self) -> bool:
-        """Whether a call can begin here, by what the server has said up to now."""
+        """Whether a call can start here. Reads pending input first, to notice a closed connection."""
         with self._lock:
-            if not self._is_attended:
+            if not self._is_polling:
                 self._read()
             return self._http2.is_usable
 
     def begin(self, call: Call, request: bytes | None = None) -> None:
-        """With its only request, if there is just one. Raises `CallError`."""
+        """Start a call. Pass `request` for a unary one. Raises `CallError`."""
         with self._lock:
             if not self._http2.is_usable:
-                raise CallError(Code.UNAVAILABLE, self._loss or "the server is shutting down", Reach.NOBODY)
+                raise CallError(
+                    Code.UNAVAILABLE, self._loss or "the server is shutting down", Reach.NOT_RECEIVED
+                )
             self._http2.begin(call, time.monotonic())
             if request is not None:
                 self._http2.send(call, request, is_last=True)
@@ -97,15 +99,15 @@ class Connection:
             self._write()
 
     def answer(self, call: Call, until: float) -> bytes:
-        """The only message of a complete answer. Raises `CallError`."""
+        """Wait for the response of a unary call. Raises `CallError`."""
         with self._lock:
             self._wait(call, until, lambda: call.is_over)
             if call.failure is None and call.messages:
                 return self._http2.take(call)
-        raise call.failure or CallError(Code.INTERNAL, "the response has no message", Reach.OPEN)
+        raise call.failure or CallError(Code.INTERNAL, "the response has no message", Reach.UNKNOWN)
 
     def next_message(self, call: Call, until: float) -> bytes | None:
-        """None at the end. Raises `CallError`."""
+        """Wait for the next response message; None at the end of the stream. Raises `CallError`."""
         with self._lock:
             self._wait(call, until, lambda: bool(call.messages) or call.is_over)
             if call.messages:
@@ -117,76 +119,76 @@ class Connection:
         return None
 
     def cancel(self, call: Call) -> None:
-        """From any thread: whoever waits for its answer is told."""
+        """Cancel the call from any thread, and wake the thread that waits for it."""
         with self._lock:
             self._http2.cancel(call)
             self._write()
-            self._ring()
+            self._wake()
 
     def close(self) -> None:
-        """All calls end."""
+        """Close the socket, and fail all calls."""
         with self._lock:
             self._lose("the client was closed")
 
     # --- waiting ----------------------------------------------------------------------------------
 
     def _wait(self, call: Call, until: float, is_enough: Callable[[], bool]) -> None:
-        """Cancels the call if the time is up before, or if anything else interrupts this thread."""
+        """Wait until `is_enough()`. A timeout, or any exception in this thread, cancels the call."""
         try:
             while not is_enough():
                 left = until - time.monotonic()
                 if left <= 0.0:
                     raise CallError(Code.DEADLINE_EXCEEDED, "timed out waiting for a response", call.reach)
-                if self._is_attended:
-                    self._stand_by(call, left)
+                if self._is_polling:
+                    self._wait_for_poller(call, left)
                 else:
-                    self._attend(left)
+                    self._poll(left)
         except BaseException:
             self._http2.cancel(call)
             self._write()
             raise
         finally:
-            if self._bystanders and not self._is_attended:
-                next(iter(self._bystanders.values())).notify()
+            if self._waiters and not self._is_polling:
+                next(iter(self._waiters.values())).notify()
 
-    def _stand_by(self, call: Call, seconds: float) -> None:
-        """Until there is news of this call, or nobody attends to the socket any more."""
-        changed = self._bystanders[call] = threading.Condition(self._lock)
+    def _wait_for_poller(self, call: Call, seconds: float) -> None:
+        """Wait until this call changes, or the polling thread hands over."""
+        changed = self._waiters[call] = threading.Condition(self._lock)
         call.changed = changed.notify
         try:
             changed.wait(min(seconds, PING_SECONDS))
         finally:
-            call.changed = nobody
-            del self._bystanders[call]
+            call.changed = no_listener
+            del self._waiters[call]
 
-    def _attend(self, seconds: float) -> None:
+    def _poll(self, seconds: float) -> None:
         """Wait until something can be read or written, and do it."""
         try:
-            seconds = min(seconds, self._http2.look_after_silence(time.monotonic()))
+            seconds = min(seconds, self._http2.check_keepalive(time.monotonic()))
         except Fault as fault:
             self._lose(fault.text)
             return
         self._write()
         poll = select.poll()
         poll.register(self._socket, select.POLLIN | (select.POLLOUT if self._http2.out else 0))
-        poll.register(self._bell, select.POLLIN)
-        self._is_attended = True
+        poll.register(self._wake_receiver, select.POLLIN)
+        self._is_polling = True
         self._lock.release()
         try:
             ready = dict(poll.poll(math.ceil(seconds * 1000)))
         finally:
             self._lock.acquire()
-            self._is_attended = False
-        if self._bell.fileno() in ready:
-            self._bell.recv(READ_BYTES)
+            self._is_polling = False
+        if self._wake_receiver.fileno() in ready:
+            self._wake_receiver.recv(READ_BYTES)
         self._read()
         self._write()
 
-    def _ring(self) -> None:
-        """Something changed that the attending thread cannot see."""
-        if self._is_attended:
-            with suppress(BlockingIOError):  # it has been rung for long
-                self._alarm.send(b"\0")
+    def _wake(self) -> None:
+        """Wake the polling thread, after a change that it cannot see on the socket."""
+        if self._is_polling:
+            with suppress(BlockingIOError):  # its buffer is full, so it will wake anyway
+                self._wake_sender.send(b"\0")
 
     # --- the socket -------------------------------------------------------------------------------
 
@@ -200,7 +202,7 @@ class Connection:
                 self._http2.received(data, time.monotonic())
             if not data or self._http2.is_done:
                 self._lose("the server has closed the connection")
-        except NOT_NOW:
+        except WOULD_BLOCK:
             return
         except OSError as error:
             self._lose(explain(error))
@@ -212,33 +214,33 @@ class Connection:
         try:
             while out and not self._loss:
                 del out[: self._socket.send(out)]
-        except NOT_NOW:
-            self._ring()
+        except WOULD_BLOCK:
+            self._wake()
         except OSError as error:
             self._lose(explain(error))
 
     def _lose(self, reason: str) -> None:
-        """All calls end. The socket is closed as soon as nobody waits for it."""
+        """Fail all calls. The socket is closed as soon as no thread polls it."""
         if not self._loss:
             self._loss = reason
             self._http2.lose(reason)
-        if self._is_attended:
-            self._ring()
+        if self._is_polling:
+            self._wake()
         else:
             self._close_sockets()
 
     def _close_sockets(self) -> None:
-        for each in (self._socket, self._alarm, self._bell):
+        for each in (self._socket, self._wake_sender, self._wake_receiver):
             each.close()
 
 
 class Stream:
-    """A call whose messages go both ways. Iterate it for the server's."""
+    """A bidirectional streaming call. Iterating over it yields the server's messages."""
 
     def __init__(self, connection: Connection, call: Call, until: float) -> None:
         self._connection, self._call, self._until = connection, call, until
         self.failed: Callable[[CallError], object] = _ignore
-        """To be told why it ended, by whoever iterates it."""
+        """The reader calls this with the error that ended the stream, so that a refused token is dropped."""
 
     def send(self, request: bytes, *, is_last: bool = False) -> None:
         self._connection.send(self._call, request, is_last=is_last)
@@ -247,24 +249,24 @@ class Stream:
         self._connection.cancel(self._call)
 
     def __iter__(self) -> Iterator[bytes]:
-        """Until the server ends it. Raises `CallError`."""
+        """Yield messages until the server ends the stream. Raises `CallError`."""
         while (message := self._connection.next_message(self._call, self._until)) is not None:
             yield message
 
 
 def _ignore(_error: CallError) -> None:
-    """There is no token that could be the reason."""
+    """A client without a user has no token to drop."""
 
 
 class Channel:
-    """The way to one endpoint: its connection, and the next one when that has ended."""
+    """The connection to one endpoint, which is reopened after it has ended."""
 
     def __init__(self, endpoint: str, tls: Tls) -> None:
         self._endpoint = endpoint
         self._tls = tls
         self._lock = threading.Lock()
         self._newest: Future[Connection | CallError] | None = None
-        """Whoever comes while a connection is being made waits for the same one."""
+        """Concurrent callers wait for the same connection attempt."""
 
     def connection(self, until: float) -> Connection:
         """Raises `CallError`: nothing was sent."""
@@ -280,13 +282,15 @@ class Channel:
             except CallError as error:
                 newest.set_result(error)
             except BaseException as error:
-                newest.set_result(CallError(Code.UNAVAILABLE, f"interrupted by {error!r}", Reach.NOBODY))
+                newest.set_result(
+                    CallError(Code.UNAVAILABLE, f"interrupted by {error!r}", Reach.NOT_RECEIVED)
+                )
                 raise
         try:
             found = newest.result(max(0.0, until - time.monotonic()))
         except TimeoutError:
             found = CallError(
-                Code.DEADLINE_EXCEEDED, f"timed out connecting to {self._endpoint}", Reach.NOBODY
+                Code.DEADLINE_EXCEEDED, f"timed out connecting to {self._endpoint}", Reach.NOT_RECEIVED
             )
         if isinstance(found, CallError):
             raise CallError(*found.args)
@@ -310,7 +314,7 @@ def _close(made: Future[Connection | CallError]) -> None:
 
 
 def _connect(endpoint: str, tls: Tls, until: float) -> Connection:
-    """To the first of its addresses that answers. Raises `CallError`."""
+    """Connect to the first address of the endpoint that responds. Raises `CallError`."""
     reason = "timed out"
     for address in known_addresses(endpoint) or _look_up(endpoint, until):
         end = min(until, time.monotonic() + connect_seconds(endpoint))
@@ -321,9 +325,9 @@ def _connect(endpoint: str, tls: Tls, until: float) -> Connection:
             context = tls.context(endpoint)
             if context is not None:
                 connected = context.wrap_socket(connected, server_hostname=server_name(endpoint))
-                forks.keep_file(connected)
+                forks.register_file(connected)
             connection = Connection(endpoint, connected)
-            connection.greet(end)
+            connection.await_preface(end)
         except CallError as error:
             reason = error.message
         except OSError as error:
@@ -335,7 +339,7 @@ def _connect(endpoint: str, tls: Tls, until: float) -> Connection:
 
 
 def _look_up(endpoint: str, until: float) -> list[Address]:
-    """In a thread, as nothing else can be left behind when the time is up. Raises `CallError`."""
+    """Resolve the host name in a thread, because `getaddrinfo` has no timeout. Raises `CallError`."""
     host, port = host_and_port(endpoint)
     found: Future[list[Address]] = Future()
 
@@ -349,14 +353,14 @@ def _look_up(endpoint: str, until: float) -> list[Address]:
     try:
         return found.result(max(0.0, until - time.monotonic()))
     except (OSError, TimeoutError) as error:
-        raise CallError(Code.UNAVAILABLE, f"cannot resolve {host}: {error}", Reach.NOBODY) from error
+        raise CallError(Code.UNAVAILABLE, f"cannot resolve {host}: {error}", Reach.NOT_RECEIVED) from error
 
 
 class Channels:
-    """One for each endpoint."""
+    """The channels of one client, one per endpoint."""
 
     has_user = False
-    """Whether its calls say who asks."""
+    """Whether calls carry an auth token."""
 
     def __init__(self, tls: Tls) -> None:
         self._tls = tls
@@ -373,7 +377,7 @@ class Channels:
         return connection.answer(call, until)
 
     def stream(self, endpoint: str, path: str, metadata: Metadata = (), seconds: float = math.inf) -> Stream:
-        """Begin a call whose messages go both ways. Raises `CallError`."""
+        """Start a bidirectional streaming call. Raises `CallError`."""
         now = time.monotonic()
         call = Call(path, metadata)
         connection = self._channel(endpoint).connection(now + min(seconds, STREAM_CONNECT_SECONDS_MAX))
@@ -381,7 +385,7 @@ class Channels:
         return Stream(connection, call, now + seconds)
 
     def token(self, _endpoint: str, _seconds: float) -> Metadata:
-        """Tells who asks: nobody in particular."""
+        """The metadata that authenticates a call: empty, since there is no user."""
         return ()
 
     def was_refused(self, _token: Metadata, _message: str) -> bool:

@@ -1,7 +1,7 @@
 """The blocking client's watches: one thread reads the stream that all of them share.
 
-The thread lives while there are watches. What it knows, the hub and the watches' queues, is under one
-lock; each consumer waits on a condition of that lock that is its own.
+The thread runs while there are watches. One lock guards the hub and the watches' queues, and each consumer
+waits on its own condition of that lock.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from typing import Self, Unpack
 
 from etcray.client.core import watching
-from etcray.client.core.forks import PARENT, Belonging
-from etcray.client.core.retry import EndpointRound
+from etcray.client.core.forks import PARENT, ProcessBound
+from etcray.client.core.retry import EndpointRotation
 from etcray.client.core.watching import ClientWatches, WatchBatch, WatchEvent, WatchOptions, WatchState
 from etcray.client.errors import CallError, InvalidRequestError, Reach, UnavailableError, WatchCancelledError
 from etcray.client.sync.channels import Channels, Stream
@@ -23,9 +23,9 @@ from etcray_storage.errors import Code
 
 
 class WatchStream:
-    """The one stream of a client, opened when a first watch comes, dropped when the last one goes."""
+    """A client's watch stream. It is opened for the first watch, and dropped after the last."""
 
-    def __init__(self, channels: Channels, endpoints: EndpointRound) -> None:
+    def __init__(self, channels: Channels, endpoints: EndpointRotation) -> None:
         self.lock = threading.RLock()
         self.hub = ClientWatches(random.Random(), has_user=channels.has_user)
         self._channels = channels
@@ -35,7 +35,7 @@ class WatchStream:
         self._stream: Stream | None = None
 
     def add(self, state: WatchState) -> None:
-        """With the lock held, as for all methods of this class but the next two and `close`."""
+        """Start a watch. The caller holds the lock, as for `send` and `drop_if_idle`."""
         self.send(self.hub.add(state))
         if self._thread is None:
             thread = threading.Thread(target=self._run, name="etcray-watch", daemon=True)
@@ -73,7 +73,7 @@ class WatchStream:
         while True:
             with self.lock:
                 if self._thread is not threading.current_thread():
-                    return  # whoever started it was interrupted
+                    return  # the thread that started this one was interrupted
                 if self.hub.is_idle:
                     self._thread = None
                     return
@@ -89,7 +89,7 @@ class WatchStream:
                     self._wake.wait_for(lambda: self.hub.is_idle, pause)
 
     def _read(self, endpoint: str) -> CallError | None:
-        """One stream until it ends, and why it did. None if it was dropped."""
+        """Read one stream to its end, and return the error that ended it; None if it was dropped."""
         stream: Stream | None = None
         try:
             stream = self._channels.stream(endpoint, watching.METHOD, watching.METADATA)
@@ -102,7 +102,7 @@ class WatchStream:
                     if self._stream is stream:
                         self.send(self.hub.received(data))
                         self.drop_if_idle()
-            end = CallError(Code.UNAVAILABLE, "the server ended the stream", Reach.SERVER)
+            end = CallError(Code.UNAVAILABLE, "the server ended the stream", Reach.ANSWERED)
         except CallError as error:
             end = error
             if stream is not None:
@@ -112,7 +112,7 @@ class WatchStream:
             return end if self._stream is stream else None
 
 
-class Watch(Belonging):
+class Watch(ProcessBound):
     """The events of a key range, in order and exactly once, across reconnects and server restarts.
 
     Either iterate over it or take whole batches with `next_batch`, in one thread. It ends after `cancel` or

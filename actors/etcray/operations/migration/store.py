@@ -129,7 +129,7 @@ class Store:
         """Start all calls in order, each with its request messages, then wait for the answers. Nothing is
         retried: after a failure, the answers received so far are returned."""
         client = self.client
-        endpoint = client._round.current
+        endpoint = client._rotation.current
         streams: list[Stream] = []
         answers: list[bytes] = []
         try:
@@ -140,7 +140,7 @@ class Store:
             for stream in streams:
                 answers.extend(stream)
         except CallError as error:
-            client._round.after_failure(error.code, endpoint)
+            client._rotation.after_failure(error.code, endpoint)
             for stream in streams:
                 stream.failed(error)
                 stream.cancel()

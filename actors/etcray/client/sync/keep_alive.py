@@ -6,18 +6,18 @@ import threading
 import time
 
 from etcray.client.core import calls
-from etcray.client.core.forks import Belonging
-from etcray.client.core.keeping import KeepAliveSchedule, OwnedLease
-from etcray.client.core.retry import EndpointRound
+from etcray.client.core.forks import ProcessBound
+from etcray.client.core.leases import KeepAliveSchedule, OwnedLease
+from etcray.client.core.retry import EndpointRotation
 from etcray.client.errors import CallError
 from etcray.client.sync.channels import Channels, Stream
 from etcray_storage.limits import KEEP_ALIVE_LEASES_MAX
 
 
-class Keeper:
-    """Renews leases in its thread, which lives while there are any."""
+class LeaseRenewer:
+    """Renews leases in a thread that runs while there are any."""
 
-    def __init__(self, channels: Channels, endpoints: EndpointRound) -> None:
+    def __init__(self, channels: Channels, endpoints: EndpointRotation) -> None:
         self._channels = channels
         self._endpoints = endpoints
         self._schedule = KeepAliveSchedule()
@@ -39,7 +39,7 @@ class Keeper:
             self._changed.notify()
 
     def close(self) -> None:
-        """Renew no more. The leases run out by themselves."""
+        """Stop renewing. The leases then expire."""
         with self._changed:
             self._schedule.clear()
             self._changed.notify()
@@ -51,7 +51,7 @@ class Keeper:
         while True:
             with self._changed:
                 if self._thread is not threading.current_thread():
-                    return  # whoever started it was interrupted
+                    return  # the thread that started this one was interrupted
                 now = time.monotonic()
                 lost = self._schedule.take_expired(now)
                 due = self._schedule.due(now, KEEP_ALIVE_LEASES_MAX)
@@ -69,7 +69,7 @@ class Keeper:
                 self._renew(due, timeout)
 
     def _renew(self, lease_ids: list[int], timeout: float) -> None:
-        """One round: a request for each, answered in order."""
+        """Renew these leases on one stream; the server responds in order."""
         sent_at = time.monotonic()
         endpoint = self._endpoints.current
         ttls: dict[int, int] = {}
@@ -90,29 +90,28 @@ class Keeper:
 
 
 class Loss(threading.Event):
-    """That of a lease. Also set in every child of the process that has the lease."""
+    """The event of a lost lease. It also counts as set in a forked child of the lease's process."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._maker = Belonging()
+        self._origin = ProcessBound()
 
     def is_set(self) -> bool:
-        return self._maker.is_inherited or super().is_set()
+        return self._origin.is_inherited or super().is_set()
 
     def wait(self, timeout: float | None = None) -> bool:
-        return self._maker.is_inherited or super().wait(timeout)
+        return self._origin.is_inherited or super().wait(timeout)
 
 
 class Owner:
-    """The thread inside a `with` block that makes no sense without its lease. Unlike a task it cannot be
-    interrupted: it hears of the loss from `check`, or at the end of the block."""
+    """The thread inside a `with` block that needs a lease. Unlike a task it cannot be interrupted, so these
+    methods do nothing: it learns of a loss from `check`, or at the end of the block."""
 
     def __init__(self, lease: OwnedLease) -> None:
-        """There is nobody to tell."""
+        """A thread registers no callback."""
 
     def release(self) -> None:
-        """The block ends."""
+        """There is no callback to remove."""
 
     def was_interrupted(self, error: BaseException | None) -> bool:
-        """Never."""
         return False

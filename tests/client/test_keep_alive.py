@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcray.client.core.keeping import (
+from etcray.client.core.leases import (
     ATTEMPT_SECONDS_MAX,
     ATTEMPT_SECONDS_MIN,
     EARLY_SHARE,

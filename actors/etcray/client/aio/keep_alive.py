@@ -1,5 +1,5 @@
-"""Renews the asyncio client's leases in a task; `blocking_keeper` is the twin, with a thread. Here a loss
-also cancels the task that is inside an `async with` block."""
+"""Renews the asyncio client's leases in a task, and cancels the task inside an `async with` block when its
+lease is lost. `sync.keep_alive` is the blocking counterpart."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from typing import Literal
 
 from etcray.client.aio.channels import AsyncChannels, Stream
 from etcray.client.core import calls
-from etcray.client.core.forks import Belonging
-from etcray.client.core.keeping import KeepAliveSchedule, OwnedLease
-from etcray.client.core.retry import EndpointRound
+from etcray.client.core.forks import ProcessBound
+from etcray.client.core.leases import KeepAliveSchedule, OwnedLease
+from etcray.client.core.retry import EndpointRotation
 from etcray.client.errors import CallError
 from etcray_storage.limits import KEEP_ALIVE_LEASES_MAX
 
 
-class AsyncKeeper:
-    """Renews leases in its task, which lives while there are any."""
+class AsyncLeaseRenewer:
+    """Renews leases in a task that runs while there are any."""
 
-    def __init__(self, channels: AsyncChannels, endpoints: EndpointRound) -> None:
+    def __init__(self, channels: AsyncChannels, endpoints: EndpointRotation) -> None:
         self._channels = channels
         self._endpoints = endpoints
         self._schedule = KeepAliveSchedule()
@@ -37,7 +37,7 @@ class AsyncKeeper:
         self._changed.set()
 
     async def close(self) -> None:
-        """Renew no more. The leases run out by themselves."""
+        """Stop renewing. The leases then expire."""
         self._schedule.clear()
         task, self._task = self._task, None
         if task is not None:
@@ -65,7 +65,7 @@ class AsyncKeeper:
                 continue
 
     async def _renew(self, lease_ids: list[int], timeout: float) -> None:
-        """One round: a request for each, answered in order."""
+        """Renew these leases on one stream; the server responds in order."""
         sent_at = time.monotonic()
         endpoint = self._endpoints.current
         ttls: dict[int, int] = {}
@@ -86,22 +86,22 @@ class AsyncKeeper:
 
 
 class Loss(asyncio.Event):
-    """That of a lease. Also set in every child of the process that has the lease."""
+    """The event of a lost lease. It also counts as set in a forked child of the lease's process."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._maker = Belonging()
+        self._origin = ProcessBound()
 
     def is_set(self) -> bool:
-        return self._maker.is_inherited or super().is_set()
+        return self._origin.is_inherited or super().is_set()
 
     async def wait(self) -> Literal[True]:
-        return True if self._maker.is_inherited else await super().wait()
+        return True if self._origin.is_inherited else await super().wait()
 
 
 class Owner:
-    """The task inside an `async with` block that makes no sense without its lease: cancelled when the
-    lease is lost, as `asyncio.timeout` does it. The block then ends with an error instead."""
+    """The task inside an `async with` block that needs a lease. If the lease is lost, the task is cancelled
+    as by `asyncio.timeout`, and the block ends with an error instead of the cancellation."""
 
     def __init__(self, lease: OwnedLease) -> None:
         task = asyncio.current_task()
@@ -117,14 +117,13 @@ class Owner:
         self._task.cancel()
 
     def release(self) -> None:
-        """The block ends: from here on the task is its own again."""
+        """Call this at the end of the block. A loss then no longer cancels the task."""
         self._lease.do_not_tell(self._cancel)
         if self._has_cancelled:
             self._task.uncancel()
 
     def was_interrupted(self, error: BaseException | None) -> bool:
-        """True if the block ended because of us, and not because somebody else cancelled the task too.
-        To be asked after `release`."""
+        """Whether the loss, and nothing else, cancelled the block. Call this after `release`."""
         return (
             self._has_cancelled
             and isinstance(error, asyncio.CancelledError)

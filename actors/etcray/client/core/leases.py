@@ -13,37 +13,37 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from etcray.client.core.forks import PARENT, Belonging
+from etcray.client.core.forks import PARENT, ProcessBound
 from etcray.client.errors import LeaseLostError
 from etcray_storage.errors import Code
 
 logger = logging.getLogger("etcray.client")
 
 OnLost = Callable[[], None]
-"""Called when a lease is lost, by a thread or a task of the client, where it must not wait for anything."""
+"""Called when a lease is lost. It runs in the client's thread or task, and must not block."""
 
 RENEWALS_PER_TTL: Final = 3
 ATTEMPTS_PER_TTL: Final = 6
-"""An unanswered renewal is given up after this part of the TTL, so that other endpoints get their turn."""
+"""A renewal times out after TTL divided by this, to leave time for other endpoints."""
 ATTEMPT_SECONDS_MIN: Final = 0.3
 ATTEMPT_SECONDS_MAX: Final = 5.0
 RETRY_SECONDS: Final = 0.1
 EARLY_SHARE: Final = 0.1
-"""A lease joins a round that comes so much of its interval too early: fewer rounds for many leases."""
+"""A lease may be renewed early by this share of its interval, so that many leases share a round."""
 
 
 class Flag(Protocol):
-    """An event of either client."""
+    """A `threading.Event` or an `asyncio.Event`."""
 
     def is_set(self) -> bool: ...
     def set(self) -> None: ...
 
 
-class OwnedLease(Belonging):
+class OwnedLease(ProcessBound):
     """A lease that was granted to this process, by either client."""
 
     lost: Flag
-    """Set when a lease that was kept alive is lost all the same."""
+    """Set when the lease is lost although it was being renewed."""
 
     def __init__(self, lease_id: int, ttl: int, deadline: float) -> None:
         super().__init__()
@@ -51,7 +51,7 @@ class OwnedLease(Belonging):
         self.ttl = ttl
         """Seconds that the server granted."""
         self.deadline = deadline
-        """When it is over if nothing more is done, on this process's monotonic clock."""
+        """When it expires without a renewal, on this process's monotonic clock."""
         self.is_abandoned = False
         """Set it to stop the renewals. Unlike `revoke`, that is safe in a finalizer."""
         self.has_standby = False
@@ -65,29 +65,29 @@ class OwnedLease(Belonging):
         return self.lost.is_set() or (not self.is_released and not self.has_standby and now >= self.deadline)
 
     def tell_when_lost(self, on_lost: OnLost) -> None:
-        """Also call this when it is lost; at once if it is already."""
+        """Register a callback for the loss. It is called at once if the lease is already lost."""
         self._on_lost.append(on_lost)
         if self.lost.is_set():
             on_lost()
 
     def do_not_tell(self, on_lost: OnLost) -> None:
-        """Take back `tell_when_lost`."""
+        """Remove a callback of `tell_when_lost`."""
         self._on_lost.remove(on_lost)
 
     def set_lost(self) -> None:
-        """Tell everybody, once."""
+        """Mark the lease as lost, and run the callbacks once."""
         if self.lost.is_set():
             return
         self.lost.set()
         logger.error("lease %x is lost: its keys are deleted, or will be soon", self.id)
-        for tell in tuple(self._on_lost):
+        for callback in tuple(self._on_lost):
             try:
-                tell()
+                callback()
             except Exception:
                 logger.exception("a callback for the loss of lease %x failed", self.id)
 
     def loss(self) -> LeaseLostError:
-        """The error that tells of it."""
+        """The error that reports the loss."""
         what = f"belongs to {PARENT}" if self.is_inherited else "is lost"
         return LeaseLostError(Code.NOT_FOUND, f"lease {self.id:x} {what}")
 
@@ -101,7 +101,7 @@ class OwnedLease(Belonging):
 
 
 LeaseOrId = int | OwnedLease
-"""What everything takes that asks for a lease."""
+"""The type of every lease argument."""
 
 
 def id_of(lease: LeaseOrId) -> int:
@@ -158,15 +158,15 @@ class KeepAliveSchedule:
         return [lease_id for _, lease_id in sorted(due)[:most]]
 
     def attempt_seconds(self) -> float:
-        """How long an answer is waited for: while one is, no other lease is looked after."""
+        """The timeout of a renewal. No other lease is renewed during it."""
         shortest = min((kept.ttl for kept in self._kept.values()), default=0.0)
         return min(max(shortest / ATTEMPTS_PER_TTL, ATTEMPT_SECONDS_MIN), ATTEMPT_SECONDS_MAX)
 
     def answered(
         self, due: Iterable[int], ttls: Mapping[int, int], sent_at: float, now: float
     ) -> list[OwnedLease]:
-        """Renewals were sent then, and answered with these TTLs or not at all. Returns the leases that the
-        server does not know any more; they are kept no longer."""
+        """Record the TTLs that the server returned for renewals sent at `sent_at`; `ttls` lacks the
+        unanswered ones. Removes and returns the leases that no longer exist."""
         lost = []
         for lease_id in due:
             kept, ttl = self._kept.get(lease_id), ttls.get(lease_id)
@@ -185,7 +185,7 @@ class KeepAliveSchedule:
         return lost
 
     def take_expired(self, now: float) -> list[OwnedLease]:
-        """The leases whose time ran out; they are kept no longer."""
+        """Remove and return the expired leases."""
         self._kept = {number: kept for number, kept in self._kept.items() if not kept.lease.is_abandoned}
         expired = [kept.lease for kept in self._kept.values() if kept.lost_at <= now]
         for lease in expired:
@@ -193,12 +193,12 @@ class KeepAliveSchedule:
         return expired
 
     def seconds_to_next(self, now: float) -> float | None:
-        """Until something has to be done; None if no lease is kept."""
+        """The time until the next renewal or expiry; None without leases."""
         if not self._kept:
             return None
         return max(0.0, min(min(k.next_renewal, k.lost_at) for k in self._kept.values()) - now)
 
 
-def loss_is_news(error: BaseException | None) -> bool:
-    """True if a block that ended like this should end with the loss of its lease instead."""
+def should_raise_loss(error: BaseException | None) -> bool:
+    """Whether the loss of a lease should be raised in place of this outcome of its block."""
     return error is None or (isinstance(error, Exception) and not isinstance(error, LeaseLostError))
