@@ -29,12 +29,26 @@ MOVED = {
     "etcray.client.objects.blocking_queue": "etcray.client.generated.queue",
     "etcray.client.objects.blocking_sync": "etcray.client.generated.synchronization",
     "etcray.client.objects.blocking_values": "etcray.client.generated.containers",
+    "etcray.client.asynchronous_auth": "etcray.client.aio.auth",
+    "etcray.client.asynchronous_changes": "etcray.client.aio.change_feed",
+    "etcray.client.asynchronous_lock": "etcray.client.aio.lock",
+    "etcray.client.blocking_auth": "etcray.client.generated.auth",
+    "etcray.client.blocking_changes": "etcray.client.generated.change_feed",
+    "etcray.client.blocking_lock": "etcray.client.generated.lock",
+    "etcray.client.asynchronous_watch": "etcray.client.aio.watch",
+    "etcray.client.blocking_watch": "etcray.client.sync.watch",
     "etcray.client.gateways": "etcray.client.core.gateways",
     "etcray.client.identity": "etcray.client.core.identity",
     "etcray.client.requests": "etcray.client.core.requests",
     "etcray.client.tls": "etcray.client.core.tls",
     "etcray.client.watching": "etcray.client.core.watching",
 }
+_FORMER = {new: old for old, new in MOVED.items()}
+
+
+def former_name(module: str) -> str:
+    """The name under which a module was released. Stored hashes of classes and functions use it."""
+    return _FORMER.get(module, module)
 
 
 class Importer:

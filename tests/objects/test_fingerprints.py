@@ -11,7 +11,9 @@ import numpy
 import pytest
 import ray
 
+from etcray import client
 from etcray.maps import fingerprints as hashing
+from etcray.maps import format1
 
 SCRIPT = """
 import enum, functools, logging, re, sys, threading
@@ -229,3 +231,18 @@ def test_a_module_that_is_imported_inside_the_function_counts_with_its_imports(t
         digests.append(hashing.of_code(work).digest)
     assert digests[0] == digests[1] != digests[2]
     assert "lazy_folder" not in sys.modules
+
+
+@pytest.mark.parametrize(
+    ("name", "former_module", "released_hash"),
+    [
+        ("Client", "etcray.client.blocking", "ac962419a87e59044e9406ff2d51367c"),
+        ("Put", "etcray.client.requests", "6b6fcb53fd760d58f076d8c823d3762b"),
+        ("Lock", "etcray.client.blocking_lock", "5f8cebf33405e5fc79b69e263d0fc141"),
+    ],
+)
+def test_a_class_of_etcray_keeps_its_hash_when_its_module_moves(name, former_module, released_hash):
+    """Otherwise a stored job whose function uses the class would count as changed after an upgrade."""
+    kind = getattr(client, name)
+    assert format1.fingerprint(kind) == released_hash
+    assert hashing.of_code(kind).digest == hashing._hash(hashing._Hasher()._all(former_module, name)).hex()

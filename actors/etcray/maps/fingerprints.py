@@ -29,6 +29,7 @@ from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleTy
 from typing import Any, Final
 
 from etcray.maps import sources
+from etcray.moved import former_name
 from etcray.runtime import ray_private
 
 ITEM_DIGEST_BYTES: Final = 8
@@ -202,7 +203,7 @@ class _Hasher:
         code, module = function.__code__, function.__globals__.get("__name__", "")
         is_exported, is_installed = _is_exported(function), sources.is_installed(code.co_filename)
         if is_installed and is_exported and not sources.is_users(sys.modules.get(function.__module__)):
-            return self._all(function.__module__, function.__qualname__)
+            return self._all(former_name(function.__module__), function.__qualname__)
         if is_installed:  # made by a library, for example by a decorator around the user's function
             parts = self._all(module, code.co_qualname, function.__defaults__, function.__kwdefaults__)
         else:
@@ -234,7 +235,7 @@ class _Hasher:
 
     def _class(self, kind: type) -> list[bytes]:
         if not is_users_class(kind):
-            return self._all(kind.__module__, kind.__qualname__)
+            return self._all(former_name(kind.__module__), kind.__qualname__)
         parts = self._all(kind.__name__, kind.__bases__, list(vars(kind).get("__annotations__", ())))
         for name, member in sorted(vars(kind).items()):
             # Python and libraries keep caches and addresses in special attributes that hold data.

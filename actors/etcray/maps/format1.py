@@ -17,6 +17,8 @@ from functools import cache
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
+from etcray.moved import former_name
+
 _HANDLE_PACKAGES: Final = ("ray", "etcray")
 
 
@@ -97,7 +99,9 @@ class _Hasher:
             return self._all("module", thing.__name__)
         if isinstance(thing, FunctionType | type) and _is_installed(thing.__module__):
             # A decorator of a library may wrap the user's function.
-            return self._all(thing.__module__, thing.__qualname__, vars(thing).get("__wrapped__"))
+            return self._all(
+                former_name(thing.__module__), thing.__qualname__, vars(thing).get("__wrapped__")
+            )
         if isinstance(thing, FunctionType):
             return self._function(thing)
         if isinstance(thing, type):
