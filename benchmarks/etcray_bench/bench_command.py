@@ -1,7 +1,7 @@
 """The command `etcray bench`: one load, shown as a table, JSON or CSV.
 
-Found by the command `etcray` through the entry-point group `etcray.commands`. What it does is imported
-when it runs: a list of all commands costs nothing of it.
+The `etcray` command finds it through the entry-point group `etcray.commands`. The load generator is imported
+only when it runs, so that listing the commands stays fast.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ EPILOG: Final = (
 
 
 @dataclass(frozen=True)
-class Wanted(Options):
-    """What to ask, how often, of which keys; and how to show it."""
+class LoadOptions(Options):
+    """The options of the load, and the output format."""
 
     clients: int = typer.Option(64, help="Concurrent operations; with --rate, the maximum.")
     rate: float | None = typer.Option(
@@ -90,7 +90,7 @@ def bench(
     ],
     endpoints: Endpoints = DEFAULT_ENDPOINTS,
     *,
-    wanted: Wanted,
+    options: LoadOptions,
     login: Login,
 ) -> None:
     """Run a load against etcray or any etcd, and report throughput and latency."""
@@ -98,10 +98,10 @@ def bench(
 
     access.keep(login.for_client)
     if workload == "list":
-        show.list_workloads(as_json=wanted.json)
+        show.list_workloads(as_json=options.json)
         return
-    load = show.load_from({"workload": workload, "endpoints": endpoints, **vars(wanted)})
-    show.run(load, "json" if wanted.json else "csv" if wanted.csv else "table")
+    load = show.load_from({"workload": workload, "endpoints": endpoints, **vars(options)})
+    show.run(load, "json" if options.json else "csv" if options.csv else "table")
 
 
 if __name__ == "__main__":

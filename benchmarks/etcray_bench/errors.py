@@ -1,4 +1,4 @@
-"""What can go wrong in the laboratory that a person can do something about."""
+"""The error of experiments and reports."""
 
 from __future__ import annotations
 
@@ -6,4 +6,4 @@ from etcray.errors import ClusterError
 
 
 class LaboratoryError(ClusterError):
-    """An experiment cannot be run, or not be shown. The message says what to do."""
+    """An experiment cannot be run or reported. The message says what to do."""

@@ -1,6 +1,6 @@
-"""A real etcd on this machine: as many members as wanted, on free ports, in a directory of its own.
+"""Runs a real etcd cluster on this machine, on free ports and in its own directory.
 
-The tests use it as the oracle, the benchmarks as the one to compare with.
+Tests use it as the oracle, and benchmarks as the baseline.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def programs_on_path(name: str) -> dict[str, Path]:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on now; all are held open until all are chosen, so they differ."""
+    """Distinct ports that are unused now."""
     sockets = [socket.socket() for _ in range(count)]
     try:
         for held in sockets:
@@ -80,7 +80,7 @@ class EtcdCluster:
     """Runs from `start` (or entering `with`) to `stop`. Process number i serves `endpoints[i]`."""
 
     environment: ClassVar[Mapping[str, str] | None] = None
-    """Of its processes; None: that of this one."""
+    """The environment of its processes; None inherits this process's."""
 
     def __init__(
         self,
@@ -91,8 +91,7 @@ class EtcdCluster:
         process_group: int | None = None,
         options: Mapping[str, str] | None = None,
     ) -> None:
-        """`process_group`: the one that its processes join; None: that of this process. `options`: further
-        ones of etcd."""
+        """The members join `process_group` (default: this process's). `options` are further etcd flags."""
         self._options = options or {}
         self._process_group = process_group
         self._directory = directory
@@ -118,7 +117,7 @@ class EtcdCluster:
         self.await_leader()
 
     def await_leader(self) -> None:
-        """Until every member knows one. Raises TimeoutError."""
+        """Wait until every member knows a leader. Raises TimeoutError."""
         deadline = time.monotonic() + START_SECONDS_MAX
         for endpoint in self.endpoints:
             self._await_leader(endpoint, deadline)
@@ -166,8 +165,8 @@ class EtcdCluster:
                 time.sleep(0.05)
 
     def signal(self, number: int, which: signal.Signals) -> None:
-        """Kill, pause (SIGSTOP) or resume (SIGCONT) one member. Returns when it is gone, or stands still: on
-        a busy machine that takes longer than a request."""
+        """Kill, pause (SIGSTOP) or resume (SIGCONT) one member. Waits until it has ended or stopped, which on
+        a busy machine can take longer than a request."""
         process = self._processes[number]
         process.send_signal(which)
         if which == signal.SIGKILL:
@@ -220,7 +219,8 @@ class EtcdCluster:
                 return
 
     def stop(self, *, orderly: bool = False) -> None:
-        """Kills, as a rule: the data is of no use to anybody then, and an orderly stop takes seconds."""
+        """Stop all members. The default is SIGKILL: the data is rarely needed, and a clean stop takes
+        seconds."""
         for process in self._processes:
             process.send_signal(signal.SIGTERM if orderly else signal.SIGKILL)
         for process in self._processes:

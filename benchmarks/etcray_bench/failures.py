@@ -1,7 +1,7 @@
 """Finds deaths of actors and internal errors that a test, a campaign or a benchmark did not inject.
 
 A cluster heals itself, so its clients may notice neither. Actors copy such events to the file that
-ETCRAY_FAILURE_LOG names (see `etcray.support.event_log`). Whoever injects a fault declares it in the same
+ETCRAY_FAILURE_LOG names (see `etcray.support.event_log`). Code that injects a fault declares it in the same
 file, from any process:
 
     with Watch():              # raises UnexpectedFailureError at its end
@@ -57,7 +57,7 @@ def expecting(*events: str, matching: str = "") -> Iterator[None]:
 
 
 def kill(process_id: int) -> None:
-    """SIGKILL, and the death is expected."""
+    """Send SIGKILL, and declare the death as expected."""
     if process_id <= 0:
         raise ValueError(f"{process_id} is no process id: it would kill a whole group")
     expect("died", process=process_id)
@@ -71,7 +71,7 @@ def _declare(events: tuple[str, ...], **fields: Value) -> None:
 
 
 def is_failure(event: Event) -> bool:
-    """A refusal to open is the user's to solve, unless the data is damaged: that would be healed."""
+    """A refusal to open counts only if the data is damaged, because the cluster would heal that unnoticed."""
     reason = str(event.fields.get("reason", ""))
     if event.event == "cannot_open":
         return reason.startswith("StorageCorruptError:")
@@ -92,7 +92,7 @@ def _excuses(declared: Event, event: Event) -> bool:
 
 
 def unexpected(lines: Iterable[str]) -> list[str]:
-    """Those of these lines that are failures, and that none of the others declares."""
+    """The failures among these log lines that no other line declares."""
     events = in_order(lines)
     declared = [event for event in events if event.event in (EXPECTED, PLANNED_STOP)]
     failures = filter(is_failure, events)
@@ -100,8 +100,8 @@ def unexpected(lines: Iterable[str]) -> list[str]:
 
 
 class Watch:
-    """Judges what is logged from its creation on. Enter it before a cluster starts: its processes have to
-    inherit the variable. Within another `Watch` it shares that one's file."""
+    """Checks the events that are logged after its creation. Enter it before a cluster starts, so that the
+    cluster's processes inherit the variable. A nested `Watch` shares the outer one's file."""
 
     def __init__(self) -> None:
         self._cleanup = ExitStack()
@@ -121,27 +121,28 @@ class Watch:
             raise UnexpectedFailureError(new)
 
     def check_and_reset(self) -> None:
-        """As `check`; what was declared so far excuses nothing later."""
+        """As `check`, and also discard the declarations so far."""
         lines, self._start = self._read()
         if new := [line for line in unexpected(lines) if line not in self._reported]:
             raise UnexpectedFailureError(new)
 
     def _read(self) -> tuple[list[str], int]:
-        """The whole lines, and where they end."""
+        """The complete new lines, and the offset of their end."""
         with self._path.open("rb") as file:
             file.seek(self._start)
             whole, newline, _ = file.read().rpartition(b"\n")
         return whole.decode(errors="replace").split("\n"), self._start + len(whole) + len(newline)
 
     def close(self) -> None:
-        """Without a check."""
+        """Clean up without checking."""
         self._cleanup.close()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        """A failure is raised in place of an exception too, which it may explain; not of Ctrl-C."""
+        """Check the log. A failure replaces an exception of the block, which it may explain, but not
+        Ctrl-C."""
         with self._cleanup:
             if error is None or isinstance(error, Exception):
                 self.check()

@@ -3,7 +3,7 @@
     python -m etcray_bench.first_minutes            # until the first put is answered
     python -m etcray_bench.first_minutes --tests    # and until the tests have passed
 
-What pip has downloaded before is not downloaded again. Nothing else should run meanwhile.
+pip's download cache is used. Nothing else should run meanwhile.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MIB: Final = 2**20
 
 
 def command_ending_in(program: str) -> str:
-    """The README's line that installs everything and then starts this."""
+    """The README's command line that installs etcray and then runs `program`."""
     found = re.search(rf"^python3 -m venv .*{program}.*$", Path("README.md").read_text(), re.MULTILINE)
     assert found is not None, f"the README has no command with {program}"
     return found[0]
@@ -38,7 +38,7 @@ def clone(into: Path) -> Path:
 
 
 def seconds_to_first_put(directory: Path) -> float:
-    """Ends the cluster as Ctrl-C does."""
+    """Start a cluster, time its first put, and stop it with SIGINT."""
     (port,) = free_ports(1)
     endpoint = f"127.0.0.1:{port}"
     put = [".venv/bin/etcray", "put", "first", "put", "--endpoints", endpoint]

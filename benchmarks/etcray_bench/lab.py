@@ -18,7 +18,7 @@ from typing import Any
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments import files
 from etcray_bench.experiments.experiment import Experiment, Plot, values_of
-from etcray_bench.experiments.runner import Request, carry_out
+from etcray_bench.experiments.runner import Request, run_experiment
 from etcray_bench.experiments.schedule import Fault, kill, pause, slow_disk, slow_peer
 from etcray_bench.experiments.trial import Trial
 from etcray_bench.load.own import Worker
@@ -78,7 +78,7 @@ def run(
         address=address or "",
     )
     chosen = {name: values_of(name, values) for name, values in (variables or {}).items()}
-    found = carry_out(experiment, chosen, request)
+    found = run_experiment(experiment, chosen, request)
     print(summary.text_of(found), file=sys.stderr)
     return frames.frame_of(found)
 

@@ -1,4 +1,4 @@
-"""A table, wherever it is shown: on a terminal, in a README, on a page, in the console."""
+"""A table of text cells, for terminals, Markdown, HTML pages and the console."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ class Table:
     headings: Sequence[str]
     rows: Sequence[Sequence[str]]
     words: int
-    """So many columns from the left hold words, the others numbers."""
+    """The number of text columns on the left; the others hold numbers."""
 
 
-def mood_of(row: Sequence[str]) -> str:
-    """good, bad or neither, by its last cell."""
+def style_of(row: Sequence[str]) -> str:
+    """The row's style, by its last cell: good, bad or empty."""
     if row[-1].startswith(FAILED):
         return "bad"
     return {BETTER: "good", WORSE: "bad"}.get(row[-1], "")
@@ -42,6 +42,6 @@ def print_table(table: Table, *, markdown: bool = False) -> None:
     for place, heading in enumerate(table.headings):
         shown.add_column(heading, justify="left" if place < table.words else "right", overflow="fold")
     for row in table.rows:
-        shown.add_row(*row, style={"good": "green", "bad": "red"}.get(mood_of(row), ""))
+        shown.add_row(*row, style={"good": "green", "bad": "red"}.get(style_of(row), ""))
     width = 1_000 if markdown else None if sys.stdout.isatty() else WIDTH_WITHOUT_TERMINAL
     Console(width=width, highlight=False).print(shown)

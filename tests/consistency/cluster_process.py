@@ -32,7 +32,7 @@ from etcray.launching.launch import history_class
 from etcray.protocol import member as api
 from etcray.protocol.spec import RAY_NAMESPACE, member_actor_name
 from etcray.support.waiters import run
-from etcray_bench.systems.hosted import answer_lines, own_stdout, say
+from etcray_bench.systems.hosted import answer_lines, own_stdout, send_response
 from etcray_storage.commands import ReadKind
 from etcray_storage.compiled import is_compiled
 from etcray_storage.proto import rpc_pb2 as rpc
@@ -69,7 +69,7 @@ def serve(
         options, factories=(faulty_member_class, faulty_gateway_class, history_class)
     ) as cluster:
         cluster.wait_ready(120.0)
-        say(answers, {"ready": True})
+        send_response(answers, {"ready": True})
         answer_lines(answers, partial(answer, cluster))
 
 

@@ -90,7 +90,7 @@ class RunningCluster:
         self._host = HostedProcess(
             "tests.consistency.cluster_process", arguments, environment, log_path, ROOT
         )
-        self._host.hear()
+        self._host.read_response()
 
     def _ask(self, **command: Any) -> dict[str, Any]:
         assert self._host is not None

@@ -14,7 +14,7 @@ from etcray_bench.systems import machines
 from etcray_bench.systems.system import System
 
 COUNTED: Final = f"{machines.PREFIX}counted."
-"""Before the names of the figures that a fit reads. Reports do not show them."""
+"""The name prefix of the figures that a fit reads. Reports do not show them."""
 SETTLE_SECONDS: Final = 2.0
 """A new cluster still preallocates its logs and starts the history."""
 
@@ -38,7 +38,7 @@ def _count(trial: Trial) -> Iterator[None]:
 
 
 def _load_of(name: str) -> dict[str, Value]:
-    """WORKLOAD-CLIENTS, and -VALUE_BYTES if these are not 256; or idle."""
+    """The options for a load name: WORKLOAD-CLIENTS[-VALUE_BYTES], or idle. Values default to 256 bytes."""
     if name == "idle":
         return {"workload": "range", "clients": 1, "rate": 5.0}
     workload, clients, *size = name.split("-")
@@ -51,7 +51,7 @@ _LOADS: Final = {
     (1, 1): "put-8 put-256",
     (5, 2): "put-8 put-256 range-128",
 }
-"""By members and gateways. Between them, they vary each kind of work apart from the others."""
+"""By members and gateways. Together they vary each kind of work independently of the others."""
 
 
 CALIBRATE = Experiment(

@@ -1,4 +1,4 @@
-"""Many changes of many keys, the same for the same numbers, for questions about the past."""
+"""Deterministic test data for history queries: many changes of many keys."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ LOADED_KEY: Final = "loaded/changes"
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """First every key once, then some far more often than others."""
+    """Writes every key once, and then rewrites keys with a skewed distribution."""
 
     count: int
-    """Changes of a key; those of one transaction share a revision of the store."""
+    """The number of key changes. Those of one transaction share a revision."""
 
     @property
     def keys(self) -> int:
@@ -32,7 +32,7 @@ class Changes:
         return f"/service-{number % PREFIXES}/instance-{number // PREFIXES:06}"
 
     def transactions(self) -> Iterator[list[tuple[str, str]]]:
-        """Each changes a key at most once."""
+        """The keys and values of each transaction, in which a key occurs at most once."""
         rng = random.Random(self.count)
         written = 0
         while written < self.count:
@@ -46,7 +46,7 @@ class Changes:
 
     @property
     def purpose(self) -> str:
-        """Of a cluster that holds them."""
+        """The `purpose` option of a cluster that holds this data."""
         return f"{self.count} changes"
 
     def load(self, client: Client) -> int:

@@ -1,4 +1,4 @@
-"""Much data in a member: memory, start-up, gets, lists, replacement, and a writer's wait beside them."""
+"""Measures large stores: memory, start-up, gets, lists, member replacement, and write latency meanwhile."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from typing import Final
 from etcray_bench.catalog import probes
 from etcray_bench.catalog.start import Foreground, launch_until_ready
 from etcray_bench.etcd import EtcdCluster, free_ports
-from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
+from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
 from etcray_bench.processes import private_bytes
 from etcray_bench.results.records import Point, Sample
 from etcray_bench.results.store import now
@@ -91,7 +91,7 @@ class DataSize(Experiment):
         "reads all data if there is less. The operating system's page cache is not dropped."
     )
 
-    def measure_alone(self, point: PointValues, settings: Settings, tell: Teller) -> Sample:
+    def measure_alone(self, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
         system, keys = str(point["system"]), max(1, int(point["megabytes"]) * MB // probes.VALUE_BYTES)
         started_at, begun = now(), time.perf_counter()
         directory = Path(tempfile.mkdtemp(prefix="size-", dir=settings.directory))
@@ -148,7 +148,7 @@ def _short_log(etcd: Path | None) -> dict[str, str]:
     return {flag: str(count // probes.TXN_KEYS) for flag, count in counts.items() if flag in known}
 
 
-def _load_and_restart(store: Store, keys: int, tell: Teller) -> dict[str, float]:
+def _load_and_restart(store: Store, keys: int, tell: Reporter) -> dict[str, float]:
     launch_until_ready(store)
     tell(f"writing {keys:,} keys")
     begun = time.perf_counter()
@@ -161,9 +161,9 @@ def _load_and_restart(store: Store, keys: int, tell: Teller) -> dict[str, float]
     return figures
 
 
-def _reads(store: Store, keys: int, tell: Teller) -> dict[str, float]:
+def _reads(store: Store, keys: int, tell: Reporter) -> dict[str, float]:
     endpoints, figures = store.endpoints, dict[str, float]()
-    _await_whole(store)
+    _await_all_members(store)
     tell("gets")
     numbers = random.Random(1).sample(range(keys), min(keys, GETS))
     for name in ("cold", "warm"):
@@ -188,7 +188,7 @@ def _reads(store: Store, keys: int, tell: Teller) -> dict[str, float]:
     return figures
 
 
-def _changes(store: Store, keys: int, seconds: float, tell: Teller) -> dict[str, float]:
+def _changes(store: Store, keys: int, seconds: float, tell: Reporter) -> dict[str, float]:
     figures: dict[str, float] = {}
     follower = _follower(store)
     staying = [one for place, one in enumerate(store.endpoints) if place != follower]
@@ -229,8 +229,8 @@ def _members(store: Foreground) -> list[dict[str, int | str]]:
     return members
 
 
-def _await_whole(store: Store) -> None:
-    """A quorum was enough for the first put; a member that still starts would disturb what follows."""
+def _await_all_members(store: Store) -> None:
+    """Wait for all members. The first put needed only a quorum, and a starting member would skew results."""
     if isinstance(store, EtcdCluster):
         store.await_leader()
         return
@@ -240,7 +240,7 @@ def _await_whole(store: Store) -> None:
 
 
 def _anon_mib(store: Store) -> float:
-    """Of the largest member."""
+    """The private memory of the largest member."""
     if isinstance(store, EtcdCluster):
         processes = store.process_ids
     else:

@@ -9,7 +9,7 @@ from etcray_bench.experiments.trial import Trial
 from etcray_bench.results.records import ELECTION, PLACES
 
 MARGIN_SECONDS_MAX: Final = 0.3
-"""So much time around the start and the end of a fault is in no rate."""
+"""Rates exclude this much time around the start and the end of a fault."""
 
 
 def _fault_times(trial: Trial) -> list[float]:

@@ -1,4 +1,4 @@
-"""The history as a follower: how far behind it is, how soon back, and what its queries cost others."""
+"""Measures the history: its lag, its recovery time, and the effect of its queries on writes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from etcray_bench.load import CheckFailedError
 from etcray_bench.systems.etcray_system import EtcraySystem
 
 PUTS_AT_ONCE: Final = 125
-LOOK_SECONDS: Final = 0.05
+POLL_SECONDS: Final = 0.05
 RETRY_SECONDS: Final = 0.05
 GONE_SECONDS_MAX: Final = 10.0
 ORDINARY: Final = ("SELECT author, op, count(*), avg(octet_length(value)) FROM history GROUP BY ALL",)
@@ -38,13 +38,13 @@ QUERIES: Final = {"none": (), "ordinary": ORDINARY, "hostile": HOSTILE}
 
 
 def count_rows(client: Client) -> int:
-    """Of the history, once it has everything that is committed now."""
+    """The rows of the history, once it has caught up with the current revision."""
     counted: int = client.sql("SELECT count(*) FROM history", timeout=TIMEOUT_SECONDS).fetchall()[0][0]
     return counted
 
 
 def _fill(trial: Trial) -> int:
-    """Returns the rows of the history."""
+    """Write the test data, and return the number of history rows."""
     with trial.system.client(TIMEOUT_SECONDS) as client:
         Changes(trial.point["changes"]).load(client)
         return count_rows(client)
@@ -86,7 +86,7 @@ HISTORY_QUERIES = Experiment(
 
 def _lag(trial: Trial) -> dict[str, float]:
     trial.client.put("lag/first", "put")
-    count_rows(trial.client)  # whatever it still had to read is not lag
+    count_rows(trial.client)  # let the history catch up first: its backlog is not lag
     committed: list[tuple[int, float]] = []
     ended, lags = threading.Event(), []
 
@@ -106,7 +106,7 @@ def _lag(trial: Trial) -> dict[str, float]:
             seen = trial.client.sql("SELECT 1", stale=True).revision
             missing = [at for revision, at in list(committed) if revision > seen and at < asked]
             lags.append((asked - min(missing)) * 1e3 if missing else 0.0)
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
     finally:
         ended.set()
         writer.join()
@@ -133,7 +133,7 @@ HISTORY_LAG = Experiment(
 
 
 def _rebuild(trial: Trial) -> dict[str, float]:
-    """The status lists the killed process for a moment, so queries tell when its successor has everything."""
+    """Time the recovery with queries, because the status still lists the killed process for a moment."""
     if not isinstance(trial.system, EtcraySystem) or trial.settings.address:
         raise LaboratoryError("this experiment needs an etcray on this machine")
     held, history = _fill(trial), trial.system.status()["history"]

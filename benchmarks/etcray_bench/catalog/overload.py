@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from etcray_bench.catalog import probes
-from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
+from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
 from etcray_bench.results.records import Sample, Value
 from etcray_bench.systems.system import System
 
@@ -44,7 +44,7 @@ class Overload(Experiment):
     def __init__(self) -> None:
         super().__init__(options=lambda point: LOADS[point["load"]])
 
-    def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
+    def measure(self, system: System, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
         settings, edges = self.settings_at(point, settings), list[float]()
         with probes.Writer(system.endpoints) as idle:
             time.sleep(settings.seconds / 4)

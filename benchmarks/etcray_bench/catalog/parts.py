@@ -1,4 +1,4 @@
-"""What storage has to do for a put, each part by itself: below their sum no cluster can come."""
+"""Measures each storage step of a put in isolation. Their sum is a lower bound for any cluster."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
+from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
 from etcray_bench.results.records import Sample
 from etcray_bench.results.store import now
 from etcray_storage import commands, versions
@@ -29,12 +29,12 @@ from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, T
 WARM_UP_SECONDS: Final = 0.5
 VALUE_BYTES: Final = 256
 FLUSHED_ENTRIES: Final = 3_000
-"""About as many come in `FLUSH_INTERVAL_SECONDS`, if each waits for the one before."""
+"""About the number of entries that one client writes in `FLUSH_INTERVAL_SECONDS`."""
 
 MEMBER_ID: Final = MemberId(1)
 
 Part = Callable[[], object]
-"""Does it once."""
+"""Performs the step once."""
 
 
 def requests_of(puts: int) -> list[bytes]:
@@ -45,7 +45,7 @@ def requests_of(puts: int) -> list[bytes]:
 
 
 def entry_of(index: int, requests: list[bytes]) -> Entry:
-    """As a leader makes it of a gateway's batch. The session begins with sequence 0."""
+    """The log entry that a leader makes of a gateway's batch. The session begins with sequence 0."""
     sequence, kinds = index - 1, bytes([CommandKind.PUT]) * len(requests)
     batch = commands.encode_batch(commands.Batch(1, sequence, max(0, sequence - 1), kinds, requests))
     payload = commands.encode_payload(commands.Payload(index, [batch]))
@@ -76,7 +76,7 @@ def sync(puts: int, directory: Path) -> Part:
 
 
 def append(puts: int, directory: Path) -> Part:
-    """One entry with a batch of puts to a member's log, durable when it returns."""
+    """Append one entry with a batch of puts to a member's log, durably."""
     log = Log.open(directory / "log")
     requests = requests_of(puts)
 
@@ -88,7 +88,7 @@ def append(puts: int, directory: Path) -> Part:
 
 
 def apply(puts: int, directory: Path) -> Part:
-    """One entry with a batch of puts to the state in memory; its rows to the tables with those of others."""
+    """Apply one entry with a batch of puts in memory, and flush the tables as often as a member does."""
     requests = requests_of(puts)
     tables = Tables.open(directory / "tables")
     machine = StateMachine(tables, [ListedMember(MEMBER_ID, "solo", (), ())])
@@ -110,7 +110,7 @@ PARTS: Final = {"sync": sync, "log append": append, "apply": apply}
 
 
 def measure(name: str, puts: int, seconds: float, directory: Path) -> dict[str, float]:
-    """In a process of its own: the CPU time that it uses is that of the part."""
+    """Time one step. Run this in a separate process, whose CPU time is then that of the step."""
     once = PARTS[name](puts, directory)
     until = time.perf_counter() + WARM_UP_SECONDS
     while time.perf_counter() < until:
@@ -150,7 +150,7 @@ class Parts(Experiment):
     def makes_sense(self, point: PointValues) -> bool:
         return point["part"] != "sync" or point["puts"] == 1
 
-    def measure_alone(self, point: PointValues, settings: Settings, tell: Teller) -> Sample:
+    def measure_alone(self, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
         started_at = now()
         tell(f"{point['part']}, {point['puts']} puts")
         with (

@@ -106,7 +106,7 @@ def compact_all(endpoints: Sequence[str]) -> None:
 
 
 def defragment(endpoint: str) -> None:
-    """Every member that serves on this port."""
+    """Defragment every member behind this endpoint."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     opener.open(f"http://{endpoint}/v3/maintenance/defragment", b"{}", timeout=DEFRAGMENT_SECONDS).close()
 

@@ -24,18 +24,18 @@ MODULES: Final = (
     "history_costs",
     "calibration",
 )
-"""In the order in which they are listed: the first questions first."""
+"""In the order of `etcray experiment list`."""
 
 ANSWERED: Final = {
     "pipeline": "four appends in flight to a peer are as good as sixteen, and better than one",
     "steps": "a put waits for one message to the leader, one to a follower, and the follower's synced write; "
     "`parts` measures that write",
 }
-"""Questions that need no cluster any more."""
+"""Former experiments, with their conclusions."""
 
 
 def experiments() -> dict[str, Experiment]:
-    """One of each, by name."""
+    """One instance of each built-in experiment, by name."""
     found: dict[str, Experiment] = {}
     for module_name in MODULES:
         module = import_module(f"etcray_bench.catalog.{module_name}")

@@ -1,4 +1,4 @@
-"""From the command to the first acknowledged put, with no Ray running; and what of that is Ray's own."""
+"""Measures the time from the start command to the first acknowledged put, and Ray's share of it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from typing import Final
 
 from etcray.client import Client, EtcrayError
 from etcray_bench.etcd import EtcdCluster, free_ports
-from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
+from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
 from etcray_bench.results.records import Sample
 from etcray_bench.results.store import now
 from etcray_bench.systems.spec import ETCD, ETCRAY
@@ -63,12 +63,12 @@ class Start(Experiment):
 
     def __init__(self) -> None:
         self._filled: dict[tuple[str, int], EtcdCluster | Foreground] = {}
-        """They have their keys, and are started on them again and again."""
+        """Stores that already have their keys, and are restarted for each repetition."""
 
     def makes_sense(self, point: PointValues) -> bool:
         return point["system"] != BARE_RAY or not point["keys"]
 
-    def measure_alone(self, point: PointValues, settings: Settings, tell: Teller) -> Sample:
+    def measure_alone(self, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
         system, keys = str(point["system"]), int(point["keys"])
         started_at = now()
         startable = self._filled.get((system, keys)) or startable_of(system, settings)
@@ -87,8 +87,8 @@ class Start(Experiment):
 
 
 class Foreground:
-    """A Python as a person starts it, in a session of its own; it can be started again when it was stopped.
-    One without endpoints is ready when it has made a file of that name in its directory."""
+    """A Python program in its own session, as started from a shell. It can be restarted after `stop`. A
+    program without endpoints signals readiness by creating the file `ready` in its directory."""
 
     def __init__(self, directory: Path, arguments: Sequence[str], endpoints: Sequence[str] = ()) -> None:
         self.endpoints = endpoints
@@ -129,14 +129,14 @@ class Foreground:
             raise SystemFailedError(f"etcray {' '.join(arguments)}: {done.stderr.strip()[-500:]}")
         return done.stdout
 
-    def last_words(self) -> str:
-        """Empty while it runs."""
+    def last_error(self) -> str:
+        """The last line of its error output; empty while it runs."""
         if self._process is None or self._process.poll() is None:
             return ""
         return (self._log.read_text().strip().splitlines() or ["no output"])[-1]
 
     def stop(self, *, orderly: bool) -> None:
-        """Then whatever is left of its session."""
+        """Send SIGTERM, and kill its process group if it does not end in time."""
         process, self._process = self._process, None
         if process is None:
             return
@@ -152,7 +152,7 @@ class Foreground:
 
 
 def startable_of(system: str, settings: Settings) -> EtcdCluster | Foreground:
-    """On a directory of its own."""
+    """A system that is not started yet, in a new directory."""
     directory = Path(tempfile.mkdtemp(prefix="start-", dir=settings.directory))
     if system == ETCD:
         return EtcdCluster(directory, binary=settings.etcd)
@@ -181,7 +181,7 @@ def launch_until_ready(startable: EtcdCluster | Foreground) -> float:
     begun = time.perf_counter()
     startable.launch()
     while not is_ready(startable):
-        reason = startable.last_words() if isinstance(startable, Foreground) else ""
+        reason = startable.last_error() if isinstance(startable, Foreground) else ""
         if reason or time.perf_counter() > begun + START_SECONDS_MAX:
             raise SystemFailedError(f"it did not become ready: {reason or 'timed out'}")
         time.sleep(0.01)
@@ -189,7 +189,7 @@ def launch_until_ready(startable: EtcdCluster | Foreground) -> float:
 
 
 def seconds_to_start(startable: EtcdCluster | Foreground, keys: int = 0) -> float:
-    """Until it is ready; then so many keys are written, and it is stopped. Raises SystemFailedError."""
+    """Time the start, write `keys` keys, and stop the system. Raises SystemFailedError."""
     try:
         seconds = launch_until_ready(startable)
         if keys:

@@ -1,4 +1,4 @@
-"""etcray beside a real etcd: the same loads, in turns."""
+"""Compares etcray with a real etcd, running the same loads alternately."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 from etcray_bench.catalog import faults
 from etcray_bench.catalog.versus_etcd_watch import measure_creations
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Teller, Variable
+from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
 from etcray_bench.results.records import Sample, Value
 from etcray_bench.systems.spec import ETCD, ETCRAY, TRANSPORTS
 from etcray_bench.systems.system import System
@@ -38,9 +38,9 @@ LOADS: Final = (
     "watch-create-10",
 )
 WATCHERS: Final = 100
-"""Of each put of the load `watch-1`, on ten streams."""
+"""Watchers of each put in the load `watch-1`, on ten streams."""
 WATCH_CREATIONS: Final = "watch-create-10"
-"""On so many streams."""
+"""The number is that of the streams."""
 FAILOVER: Final = "failover"
 KILLS: Final = 50
 LONG_LOADS: Final = ("put-256-1M-keys", FAILOVER)
@@ -66,7 +66,7 @@ class VersusEtcd(Experiment):
     caption = "Values of 256 bytes. All clusters run throughout, and are loaded alternately."
 
     def repetitions_of(self, point: PointValues, settings: Settings) -> int:
-        """A median of pauses needs more of them than one of rates."""
+        """Failover gets more repetitions, because pauses vary more than rates."""
         if point["load"] == FAILOVER and not settings.quick:
             return KILLS
         return settings.repetitions
@@ -81,7 +81,7 @@ class VersusEtcd(Experiment):
             options |= {"workload": "watch", "watchers": WATCHERS, "watchers_per_stream": 10}
         return options | ({"preload_keys": LARGE_STORE} if name.endswith("-1M-keys") else {})
 
-    def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
+    def measure(self, system: System, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
         if point["load"] == FAILOVER:
             return faults.FAILOVER.measure(system, {"writers": 8}, settings, tell)
         if point["load"] == WATCH_CREATIONS:
@@ -100,7 +100,7 @@ class VersusEtcd(Experiment):
         return (ETCD, *(f"{ETCRAY} {name}" for name in dict.fromkeys(names)))
 
     def parse_loads(self, text: str) -> tuple[str, ...]:
-        """Names with commas between, or all. Raises LaboratoryError."""
+        """Parse comma-separated load names, or `all`. Raises LaboratoryError."""
         if text == "all":
             return (*LOADS, *LONG_LOADS)
         chosen = tuple(part.strip() for part in text.split(",") if part.strip())

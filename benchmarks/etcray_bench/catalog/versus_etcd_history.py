@@ -1,8 +1,8 @@
-"""Questions about the past: SQL over etcray's history, and a real etcd's API with counting in the client.
+"""Compares queries of past revisions: SQL on etcray, against etcd's API with aggregation in the client.
 
-Both stores are given the same changes in the same transactions, and have to give the same answers. What etcd
-is asked is what its API offers for it: a range at a revision, or a watch that begins in the past, whose
-events the client counts, compares or searches. Most of that time is the client's CPU time.
+Both stores are given the same changes in the same transactions, and have to give the same answers. etcd is
+queried with what its API offers: a range at a revision, or a watch that begins in the past, whose events the
+client counts, compares or searches. Most of that time is the client's CPU time.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ PREFIX: Final = "/service-3/"
 
 
 class Question(NamedTuple):
-    """One question, as both are asked it, about a store of which this is the newest revision. The answers are
-    made comparable."""
+    """One question, implemented for each system. Both functions take a client and the newest revision, and
+    return results that can be compared."""
 
     of_history: Callable[[Client, int], Any]
     of_etcd: Callable[[Client, int], Any]

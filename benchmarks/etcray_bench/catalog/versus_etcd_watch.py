@@ -1,4 +1,4 @@
-"""Watches of etcray beside those of a real etcd: events delivered, and the memory of watchers that wait."""
+"""Compares watches on etcray and a real etcd: event throughput, and the memory of idle watchers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ IDLE_STREAMS: Final = 10
 CREATIONS: Final = 20_000
 CREATION_ROUNDS: Final = 5
 CLOSING_SECONDS: Final = 0.3
-"""For the servers to be done with the watchers of the round before."""
+"""Time for the servers to remove the watchers of the previous round."""
 CREATIONS_QUICK: Final = 1_000
 SERVING_ROLES: Final = ("gateway", "leader", "followers")
 
@@ -40,7 +40,7 @@ VERSUS_ETCD_WATCH = Experiment(
 
 def _idle_memory(trial: Trial) -> dict[str, float]:
     system, watchers = trial.system, trial.point["watchers"]
-    system.look()
+    system.refresh_roles()
 
     def memory() -> dict[str, int]:
         return {role: size for role, size in system.private_bytes().items() if role in SERVING_ROLES}

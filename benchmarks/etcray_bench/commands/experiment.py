@@ -1,4 +1,4 @@
-"""`etcray experiment`: names, options and help. What the commands do is imported when they run."""
+"""Declares `etcray experiment`: names, options and help. The commands' code is imported when they run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `etcray experiment fit` and `etcray experiment predict` do."""
+"""Implements `etcray experiment fit` and `etcray experiment predict`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from etcray_bench.results.records import Value
 from etcray_bench.tables import Table, print_table
 
 CLIENTS: Final = (64, 1_024, 8_192)
-"""If none are given."""
+"""The default client counts."""
 POINTS_MAX: Final = 1_000
 _BUSIEST: Final = 3
 

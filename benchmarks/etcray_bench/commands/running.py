@@ -1,4 +1,4 @@
-"""What the commands of `etcray experiment` do."""
+"""Implements `etcray experiment` list, variables, run, sweep, versus-etcd, report and compare."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments import files, variables
 from etcray_bench.experiments.checking import parse_settings
 from etcray_bench.experiments.experiment import Experiment, shown
-from etcray_bench.experiments.runner import Request, carry_out
+from etcray_bench.experiments.runner import Request, run_experiment
 from etcray_bench.report import summary
 from etcray_bench.results.reading import parse_source, read_runs, read_source
 from etcray_bench.results.records import Run, Value
@@ -78,7 +78,7 @@ def sweep(texts: Sequence[str], name: str, options: RunOptions, address: str) ->
 def _run_and_print(
     experiment: Experiment, chosen: Mapping[str, Sequence[Value]], options: RunOptions, address: str
 ) -> None:
-    found = _carry_out(experiment, chosen, Request(**asdict(options), address=address))
+    found = _run_with_signals(experiment, chosen, Request(**asdict(options), address=address))
     if (table := experiment.summary(found.points) or summary.table_of(found)).rows:
         print_table(table, markdown=not sys.stdout.isatty())
     print(summary.text_of(found))
@@ -87,7 +87,7 @@ def _run_and_print(
         sys.exit(EXIT_SOME_FAILED)
 
 
-def _carry_out(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], request: Request) -> Run:
+def _run_with_signals(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], request: Request) -> Run:
     """SIGTERM and SIGHUP stop the clusters as Ctrl-C does, unless they are ignored, as under nohup."""
     with ExitStack() as stack:
         for number in (signal.SIGTERM, signal.SIGHUP):
@@ -95,7 +95,7 @@ def _carry_out(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], re
                 signal.signal(number, signal.default_int_handler)
                 stack.callback(signal.signal, number, signal.SIG_DFL)
         try:
-            return carry_out(experiment, chosen, request)
+            return run_experiment(experiment, chosen, request)
         except KeyboardInterrupt:
             sys.exit(EXIT_INTERRUPTED)
 
@@ -127,7 +127,7 @@ def versus_etcd(
         raise LaboratoryError(str(error)) from error
     if given and (own := [name for name in chosen.get("load", ()) if name in LONG_LOADS]):
         raise LaboratoryError(f"{own[0]} starts its own clusters: omit the endpoints")
-    found = _carry_out(experiment, chosen, Request(**asdict(options), given=given))
+    found = _run_with_signals(experiment, chosen, Request(**asdict(options), given=given))
     for table in versus.tables_of(found):
         print_table(table, markdown=markdown)
     if markdown:

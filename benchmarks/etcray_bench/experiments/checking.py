@@ -116,7 +116,7 @@ def _check_point(experiment: Experiment, point: PointValues, settings: Settings)
 
 
 def notes(experiment: Experiment, points: Sequence[PointValues], settings: Settings) -> Iterator[str]:
-    """What the user may not expect."""
+    """Warnings about settings whose effect may surprise the user."""
     if not experiment.is_built_in and (names := own_variables(experiment)):
         yield f"variables that only your code uses: {', '.join(names)}"
     options: list[Mapping[str, Value]] = [experiment.options_at(point) for point in points]

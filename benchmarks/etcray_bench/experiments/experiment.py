@@ -1,4 +1,4 @@
-"""What an experiment is: a question, its variables, and what to do at one point."""
+"""Defines an experiment: a question, its variables, and the measurement at one point."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from etcray_bench.experiments import variables as table
 from etcray_bench.experiments.measuring import measure_load
 from etcray_bench.experiments.schedule import Fault, Schedule
 from etcray_bench.experiments.shipping import pickled
+from etcray_bench.experiments.trial import Reporter as Reporter
 from etcray_bench.experiments.trial import Settings as Settings
-from etcray_bench.experiments.trial import Teller as Teller
 from etcray_bench.experiments.trial import Trial
 from etcray_bench.load import own
 from etcray_bench.network import Network, network_of
@@ -43,21 +43,21 @@ POINTS_MAX: Final = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Variable:
-    """Something that is varied. If it has the name of an option (see `variables`), it sets that option."""
+    """A variable of a sweep. If it has the name of an option (see `variables`), it sets that option."""
 
     name: str
     values: tuple[Value, ...]
     quick: tuple[Value, ...] = ()
-    """Fewer; empty: the same."""
+    """The values for a quick run; empty: the same as `values`."""
     in_turns: bool = False
     """The clusters of its values run side by side, so that they can be measured right after each other."""
     others: bool = False
-    """Words that are not listed may be chosen, too. Numbers always may."""
+    """Whether strings that are not listed may be chosen. Any number may always be chosen."""
     sets: str | None = None
-    """The option that it sets instead; empty: none."""
+    """The option that it sets, if that has another name; empty: none."""
 
     def parse(self, text: str) -> Value:
-        """For one that sets no option. Raises LaboratoryError."""
+        """Parse a value of a variable that sets no option. Raises LaboratoryError."""
         for value in self.values:
             if text in (str(value), shown(value)):
                 return value
@@ -76,7 +76,7 @@ class Variable:
 
 
 def shown(value: Value) -> str:
-    """As a person writes it."""
+    """A value as text for people: yes or no, and integers with thousands separators."""
     if isinstance(value, bool):
         return "yes" if value else "no"
     return f"{value:,}" if isinstance(value, int) else str(value)
@@ -96,10 +96,10 @@ class Plot:
     x: str = ""
     """The variable on the horizontal axis."""
     lines: tuple[str, ...] = ()
-    """The variables of which each combination of values is a line. Each value of any other variable has a
-    plot of its own."""
+    """Each combination of these variables' values is a line. Each value of any other variable gets its own
+    plot."""
     y: str = "requests_per_second"
-    """A measure: that, latency_ms_p50, ..., or the name of a figure."""
+    """The measure: requests_per_second, latency_ms_p50 and so on, or the name of a figure."""
     y_label: str = ""
     """Empty: made from `y`."""
     ideal: str = ""
@@ -152,13 +152,13 @@ class Experiment:
     interleaved: bool = True
     """False: all repetitions on one cluster come before the next cluster, which saves restarts."""
     caption: str = ""
-    """What a reader of the plots must know besides."""
+    """Further information for a reader of the plots."""
     plots: Sequence[Plot] = ()
     """Empty: reports choose them from the results."""
     measures_alone: bool = False
-    """It starts what it measures by itself, in `measure_alone`."""
+    """Whether it starts its own processes, in `measure_alone`, and needs no cluster."""
     command: str = ""
-    """If it has a command of its own in place of `run`."""
+    """The subcommand that runs it, if that is not `run`."""
     is_built_in: bool = False
     _listed: Sequence[PointValues] = ()
 
@@ -246,7 +246,7 @@ class Experiment:
         return table.spec_of(self.options_at(point))
 
     def load(self, point: PointValues) -> dict[str, Any]:
-        """The fields of its `Load`, besides what the settings say."""
+        """The fields of the point's `Load`, except those that come from the settings."""
         fields = table.load_of(self.options_at(point))
         if self.function_at(point) is None:
             return fields
@@ -279,7 +279,7 @@ class Experiment:
         return self.workload if isinstance(self.workload, Mapping) else {}
 
     def settings_at(self, point: PointValues, settings: Settings) -> Settings:
-        """With the point's own durations."""
+        """The settings, with the point's own durations."""
         options = self.options_at(point)
         return replace(
             settings,
@@ -289,7 +289,7 @@ class Experiment:
 
     # --- measuring --------------------------------------------------------------------------------
 
-    def measure(self, system: System, point: PointValues, settings: Settings, tell: Teller) -> Sample:
+    def measure(self, system: System, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
         """One repetition: setup, load and measures. Any exception fails the point."""
         trial = Trial(system, {**self.options_at(point), **point}, self.settings_at(point, settings), tell)
         started_at, begun = now(), perf_counter()
@@ -310,7 +310,7 @@ class Experiment:
         if trial.measured is not None:
             return replace(trial.measured, figures=figures)
         seconds = perf_counter() - begun
-        system.look()
+        system.refresh_roles()
         roles = system.usage()
         return Sample(
             system=system.name, started_at=started_at, seconds=seconds, roles=roles, figures=figures
@@ -321,7 +321,7 @@ class Experiment:
         system: System,
         point: PointValues,
         settings: Settings,
-        tell: Teller,
+        tell: Reporter,
         on_edge: Callable[[], object] = lambda: None,
     ) -> Sample:
         """The point's load with its faults, once, for a `measure` of a subclass."""
@@ -375,8 +375,8 @@ class Experiment:
         for name, function in self.measures.items():
             trial.figures[name] = _call(f"the measure {name}", function, trial)
 
-    def measure_alone(self, point: PointValues, settings: Settings, tell: Teller) -> Sample:
-        """In place of `measure`, if it `measures_alone`."""
+    def measure_alone(self, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
+        """Replaces `measure` if `measures_alone` is set."""
         raise NotImplementedError(f"{self.name} needs a cluster")
 
     def summary(self, points: Sequence[Point]) -> Table | None:
@@ -385,7 +385,7 @@ class Experiment:
 
 
 def values_of(name: str, given: Any) -> tuple[Value, ...]:
-    """NumPy's numbers become Python's."""
+    """A variable's distinct values, with NumPy numbers converted to Python's. Raises LaboratoryError."""
     many = given if isinstance(given, Iterable) and not isinstance(given, str | bytes) else [given]
     values = [value.item() if hasattr(value, "item") else value for value in many]
     if not values or not all(isinstance(value, Value) for value in values):

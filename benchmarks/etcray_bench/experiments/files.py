@@ -58,6 +58,6 @@ def defined_in(namespace: dict[str, object]) -> dict[str, Experiment]:
 
 
 def refuse_while_loading() -> None:
-    """The experiment would run twice, and the first time without the command's flags."""
+    """Refuse `run()` while a file is being loaded: it would run twice, first without the command's flags."""
     if _is_loading.get():
         raise LaboratoryError('call run() under `if __name__ == "__main__":`, or run the file with python')

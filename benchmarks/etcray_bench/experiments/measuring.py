@@ -1,4 +1,4 @@
-"""One load on one system, as a sample."""
+"""Runs one load on one system, and returns it as a sample."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ READ_TERM: Final = calls.Call(
     lambda answer: int(rpc_pb2.RangeResponse.FromString(answer).header.raft_term),
     writes=False,
 )
-"""One member answers this by itself. A status request would wait for those that are cut off."""
+"""A serializable read, which one member answers alone. A status request would wait for unreachable ones."""
 
 
 def measure_load(
@@ -66,7 +66,7 @@ def measure_load(
     load = Load(
         endpoints=system.endpoints, **{"seconds": seconds, "warmup_seconds": warmup_seconds, **fields}
     )
-    system.look()
+    system.refresh_roles()
     usages: list[Mapping[str, RoleUse]] = []
     readings: list[list[machines.Reading]] = []
 
@@ -77,23 +77,23 @@ def measure_load(
         for step in steps if len(usages) == 1 else reversed(steps):  # no fault is active at raft.edge
             step()
 
-    def hear(progress: Progress) -> None:
+    def on_progress(progress: Progress) -> None:
         rate = f", {progress.operations_per_second:,.0f}/s" if progress.operations_per_second else ""
         of_seconds = f" {progress.seconds:.0f} of {progress.of_seconds:.0f} s" if progress.of_seconds else ""
         tell(f"{progress.phase}{of_seconds}{rate}")
 
     with RaftWatcher(system, polls=has_faults or load.tolerate_failures) as raft:
         if own is None:
-            prepared = prepare(load, hear)
+            prepared = prepare(load, on_progress)
             with limits():
                 parts = system.generate(
-                    load, partial(run_part, load, prepared), at_edge, hear, is_foreign=False
+                    load, partial(run_part, load, prepared), at_edge, on_progress, is_foreign=False
                 )
-            result = conclude(load, prepared, parts, hear)
+            result = conclude(load, prepared, parts, on_progress)
         else:
             with limits():
                 parts = system.generate(
-                    load, partial(run_own_part, load, *own), at_edge, hear, is_foreign=True
+                    load, partial(run_own_part, load, *own), at_edge, on_progress, is_foreign=True
                 )
             result = together(load, parts, Checked(), 0)
             if result.failed and not result.operations:
@@ -175,7 +175,7 @@ class RaftWatcher:
 
 
 def used_between(edges: list[Mapping[str, RoleUse]]) -> dict[str, RoleUse]:
-    """CPU time between the two, and memory at the second one."""
+    """The CPU time between two readings, and the memory at the second."""
     before, after = edges
     return {
         role: replace(use, cpu_seconds=max(0.0, use.cpu_seconds - before[role].cpu_seconds))
@@ -185,7 +185,7 @@ def used_between(edges: list[Mapping[str, RoleUse]]) -> dict[str, RoleUse]:
 
 
 def sample_of(system: str, result: LoadResult) -> Sample:
-    """What the generators measured, without what the servers used."""
+    """A sample of the generators' measurements, without the servers' resource use."""
     latency, series = result.latency, result.series
     slices = tuple(
         Slice(

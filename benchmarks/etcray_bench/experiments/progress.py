@@ -1,4 +1,4 @@
-"""What is shown while a sweep runs: a bar and what is being done on a terminal, plain lines elsewhere."""
+"""The progress of a sweep: a bar with the current step on a terminal, and plain lines elsewhere."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from etcray_bench.results.records import Point, Sample
 from etcray_bench.systems.machines import PREFIX
 
 LINE_SECONDS: Final = 20.0
-"""Without a terminal, what is being done is a line of its own no more often than this."""
+"""Without a terminal, the current step is printed at most this often."""
 
 
 class Progress:
@@ -29,7 +29,7 @@ class Progress:
         self._task = self._bar.add_task("", total=None)
         self._where = ""
         self._shown: set[str] = set()
-        self._told_at = time.monotonic()
+        self._printed_at = time.monotonic()
 
     def __enter__(self) -> Self:
         self._bar.start()
@@ -41,7 +41,7 @@ class Progress:
     def line(self, text: str) -> None:
         """A permanent line."""
         self._console.print(text, markup=False)
-        self._told_at = time.monotonic()
+        self._printed_at = time.monotonic()
 
     def once(self, text: str) -> None:
         """A line, unless it was shown before."""
@@ -61,13 +61,13 @@ class Progress:
         self._bar.update(self._task, description=escape(self._where))
 
     def doing(self, what: str) -> None:
-        """What happens right now."""
-        if self._bar.disable and time.monotonic() - self._told_at > LINE_SECONDS:
+        """Show the current step."""
+        if self._bar.disable and time.monotonic() - self._printed_at > LINE_SECONDS:
             self.line(f"  {self._where}{what}")
         self._bar.update(self._task, description=escape(f"{self._where}{what}"))
 
     def measured(self, point: Point) -> None:
-        """With the one sample that was just measured, or its error."""
+        """Print the point's new sample, or its error."""
         outcome = f"FAILED, {point.error}" if point.error else describe(point.samples[0])
         self.line(f"{self._where}{outcome}")
 

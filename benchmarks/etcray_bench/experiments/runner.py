@@ -49,7 +49,7 @@ class Request:
     """See `Settings`."""
 
 
-def carry_out(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], request: Request) -> Run:
+def run_experiment(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], request: Request) -> Run:
     """Sweep over all points, and return the run as it is stored. Raises LaboratoryError before anything
     starts, and KeyboardInterrupt after everything has stopped."""
     checking.check_names(experiment, chosen)

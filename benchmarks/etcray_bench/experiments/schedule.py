@@ -27,7 +27,7 @@ _TOLERANT: Final = {"tolerate_failures": True}
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """Something that is done to the cluster under load. Timelines mark it with its name."""
+    """A fault that is injected under load. Timelines mark it with its name."""
 
     name: str
     start: Action
@@ -38,7 +38,7 @@ class Fault:
     until: Time | None = None
     detail: str = ""
     options: Mapping[str, Value] = field(default_factory=_TOLERANT.copy)
-    """What it needs of the cluster and the load."""
+    """The options of the cluster and the load that the fault needs."""
 
     def times(self, seconds: float) -> tuple[float, float]:
         """Its start and its end, in a measurement of this length. Raises LaboratoryError."""

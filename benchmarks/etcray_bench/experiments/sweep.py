@@ -11,7 +11,7 @@ from typing import NamedTuple, Self
 
 from etcray_bench import failures
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.experiments.experiment import Experiment, PointValues, Settings, Teller
+from etcray_bench.experiments.experiment import Experiment, PointValues, Reporter, Settings
 from etcray_bench.experiments.progress import Progress
 from etcray_bench.load.access import using
 from etcray_bench.results.environment import load_average
@@ -30,7 +30,7 @@ class Step(NamedTuple):
     point: PointValues
     repetition: int
     clusters: frozenset[SystemSpec]
-    """Those that may run meanwhile."""
+    """The clusters that may run during this step."""
 
 
 def steps_of(experiment: Experiment, points: Sequence[PointValues], settings: Settings) -> Iterator[Step]:
@@ -82,9 +82,9 @@ def sweep(
 
 
 def measure_once(
-    experiment: Experiment, point: PointValues, settings: Settings, clusters: Clusters, tell: Teller
+    experiment: Experiment, point: PointValues, settings: Settings, clusters: Clusters, tell: Reporter
 ) -> Point:
-    """The point with one sample, or with an error; its cluster is stopped then."""
+    """Measure one repetition. After an error, the point has no sample and its cluster is stopped."""
     started_at, load, spec = now(), load_average(), experiment.spec(point)
     samples: tuple[Sample, ...] = ()
     problem = ""
@@ -115,9 +115,9 @@ def measure_once(
 
 
 class Clusters(AbstractContextManager["Clusters"]):
-    """Those that run now, by their specs."""
+    """The running clusters, by their specs."""
 
-    def __init__(self, settings: Settings, tell: Teller, warn: Teller = lambda warning: None) -> None:
+    def __init__(self, settings: Settings, tell: Reporter, warn: Reporter = lambda warning: None) -> None:
         self.settings = settings
         self._tell, self._warn = tell, warn
         self.watch = failures.Watch()
@@ -129,7 +129,7 @@ class Clusters(AbstractContextManager["Clusters"]):
             self.discard(spec)
 
     def get(self, spec: SystemSpec) -> System:
-        """Started if it does not run. Raises SystemFailedError."""
+        """The cluster for the spec, which is started if necessary. Raises SystemFailedError."""
         if spec not in self._running:
             self._tell(f"starting {spec.name}")
             with ExitStack() as stack:

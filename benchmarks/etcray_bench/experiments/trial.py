@@ -13,8 +13,8 @@ from etcray_bench.errors import LaboratoryError
 from etcray_bench.results.records import Sample
 from etcray_bench.systems.system import System
 
-Teller = Callable[[str], None]
-"""Is told in a few words what is being done."""
+Reporter = Callable[[str], None]
+"""A callback that gets a short description of the current step."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,7 +26,7 @@ class Settings:
     repetitions: int
     quick: bool = False
     address: str = ""
-    """Of a running Ray; empty: each cluster has one of its own."""
+    """The address of a running Ray cluster; empty: each cluster starts its own Ray."""
     given: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """By system: the endpoints of a running cluster that is used instead of a new one."""
     etcd: Path | None = None
@@ -43,16 +43,16 @@ class Trial:
     point: Mapping[str, Any]
     """The values of the variables and options."""
     settings: Settings
-    tell: Teller
+    tell: Reporter
     figures: dict[str, float] = field(default_factory=dict)
-    """The measures so far, and the counters of the workload. Whatever is added is stored."""
+    """The measures so far, and the counters of the workload. Added entries are stored too."""
     at_edges: list[Callable[[], object]] = field(default_factory=list)
     """Called at the start and at the end of the measured time."""
     measured: Sample | None = None
 
     @cached_property
     def client(self) -> Client:
-        """It is closed after the repetition."""
+        """A client of the cluster, which is closed after the repetition."""
         return self.system.client()
 
     @property

@@ -57,7 +57,7 @@ class Setting:
 
 
 def _plain(kind: Any, text: str) -> Value:
-    """`kind` is an annotation. Where that allows None, `off` stands for it."""
+    """Parse text as the type annotation `kind`. If that allows None, `off` stands for it."""
     if text == OFF and type(None) in get_args(kind):
         return OFF
     kinds = {kind, *get_args(kind)}
@@ -148,7 +148,7 @@ def of_kind(options: Variables, kind: str) -> dict[str, Value]:
 
 
 def not_for_etcd(options: Variables) -> list[str]:
-    """What a point of etcd is measured without."""
+    """The options of an etcd point that etcd does not have."""
     is_etcd = options.get("system") == ETCD
     return [name for name in of_kind(options, CLUSTER) if is_etcd and not SETTINGS[name].is_etcds_too]
 

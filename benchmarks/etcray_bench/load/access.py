@@ -1,5 +1,5 @@
-"""Connections to a store. Certificates for https:// endpoints, and the user, are in the variables of etcray's
-commands: every process of a load has them."""
+"""Connects to a store. TLS files and credentials come from the environment variables of etcray's commands,
+which every process of a load inherits."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ VARIABLES: Final = {
     "user": "ETCRAY_USER",
     "password": "ETCRAY_PASSWORD",
 }
-"""By what `Client` calls them."""
+"""The environment variable for each argument of `Client`."""
 
 
 def keep(options: Mapping[str, Any]) -> None:
-    """For this process and its children."""
+    """Put these `Client` arguments into the environment of this process and its children."""
     for name, variable in VARIABLES.items():
         if options.get(name):
             os.environ[variable] = options[name]
@@ -52,7 +52,7 @@ def using(options: Mapping[str, Any]) -> Generator[None]:
 
 
 def from_environment() -> dict[str, Any]:
-    """As `Client` takes them."""
+    """The `Client` arguments in the environment."""
     found = {name: os.environ.get(variable) or None for name, variable in VARIABLES.items()}
     if found["user"] and not found["password"]:
         found["user"], _, found["password"] = found["user"].partition(":")
@@ -61,7 +61,7 @@ def from_environment() -> dict[str, Any]:
 
 @cache
 def token_at(endpoint: str) -> str:
-    """Of the user; empty if there is none. Raises ConnectError."""
+    """The user's auth token; empty without a user. Raises ConnectError."""
     options = from_environment()
     if not options["user"]:
         return ""
@@ -73,7 +73,7 @@ def token_at(endpoint: str) -> str:
 
 
 async def connect(endpoint: str) -> Connection:
-    """Raises ConnectError, which says what listens there, or that nobody does."""
+    """Open a connection. Raises ConnectError if nothing listens there, or no gRPC server."""
     host, port = host_and_port(endpoint)
     connection = Connection(authority(endpoint), token_at(endpoint))
     options = from_environment()
@@ -94,7 +94,7 @@ async def connect(endpoint: str) -> Connection:
             raise ConnectError(f"nothing is listening at {endpoint}: {error}") from error
         raise ConnectError(f"{endpoint} is not a gRPC server: {error}") from error
     finally:
-        # A timeout has cancelled `ready`. What is not closed here, uvloop waits for when its loop is closed.
+        # A timeout cancels `ready`. Close the connection, or uvloop waits for it when the loop closes.
         if connection.ready.cancelled() or not connection.ready.done():
             connection.close()
     return connection

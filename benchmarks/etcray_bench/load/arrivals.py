@@ -1,8 +1,7 @@
-"""An open loop's clock: when operations are meant to begin, and being woken then.
+"""The schedule of an open loop, and a precise timer for it.
 
-The schedule knows nothing of the store. An operation's latency runs from the moment at which it was meant
-to begin, whether or not a slow store, or a client that was still busy, kept it from doing so: that is the
-correction for coordinated omission.
+The schedule does not depend on the store. An operation's latency is measured from its scheduled start, even
+if a slow store or a busy client delayed it. This corrects for coordinated omission.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ _ABSOLUTE: Final = 1
 
 
 class Schedule:
-    """Moments, one after the other: at even distances, or as independent clients would come (Poisson)."""
+    """The start times of operations: evenly spaced, or a Poisson process as from independent clients."""
 
     def __init__(self, rate: float, arrivals: Arrivals, start: float, generator: random.Random) -> None:
         self._rate = rate
@@ -31,11 +30,11 @@ class Schedule:
         self._draw = generator.expovariate
         self._number = 0
         self.next = start if self._is_fixed else start + self._draw(rate)
-        """When the next operation is meant to begin."""
+        """The scheduled start of the next operation."""
 
     def step(self) -> None:
         if self._is_fixed:
-            # Not summed up, so that no rounding adds up.
+            # Computed from the start, so that rounding errors do not accumulate.
             self._number += 1
             self.next = self._start + self._number / self._rate
         else:
@@ -43,10 +42,10 @@ class Schedule:
 
 
 class Alarm:
-    """Calls a function of the loop at a moment of perf_counter, within some ten microseconds.
+    """Calls a function on the event loop at a `perf_counter` time, within tens of microseconds.
 
-    A loop's own timers come up to a millisecond late, which is more than some stores need to answer.
-    This one is a timerfd of Linux, which Python has from 3.13 on only.
+    The loop's own timers fire up to a millisecond late, which is longer than some stores take to respond.
+    This uses Linux's timerfd through ctypes, since Python has it only from 3.13 on.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, call: Callable[[], None]) -> None:
@@ -59,7 +58,7 @@ class Alarm:
         loop.add_reader(self._descriptor, self._ring)
 
     def set(self, moment: float) -> None:
-        """Once; in the place of what was set before. A moment that has passed rings at once."""
+        """Arm the timer once, replacing any earlier time. A time in the past fires at once."""
         seconds = int(moment)
         nanoseconds = max(1, int((moment - seconds) * 1e9))
         self._library.timerfd_settime(

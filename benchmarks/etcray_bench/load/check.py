@@ -16,20 +16,20 @@ from etcray_bench.load.ledger import NOTHING, Ledger
 
 PAGE_KEYS: Final = 1000
 CHECK_SECONDS_MAX: Final = 30.0
-"""For one request."""
+"""The timeout of one request."""
 
 
 class Checked(msgspec.Struct, frozen=True, kw_only=True):
-    """What was compared, and found to be as it must be."""
+    """Counts of what was verified."""
 
     keys: int = 0
-    """All that are in the store, and all that should be."""
+    """Keys found in the store. No expected key was missing."""
     puts: int = 0
-    """Acknowledged, and counted by the store in its keys' versions."""
+    """Acknowledged puts, compared with the keys' versions."""
     events: int = 0
-    """Delivered to watchers, each once and in order."""
+    """Events that watchers received, each once and in order."""
     leases: int = 0
-    """Granted or revoked, and there or not accordingly."""
+    """Leases that exist if they were granted, and are gone if they were revoked."""
     unknown_outcomes: int = 0
     """Writes without an answer: either outcome was accepted."""
 
@@ -86,7 +86,7 @@ def check_pair(ledger: Ledger, key: int, pair: KeyValue, stamp: int) -> None:
 
 
 def check_leases(client: Client, ledger: Ledger) -> int:
-    """Those that were granted live, those that were revoked do not. Returns how many were compared."""
+    """Check that granted leases exist and revoked ones do not. Returns how many were checked."""
     there = set(client.leases())
     certain = ledger.leases - ledger.revoked - ledger.uncertain_leases
     if missing := certain - there:

@@ -1,8 +1,8 @@
 # etcray: compiled
-"""What a logical client does: one operation after the other, each of one of a few kinds.
+"""Logical clients, each of which runs one operation at a time, and the kinds of operations.
 
-A kind is one object for all clients; what it has to remember between a request and its answer is in the
-client. So an operation of one request makes no objects, and one of several makes a generator.
+All clients share one `Operation` object per kind; the state between a request and its response is in the
+client. So a single-request operation allocates nothing, and a longer one allocates a generator.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Steps = Generator[Request, bytes, None]
 
 
 class Writer(Protocol):
-    """Who does an operation: numbers what it writes."""
+    """The client that runs an operation. Its number and sequence identify the values that it writes."""
 
     number: int
     sequence: int
@@ -31,11 +31,11 @@ class Writer(Protocol):
 
 Make = Callable[[Writer], Steps]
 Choose = Callable[[Writer], int]
-"""The number of the key that comes next."""
+"""Returns the number of the next key."""
 
 
 class Client(Call):
-    """One client: has one operation under way, or none."""
+    """A logical client, with at most one operation in flight."""
 
     __slots__ = ("connection", "floor", "key", "missing", "number", "sequence", "stamp", "steps")
 
@@ -43,14 +43,14 @@ class Client(Call):
         super().__init__()
         self.number = number
         self.sequence = 0
-        """Of the next value that it writes."""
+        """The sequence number of the next value that it writes."""
         self.connection: Connection | None = None
-        """Of the operation under way, like all that follows."""
+        """This and the following attributes belong to the current operation."""
         self.key = 0
         self.stamp = 0
         self.floor = 0
         self.missing = 0
-        """Of a watched put: its answer and events."""
+        """For a watched put: how many of its response and events are outstanding."""
         self.steps: Steps | None = None
 
     def send(self, path: str, message: bytes) -> None:
@@ -71,16 +71,16 @@ class Operation:
         raise NotImplementedError
 
     def answered(self, client: Client, message: bytes) -> bool:
-        """Whether it is done; if not, the next request was sent. Raises CheckFailedError."""
+        """Handle a response. Returns False if a further request was sent. Raises CheckFailedError."""
         raise NotImplementedError
 
     def failed(self, client: Client, error: str) -> None:
-        """Its request has no answer."""
+        """Handle a request that failed or got no response."""
         raise NotImplementedError
 
 
 class Stepwise(Operation):
-    """Done by a generator, which may send several requests."""
+    """An operation that a generator implements, and that may send several requests."""
 
     __slots__ = ("_make",)
 
@@ -112,7 +112,7 @@ class Stepwise(Operation):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Workload:
-    """Says what a client does next."""
+    """Chooses each client's next operation."""
 
     def next(self, writer: Writer) -> Operation:
         raise NotImplementedError

@@ -23,18 +23,18 @@ from etcray_bench.load.errors import LoadError
 CREDIT_RENEWED_BYTES: Final = 2**26
 """The server gets new credit for the connection, or for a stream that stays open, after so many bytes."""
 STREAM_NUMBER_MAX: Final = frames.STREAM_MAX - 2**24
-"""A connection ends beyond this stream id, which leaves ids for the calls that begin meanwhile."""
+"""A connection is closed after this stream ID, which leaves IDs for the calls that start meanwhile."""
 GRPC_PREFIX_BYTES: Final = 5
-"""Before each message: whether it is compressed, and its length."""
+"""The prefix of a gRPC message: the compression flag and the length."""
 SHORT_MESSAGE_BYTES_MAX: Final = frames.FRAME_BYTES_MAX - GRPC_PREFIX_BYTES
-"""What fits into one frame."""
+"""The largest message that fits into one frame."""
 HEADER_TABLE_BYTES_MAX: Final = 4096
-"""What both ends begin with."""
+"""The initial size of the HPACK table."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Call:
-    """What waits for one answer; may be used again for the next request when it was told the end."""
+    """A call that waits for one response. It can be reused after `answered` or `failed`."""
 
     __slots__ = ("parts", "started")
 
@@ -42,27 +42,26 @@ class Call:
         self.started = 0.0
         """When its request was handed over, by perf_counter."""
         self.parts: list[bytes] = []
-        """Of the answer, as they come."""
+        """The DATA payloads of the response so far."""
 
     def answered(self, message: bytes, now: float) -> None:
-        """The answer was read at that moment. May begin the next call."""
+        """Handle the response, which was read at `now`. May start the next call."""
         raise NotImplementedError
 
     def failed(self, error: str, now: float) -> None:
-        """There is no answer: what the server said, `(status N)` at the end, or what happened to the
-        connection. May begin another call, unless the connection is lost."""
+        """Handle a failure. `error` is the server's message followed by `(status N)`, or describes the
+        connection's fate. May start another call, unless the connection is lost."""
         raise NotImplementedError
 
 
 class Reader(Protocol):
-    """Takes one stream's messages whole, in their order. `now` is when the bytes were read from the
-    socket."""
+    """Receives the messages of one stream in order. `now` is when they were read from the socket."""
 
     def received(self, message: bytes, now: float) -> None: ...
 
 
 class OpenStream:
-    """One that stays open. What it sends waits here while the server gives it no credit."""
+    """A long-lived stream. Its messages are queued here while the send window is exhausted."""
 
     __slots__ = ("_connection", "credit", "number", "reader", "received_bytes", "rest", "waiting")
 
@@ -72,13 +71,13 @@ class OpenStream:
         self.reader = reader
         self.credit = credit
         self.received_bytes: i64 = 0
-        """Since the server last got credit for this stream."""
+        """Bytes received since the last WINDOW_UPDATE for this stream."""
         self.rest = b""
         """The beginning of a message whose end was not received yet."""
         self.waiting: deque[bytes] = deque()
 
     def send(self, message: bytes) -> None:
-        """With what else is sent in this turn of the loop."""
+        """Send a message in the write of this event loop iteration."""
         if len(self.waiting) or not self._connection.send_now(self, message):
             self.waiting.append(message)
             self._connection.send_waiting(self)
@@ -100,8 +99,8 @@ class OpenStream:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Connection(asyncio.Protocol):
-    """Begin calls once `ready` is done. When it is lost, all calls fail and `lost` says why. What the reader
-    of a stream raises, and the end of any stream, ends the connection."""
+    """Start calls once `ready` is done. When the connection is lost, all calls fail and `lost` has the
+    reason. An exception of a stream's reader, or the end of any long-lived stream, closes the connection."""
 
     def __init__(self, endpoint: str, token: str = "") -> None:
         self._fields = [(":authority", endpoint), ("te", "trailers"), ("content-type", "application/grpc")]
@@ -109,26 +108,26 @@ class Connection(asyncio.Protocol):
             self._fields.append(("token", token))
         self._encoder = hpack.Encoder()
         self._heads: dict[str, tuple[bytes, bytes]] = {}
-        """By method; they mean the same until the server's table changes."""
+        """Encoded request headers by method, valid until the HPACK table changes."""
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._pending: dict[int, Call] = {}
-        """By stream, so in the order in which they were begun."""
+        """Calls by stream ID, and so in the order of their start."""
         self._kept: dict[int, Call] = {}
         """By stream, calls whose stream stays open for their next request."""
         self._kept_by: dict[Call, int] = {}
-        """The same the other way round."""
+        """The inverse of `_kept`."""
         self._kept_bytes: dict[int, int] = {}
-        """Received on each of these streams since the server last got credit for it."""
+        """Bytes received on each of these streams since its last WINDOW_UPDATE."""
         self._streams: dict[int, OpenStream] = {}
         self._short: dict[OpenStream, None] = {}
         """Streams that have something to send and no credit."""
         self._stream = -1
         self._rest = b""
         self._out = BytesWriter()
-        self._flush_comes = False
+        self._is_flush_scheduled = False
         self._parked: deque[tuple[Call, str, bytes]] = deque()
-        """They wait for the server's credit or for a free stream, or are long."""
+        """Calls that wait for the send window or a free stream, or that need several frames."""
         self._credit: i64 = frames.WINDOW_BYTES
         self._streams_max: i64 = frames.STREAM_MAX
         self._received_bytes: i64 = 0
@@ -136,16 +135,17 @@ class Connection(asyncio.Protocol):
         self._steady_headers: set[bytes] = set()
         self._fault: Exception | None = None
         self.stream_credit = frames.WINDOW_BYTES
-        """What a single message may not exceed."""
+        """The initial stream window, which a single message must not exceed."""
         self.ready: asyncio.Future[None] = self._loop.create_future()
         self.lost: asyncio.Future[None] = self._loop.create_future()
         for future in (self.ready, self.lost):
-            future.add_done_callback(lambda done: done.cancelled() or done.exception())  # Looked at.
+            # Retrieve the exception, so that asyncio does not log it as unhandled.
+            future.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     # --- the calls --------------------------------------------------------------------------------
 
     def begin(self, call: Call, path: str, message: bytes) -> None:
-        """Send it, with what else is sent in this turn of the loop."""
+        """Start a call. It is sent in the write of this event loop iteration."""
         out = self.begin_short(call, path, len(message))
         if out is not None:
             out.write(message)
@@ -156,8 +156,8 @@ class Connection(asyncio.Protocol):
         self._flush_soon()
 
     def begin_short(self, call: Call, path: str, length: int) -> BytesWriter | None:
-        """As `begin`, for a message of that length which the caller writes to what is returned, before
-        anything else happens. None: it has to wait, or is too long, and is for `begin`."""
+        """As `begin`, but returns the buffer, to which the caller must at once write a message of `length`
+        bytes. Returns None if the call has to wait or is too long; use `begin` then."""
         if (
             length + GRPC_PREFIX_BYTES > self._credit
             or length > SHORT_MESSAGE_BYTES_MAX
@@ -214,7 +214,7 @@ class Connection(asyncio.Protocol):
             self._transport.close()
 
     def _open(self, path: str) -> int:
-        """Begin a stream; its number."""
+        """Open a stream, and return its ID."""
         self._stream = stream = self._stream + 2
         start, block = self.head(path)
         out = self._out
@@ -224,21 +224,21 @@ class Connection(asyncio.Protocol):
         return stream
 
     def head(self, path: str) -> tuple[bytes, bytes]:
-        """Of the next HEADERS frame: what comes before its stream's number, and what comes behind it."""
+        """The bytes of the next HEADERS frame, before and after its stream ID."""
         known = self._heads.get(path)
         if known is not None:
             return known
         fields = [(":method", "POST"), (":scheme", "http"), (":path", path), *self._fields]
         block: bytes = self._encoder.encode(fields, huffman=False)
         head = frames.frame(frames.HEADERS, frames.END_HEADERS, 0, block)[:5], block
-        if _is_steady(block):
+        if _is_indexed_only(block):
             self._heads[path] = head
         else:
             self._heads.clear()
         return head
 
     def _write_data_head(self, stream: int, length: int, flags: int) -> None:
-        """All of a DATA frame but the message that it carries."""
+        """Write a DATA frame's header and the gRPC prefix; the message follows."""
         out, sent = self._out, length + GRPC_PREFIX_BYTES
         self._credit -= sent
         write_i32_be(out, sent << 8 | frames.DATA)
@@ -248,7 +248,7 @@ class Connection(asyncio.Protocol):
         write_i32_be(out, length)
 
     def _send_parked(self) -> None:
-        """In order, as far as there are credit and free streams."""
+        """Send parked calls in order, as far as the window and the stream limit allow."""
         while self._parked and len(self._pending) < self._streams_max:
             call, path, message = self._parked[0]
             size = len(message) + GRPC_PREFIX_BYTES
@@ -265,12 +265,12 @@ class Connection(asyncio.Protocol):
                 self._out.write(frames.frame(frames.DATA, flags, stream, body[at:after]))
 
     def _flush_soon(self) -> None:
-        if not self._flush_comes:
-            self._flush_comes = True
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        self._flush_comes = False
+        self._is_flush_scheduled = False
         if len(self._out) and self._transport is not None:
             self._transport.write(self._out.getvalue())
             self._out.truncate(0)
@@ -283,7 +283,7 @@ class Connection(asyncio.Protocol):
         return stream
 
     def send_now(self, stream: OpenStream, message: bytes) -> bool:
-        """False if there is no credit for it."""
+        """Send a message. Returns False if the window is too small."""
         size = len(message) + GRPC_PREFIX_BYTES
         assert size <= frames.FRAME_BYTES_MAX, f"a message of {size} bytes needs several frames"
         if size > stream.credit or size > self._credit:
@@ -302,7 +302,7 @@ class Connection(asyncio.Protocol):
             self._short[stream] = None
             self._flush_soon()
 
-    # --- what comes -------------------------------------------------------------------------------
+    # --- receiving --------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transport has the methods, but is no subclass.
@@ -326,14 +326,14 @@ class Connection(asyncio.Protocol):
             call.failed(f"connection lost: {lost}", now)
 
     def _lose(self, fault: Exception) -> None:
-        """End a connection that is of no more use."""
+        """Abort an unusable connection."""
         self._fault = self._fault or fault
         if self._transport is not None:
             self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
         now = perf_counter()
-        self._flush_comes = True
+        self._is_flush_scheduled = True
         if self._rest:
             data = self._rest + data
         pending, steady = self._pending, self._steady_headers
@@ -378,7 +378,7 @@ class Connection(asyncio.Protocol):
         self._flush()
 
     def _on_kept_data(self, stream: int, call: Call, now: float) -> None:
-        """An answer is over with its message, not with its stream."""
+        """Handle data on a reused stream, where a response ends with its message."""
         data = b"".join(call.parts)
         size = GRPC_PREFIX_BYTES + int.from_bytes(data[1:GRPC_PREFIX_BYTES], "big")
         if stream in self._kept and len(data) >= max(size, GRPC_PREFIX_BYTES):
@@ -388,14 +388,14 @@ class Connection(asyncio.Protocol):
             call.answered(data[GRPC_PREFIX_BYTES:], now)
 
     def _renew(self, stream: int, received_bytes: i64) -> i64:
-        """Give the server credit for a stream if it is due. Returns the bytes for which it has none yet."""
+        """Send a WINDOW_UPDATE for the stream if one is due. Returns the bytes that none covers yet."""
         if received_bytes < CREDIT_RENEWED_BYTES:
             return received_bytes
         self._out.write(_window_update(stream, received_bytes))
         return 0
 
     def _forget(self, stream: int) -> None:
-        """It has ended."""
+        """Drop the state of a reused stream that has ended."""
         if stream in self._kept:
             del self._kept_by[self._kept.pop(stream)]
             self._kept_bytes.pop(stream, None)
@@ -408,15 +408,15 @@ class Connection(asyncio.Protocol):
             self._lose(error)
 
     def _on_new_headers(self, flags: int, block: bytes) -> str | None:
-        """A block that could change the table, or ends a failed call: returns its error."""
+        """Decode a header block that is not cached. Returns its error, if it has one."""
         assert flags & frames.END_HEADERS, "headers that span several frames are not supported"
         decoded = dict(self._decoder.decode(block, raw=True))
-        if not _is_steady(block):
+        if not _is_indexed_only(block):
             self._steady_headers.clear()
         status = decoded.get(b"grpc-status", b"0")
         if status != b"0":
             return f"{decoded.get(b'grpc-message', b'').decode()} (status {status.decode()})"
-        if _is_steady(block):
+        if _is_indexed_only(block):
             self._steady_headers.add(block)
         return None
 
@@ -478,9 +478,8 @@ class Connection(asyncio.Protocol):
             self.ready.set_result(None)
 
 
-def _is_steady(block: bytes) -> bool:
-    """Whether it is nothing but references to the table of header fields: then it means the same until that
-    changes."""
+def _is_indexed_only(block: bytes) -> bool:
+    """Whether the block has only indexed fields, so that it can be cached until the table changes."""
     return min(block) >= 0x80
 
 

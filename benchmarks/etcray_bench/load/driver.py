@@ -1,8 +1,8 @@
 # etcray: compiled
 """Runs the operations of one process: closed loop or open loop, on connections that may be lost.
 
-Closed loop: each client begins its next operation when its last one is done. Open loop: operations are
-meant to begin at moments of a schedule; each takes a free client, or waits for one.
+Closed loop: each client begins its next operation when its last one is done. Open loop: operations start on a
+schedule; each takes a free client, or waits for one.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ BACKLOG_MAX: Final = 1_000_000
 
 
 class LogicalClient(Client):
-    """A client of a driver, with a place for its connection."""
+    """A client of a driver, with the `Link` that holds its connection."""
 
     __slots__ = ("_driver", "_operation", "intended", "link", "sent")
 
@@ -70,9 +70,9 @@ class LogicalClient(Client):
         try:
             is_done = operation.answered(self, message)
         except CheckFailedError as error:
-            driver.break_off(error)
-        except (ValueError, IndexError) as error:  # An answer that is no such message, or lacks a part.
-            driver.break_off(CheckFailedError(f"invalid response to {operation.name}: {error}"))
+            driver.abort(error)
+        except (ValueError, IndexError) as error:  # a malformed or incomplete response
+            driver.abort(CheckFailedError(f"invalid response to {operation.name}: {error}"))
         else:
             if is_done:
                 recorder.completed(operation.name, self.intended, self.sent, now)
@@ -88,14 +88,14 @@ class LogicalClient(Client):
 
 
 class Link:
-    """A place for a connection, which is made again when it is lost, to the next endpoint in turn."""
+    """Holds a connection, and reconnects to the next endpoint when it is lost."""
 
     def __init__(self, driver: Driver, number: int) -> None:
         self._driver = driver
         self._number = number
         self.connection: Connection | None = None
         self.waiting: deque[tuple[LogicalClient, float]] = deque()
-        """Clients that shall begin an operation when there is a connection again."""
+        """Clients that start an operation as soon as there is a connection again."""
 
     async def connect(self) -> None:
         endpoints = self._driver.load.endpoints
@@ -126,7 +126,7 @@ class Driver:
     """Drives a number of clients. Create it in a running loop."""
 
     workload: Workload
-    """Set before it begins."""
+    """Must be set before `begin`."""
 
     def __init__(self, load: Load, clients: Sequence[int], part: int, parts: int) -> None:
         self.load = load
@@ -148,7 +148,7 @@ class Driver:
         self._sweeper: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self.broken: asyncio.Future[None] = self._loop.create_future()
-        """Done when the run cannot go on, with the reason."""
+        """Gets the exception that aborts the run."""
         self.drained: asyncio.Future[None] = self._loop.create_future()
 
     async def connect(self) -> None:
@@ -165,7 +165,7 @@ class Driver:
     # --- operations ---------------------------------------------------------------------------------
 
     def begin(self, start: float) -> None:
-        """Let it run from that moment on (by perf_counter)."""
+        """Start the load. An open loop's schedule begins at `start`, by perf_counter."""
         self._sweep()
         if self._rate is None:
             clients, self._idle = self._idle, []
@@ -187,10 +187,10 @@ class Driver:
         try:
             client.start(intended)
         except (CheckFailedError, ValueError) as error:
-            self.break_off(error)
+            self.abort(error)
 
     def _arrive(self) -> None:
-        """Begin all operations whose moment has come."""
+        """Start all operations that are due."""
         schedule, alarm = self._schedule, self._alarm
         assert schedule is not None, "an arrival without a schedule"
         assert alarm is not None, "an arrival without an alarm"
@@ -201,17 +201,17 @@ class Driver:
             elif len(self._backlog) < BACKLOG_MAX:
                 self._backlog.append(schedule.next)
             else:
-                self.break_off(LoadError(f"{BACKLOG_MAX} operations are queued: --rate is far too high"))
+                self.abort(LoadError(f"{BACKLOG_MAX} operations are queued: --rate is far too high"))
                 return
             schedule.step()
         if not self._stopping:
             alarm.set(schedule.next)
 
     def free(self, client: LogicalClient) -> None:
-        """Its operation is over."""
+        """Handle a client whose operation has ended."""
         if self._stopping:
             self._idle.append(client)
-            self._look_whether_drained()
+            self._check_drained()
         elif self._rate is None:
             self.start(client, 0.0)
         elif self._backlog:
@@ -220,7 +220,7 @@ class Driver:
             self._idle.append(client)
 
     def free_after_pause(self, client: LogicalClient) -> None:
-        """So that a store that refuses everything is not asked as fast as possible."""
+        """Free the client after a pause, so that a failing store is not flooded with requests."""
         self._loop.call_later(PAUSE_AFTER_FAILURE_SECONDS, self.free, client)
 
     # --- faults -------------------------------------------------------------------------------------
@@ -228,7 +228,7 @@ class Driver:
     def link_lost(self, link: Link, error: BaseException) -> None:
         self.connections_lost += 1
         if not self.load.tolerate_failures:
-            self.break_off(
+            self.abort(
                 error if isinstance(error, LoadError) else LoadError(f"a connection was lost: {error}")
             )
             return
@@ -236,12 +236,12 @@ class Driver:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def break_off(self, error: BaseException) -> None:
+    def abort(self, error: BaseException) -> None:
         if not self.broken.done():
             self.broken.set_exception(error)
 
     def _sweep(self) -> None:
-        """Give up what takes too long."""
+        """Time out the requests that have exceeded their limit."""
         limit = self.load.request_seconds_max
         error = f"no answer within {limit:g} s"
         now = perf_counter()
@@ -253,9 +253,9 @@ class Driver:
     # --- the end ------------------------------------------------------------------------------------
 
     def stop(self) -> None:
-        """Begin nothing more; `drained` is done when all that is under way is over."""
+        """Start no more operations. `drained` is done when those in flight have ended."""
         if self._schedule is not None:
-            self._arrive()  # what was due while this process was kept from a core belongs to the load
+            self._arrive()  # operations that became due while this process was descheduled still count
         self._stopping = True
         now = perf_counter()
         for intended in self._backlog:
@@ -267,9 +267,9 @@ class Driver:
                     self.recorder.never_began(intended, now)
                 self._idle.append(client)
             link.waiting.clear()
-        self._look_whether_drained()
+        self._check_drained()
 
-    def _look_whether_drained(self) -> None:
+    def _check_drained(self) -> None:
         if len(self._idle) == len(self.clients) and not self.drained.done():
             self.drained.set_result(None)
 

@@ -1,4 +1,4 @@
-"""What can go wrong with a load. Each message says what to do, or what was found."""
+"""The errors of a load."""
 
 from __future__ import annotations
 
@@ -10,13 +10,12 @@ class LoadError(ClusterError):
 
 
 class ConnectError(LoadError):
-    """Nobody answers at an endpoint, or something that is no store."""
+    """Nothing listens at an endpoint, or it is not a gRPC server."""
 
 
 class CheckFailedError(LoadError):
-    """The store does not hold, or did not say, what its clients were told before: whatever was measured
-    does not count."""
+    """The store's contents or responses contradict what it acknowledged. The measurement is invalid."""
 
 
 class RequestFailedError(LoadError):
-    """One request was not answered, or with an error. What it asked for may have happened, or not."""
+    """A request failed or got no response. It may or may not have been applied."""

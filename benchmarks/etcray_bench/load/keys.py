@@ -1,5 +1,5 @@
 # etcray: compiled
-"""Which keys and values there are, and which key comes next.
+"""The keys and values of a load, and the key distributions.
 
 Zipfian numbers are drawn as Gray et al. do it ("Quickly generating billion-record synthetic databases",
 1994), which is also what YCSB does: rank r of n has a share proportional to 1 / (r + 1) ** theta. The
@@ -25,14 +25,14 @@ _GOLDEN: Final = 0.6180339887498949
 
 
 class KeySpace:
-    """Keys are a prefix and a number of so many digits."""
+    """The keys of a load: a prefix followed by a zero-padded number."""
 
     def __init__(self, prefix: bytes, key_bytes: int | None = None) -> None:
         self.prefix = prefix
         self.digits = NUMBER_DIGITS_MIN if key_bytes is None else key_bytes - len(prefix)
         self._start = len(prefix)
         self._head = prefix + b"0" * (self.digits - NUMBER_DIGITS_MIN)
-        """What all keys begin with: their numbers have no more digits than the rest."""
+        """The part that all keys share: the prefix, and any padding before the last eight digits."""
         self._format = b"%b%%0%dd" % (prefix.replace(b"%", b"%%"), self.digits)
 
     def key(self, number: int) -> bytes:
@@ -44,7 +44,7 @@ class KeySpace:
         return text[start:digits] == self._head and _number(text, digits, end, 10) == number
 
     def number(self, key: bytes) -> int:
-        """Raises CheckFailedError if nobody writes such a key."""
+        """The number of a key. Raises CheckFailedError for a key that the load never writes."""
         digits = key[self._start :]
         if key.startswith(self.prefix) and len(digits) == self.digits and digits.isdigit():
             return int(digits)
@@ -52,12 +52,12 @@ class KeySpace:
 
     @property
     def end(self) -> bytes:
-        """Of the range of all keys."""
+        """The end of the range of all keys."""
         return self.prefix[:-1] + bytes((self.prefix[-1] + 1,))
 
 
 class Values:
-    """Values are a stamp, which says whose they are, and filler, which tells when bytes are altered."""
+    """The values of a load: a stamp that identifies the write, then filler that reveals corruption."""
 
     def __init__(self, load: Load) -> None:
         least, most = load.value_sizes
@@ -70,7 +70,7 @@ class Values:
         return b"%07x%05x%08x" % (key, stamp >> 32, stamp & 0xFFFFFFFF) + self.fillers[size]
 
     def stamp_of(self, key: int, value: bytes) -> int:
-        """Raises CheckFailedError if nobody can have written this value to this key."""
+        """The value's stamp. Raises CheckFailedError if the load cannot have written it to this key."""
         if self.fillers.get(len(value)) == value[STAMP_BYTES:] and _number(value, 0, 7, 16) == key:
             writer, sequence = _number(value, 7, 12, 16), _number(value, 12, STAMP_BYTES, 16)
             if writer >= 0 and sequence >= 0:
@@ -81,7 +81,7 @@ class Values:
 
 
 def _number(text: bytes, start: i64, end: i64, base: i64) -> i64:
-    """Of these digits; -1 if they are none."""
+    """Parse `text[start:end]` in this base; -1 if it is not a number."""
     number: i64 = 0
     while start < end:
         digit: i64 = text[start]
@@ -137,14 +137,14 @@ def scattered(items: int) -> Callable[[int], int]:
 
 
 def chooser(load: Load, draw: Callable[[], float]) -> Choose:
-    """What gives the next key's number, out of `load.keys`. `latest` is for whoever knows what was inserted,
-    and not made here."""
+    """A function that picks the next key's number below `load.keys`. `workloads.Inserts` implements the
+    distribution `latest`."""
     items, stride = load.keys, load.clients
     if load.key_distribution == "sequential":
         positions: dict[int, int] = {}
 
         def follow(writer: Writer) -> int:
-            """Each client goes round its own keys: those from its number on, in steps."""
+            """Each client cycles through the keys from its own number, in steps of the client count."""
             number = writer.number
             positions[number] = position = (positions.get(number, number - stride) + stride) % items
             return position

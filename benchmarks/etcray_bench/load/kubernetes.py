@@ -1,4 +1,4 @@
-"""What a Kubernetes API server asks of its store, in likeness: what it does is copied, how often is ours.
+"""A workload modelled on a Kubernetes API server. The operations are its own; their shares are estimates.
 
 | share | operation | what it is there |
 |---|---|---|
@@ -11,9 +11,9 @@
 | 2 % | list | all objects, in pages of 500 as of one revision |
 
 Guarded means a transaction that compares the revision with the one last seen, as the API server's
-optimistic concurrency does. Nine tenths of the keys are objects, one tenth are nodes; what is created comes
-behind them. Values are 1 to 4 kB unless told otherwise. Meanwhile watch streams over everything stay open,
-as many as API servers have caches: each event must reach each of them once, in order, unaltered.
+optimistic concurrency does. Nine tenths of the keys are objects, one tenth are nodes; created objects get the
+keys after them. Values are 1 to 4 kB unless told otherwise. Meanwhile watch streams over everything stay
+open, as many as API servers have caches: each event must reach each of them once, in order, unaltered.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ CREATED_MAX: Final = 1000
 
 
 class Kubernetes(Workload):
-    """Draws the operations. Guarded writes lose races where processes share keys: that is counted."""
+    """Draws the operations. Guarded writes can conflict where processes share keys; conflicts are counted."""
 
     def __init__(self, load: Load, operations: Operations, part: int, parts: int) -> None:
         self._operations = operations
@@ -55,7 +55,7 @@ class Kubernetes(Workload):
         self._lease = 0
         self._left_of_lease = 0
         self._created: deque[int] = deque()
-        """Objects of this process that it may delete; not under way."""
+        """Objects that this process created and may delete, with no operation in flight."""
 
         def any_object(writer: Writer) -> int:
             return int(draw() * objects)
@@ -85,7 +85,7 @@ class Kubernetes(Workload):
         return self._mix.next(writer)
 
     def _grant_lease(self, writer: Writer) -> Steps:
-        """The events that come meanwhile use the lease before."""
+        """Grant the next lease. Events use the previous one meanwhile."""
         self._lease = yield from self._operations.grant(self._ttl_seconds)
 
     def _event(self, writer: Writer) -> Steps:

@@ -49,12 +49,12 @@ class Latency(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def percentiles_ms(self, percentiles: Sequence[float]) -> list[float]:
-        """Each is not exceeded by so many percent."""
+        """The latency at each of these percentiles."""
         return _at(merged([self.histogram] if self.count else []), percentiles)
 
 
 def merged(encoded: Iterable[str] = ()) -> Histogram:
-    """One histogram of all that is in these."""
+    """The sum of these encoded histograms."""
     histogram = Histogram()
     for one in encoded:
         histogram.add_encoded(one)
@@ -62,5 +62,5 @@ def merged(encoded: Iterable[str] = ()) -> Histogram:
 
 
 def _at(histogram: Histogram, percentiles: Sequence[float]) -> list[float]:
-    """In milliseconds."""
+    """The values at these percentiles, in milliseconds."""
     return [histogram.at(percentile) / 1e3 for percentile in percentiles]

@@ -1,10 +1,9 @@
 # etcray: compiled
-"""What the store has said that it did: what must be there afterwards.
+"""The expected contents of the store, derived from its responses.
 
-Each answer to a write names its revision, and the highest revision of a key says who wrote it last, however
-many wrote at once. So after the run every key's value, revision and number of writes are known, without
-the generator having to keep writers apart. Writes without an answer are remembered too: each of them may
-have happened or not.
+Each response to a write has its revision, and a key's highest revision identifies its last write, however
+many ran at once. So every key's final value, revision and version are known without coordinating the writers.
+Writes without a response are recorded too: each may or may not have happened.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ Change = tuple[int, int, int]
 
 
 class LedgerState(NamedTuple):
-    """A ledger as it travels between processes: arrays as their bytes."""
+    """A ledger in a form that can be pickled: arrays as bytes."""
 
     revisions: bytes
     stamps: bytes
@@ -40,17 +39,17 @@ class LedgerState(NamedTuple):
 
 
 class Ledger:
-    """Keys are known by their numbers, which may be as large as they like to be but leave no gaps."""
+    """The ledger's arrays are indexed by key number, so the numbers should have no large gaps."""
 
     def __init__(self, keys: int) -> None:
         self.revisions = vec[i64]([0] * keys)
-        """Of each key's latest change that is known here; 0: none is."""
+        """By key: the revision of its latest known change, or 0."""
         self.stamps = vec[i64]([NOTHING] * keys)
-        """What that change left."""
+        """By key: the stamp of the value that this change wrote."""
         self.puts = vec[i64]([0] * keys)
-        """Acknowledged to this ledger."""
+        """By key: the puts that were acknowledged to this process."""
         self.deleted: set[int] = set()
-        """Keys that were deleted at least once: the store counts their writes anew, so we do not."""
+        """Keys that were deleted at least once. That resets their version, so it is not checked."""
         self.unknown: dict[int, list[int]] = {}
         """By key, the writes that may have happened or not: their stamps."""
         self.leases: set[int] = set()
@@ -59,7 +58,7 @@ class Ledger:
         self.conflicts = 0
         """Guarded writes that lost a race."""
         self.changes: list[Change] | None = None
-        """All of them, if somebody watches."""
+        """Every acknowledged change, if the load has watchers."""
 
     def grow(self, keys: int) -> None:
         more = keys - len(self.revisions)
@@ -91,8 +90,8 @@ class Ledger:
             self.deleted.add(key)
 
     def seen(self, key: int, revision: int, stamp: int, floor: int) -> None:
-        """A read found this. `floor` is the revision that was known of the key when the read began, or 0
-        if an old value will do."""
+        """Record the result of a read. `floor` is the key's known revision when the read began, or 0 if a
+        stale value is allowed. Raises CheckFailedError."""
         known = self.revisions[key]
         if revision < floor:
             raise CheckFailedError(
@@ -122,7 +121,7 @@ class Ledger:
 
     @classmethod
     def continued(cls, state: LedgerState) -> Ledger:
-        """Knows what is there, and has acknowledged nothing yet."""
+        """A ledger with the state's contents, and no acknowledged puts of its own."""
         made = cls(0)
         made.revisions = _numbers(state.revisions)
         made.stamps = _numbers(state.stamps)
@@ -131,7 +130,7 @@ class Ledger:
 
     @classmethod
     def merged(cls, states: Iterable[LedgerState]) -> Ledger:
-        """What all of them know together. Raises CheckFailedError if they contradict each other."""
+        """Combine the ledgers of several processes. Raises CheckFailedError if they contradict each other."""
         whole = cls(0)
         whole.changes = []
         for state in states:

@@ -1,6 +1,6 @@
 # etcray: compiled
-"""Request messages. Those of one key, which are most of what any load sends, are there before, with places
-for the key's number and the stamp; all others are put together from their fields."""
+"""Builds request messages. Single-key requests, which are most of any load, use templates with slots for the
+key's number and the stamp. All others are assembled from their fields."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ WATCH: Final = "/etcdserverpb.Watch/Watch"
 TXN_PUTS: Final = 128
 """As many operations as etcd allows by default."""
 TXN_BYTES: Final = 60_000
-"""As much as every server takes at once."""
+"""A transaction size that every server accepts."""
 PUT_BYTES_AROUND: Final = 16
 """Tags and lengths of a put in a transaction."""
 
@@ -42,7 +42,7 @@ def put(key: bytes, value: bytes) -> bytes:
 
 
 def attached(lease: int) -> bytes:
-    """What a put with a lease has besides; nothing for 0."""
+    """The lease field of a put; empty for 0."""
     return varint_field(3, lease)
 
 
@@ -57,17 +57,17 @@ def delete(key: bytes, end: bytes = b"") -> bytes:
 
 
 def watch(key: bytes, end: bytes = b"", start_revision: int = 0) -> bytes:
-    """To create a watcher."""
+    """A watch create request."""
     return bytes_field(1, delete(key, end) + varint_field(3, start_revision))
 
 
 def txn(operations: Sequence[bytes]) -> bytes:
-    """Without a condition. For the operations see below."""
+    """A transaction without conditions. Wrap its operations with `to_get`, `to_put` or `to_delete`."""
     return repeated_bytes_field(2, list(operations))
 
 
 def to_get(message: bytes) -> bytes:
-    """In a transaction, as the next two."""
+    """Wrap a range request as an operation of a transaction."""
     return bytes_field(1, message)
 
 
@@ -80,8 +80,8 @@ def to_delete(message: bytes) -> bytes:
 
 
 def guarded(key: bytes, revision: int, change: bytes) -> bytes:
-    """A transaction: this operation if the key was last changed at that revision (0: if it is not there),
-    else a look at the key."""
+    """A transaction that applies `change` if the key's mod revision is `revision` (0: if the key does not
+    exist), and otherwise reads the key."""
     compare = b"\x10\x02" + bytes_field(3, key) + b"\x30" + varint(revision)  # the target is the revision
     return bytes_field(1, compare) + bytes_field(2, change) + bytes_field(3, to_get(bytes_field(1, key)))
 
@@ -89,8 +89,8 @@ def guarded(key: bytes, revision: int, change: bytes) -> bytes:
 def put_and_get(key: bytes, message: bytes) -> bytes:
     """A transaction whose condition is always true: the version is above -1, also where there is no key."""
     compare = b"\x08\x01" + bytes_field(3, key) + _VERSION_BELOW_ALL
-    change, look = to_put(message), to_get(bytes_field(1, key))
-    return bytes_field(1, compare) + bytes_field(2, change) + bytes_field(2, look)
+    change, read = to_put(message), to_get(bytes_field(1, key))
+    return bytes_field(1, compare) + bytes_field(2, change) + bytes_field(2, read)
 
 
 def lease_grant(lease: int, ttl_seconds: int) -> bytes:
@@ -98,17 +98,17 @@ def lease_grant(lease: int, ttl_seconds: int) -> bytes:
 
 
 def lease_request(lease: int) -> bytes:
-    """To revoke it, or to keep it alive."""
+    """A request to revoke the lease, or to keep it alive."""
     return varint_field(1, lease)
 
 
 def keys_at_once(space: KeySpace, values: Values) -> int:
-    """So many puts every server takes in one transaction."""
+    """The number of puts that every server accepts in one transaction."""
     return max(1, min(TXN_PUTS, TXN_BYTES // (values.sizes[-1] + len(space.key(0)) + PUT_BYTES_AROUND)))
 
 
 def _write_digits(out: BytesWriter, number: i64) -> None:
-    """The last eight, which are all that a key's number has."""
+    """Write a key's number as eight digits, which is the most that it has."""
     pairs = _PAIRS
     out.write(pairs[number // 1_000_000])
     out.write(pairs[number // 10_000 % 100])
@@ -118,7 +118,7 @@ def _write_digits(out: BytesWriter, number: i64) -> None:
 
 @final
 class GetMessage:
-    """A read of one key: all but its number is there before."""
+    """The template of a single-key read, with a slot for the key's number."""
 
     __slots__ = ("_after_key", "_before_key", "length")
 
@@ -142,7 +142,7 @@ class GetMessage:
 
 @final
 class PutMessage:
-    """A put of one size: all but the key's number and the stamp is there before."""
+    """The template of a put of one size, with slots for the key's number and the stamp."""
 
     __slots__ = ("_before_key", "_before_stamp", "_filler", "length")
 
@@ -181,7 +181,7 @@ class PutMessage:
 
 
 class Messages:
-    """Those of one key, for one key space."""
+    """The templates of single-key requests for one key space."""
 
     def __init__(self, space: KeySpace, values: Values) -> None:
         self.space = space
@@ -189,4 +189,4 @@ class Messages:
         self.read = GetMessage(space, serializable=False)
         self.any_read = GetMessage(space, serializable=True)
         self.puts = [PutMessage(space, values.fillers[size]) for size in values.sizes]
-        """By size."""
+        """One template for each value size."""

@@ -13,7 +13,7 @@ from etcray_bench.load.options import KEYS_MAX
 
 
 class Mix(Workload):
-    """Operations in given shares, each drawn by itself."""
+    """Draws each operation independently, with the given shares."""
 
     def __init__(
         self, shares: dict[str, float], kinds: Iterable[Operation], draw: Callable[[], float]
@@ -30,7 +30,7 @@ class Mix(Workload):
 
 
 class NewKeys:
-    """Those behind the keys that were there in the beginning. Each part of a load has every n-th."""
+    """Hands out the keys after the preloaded ones. Each part of a load gets every n-th."""
 
     def __init__(self, ledger: Ledger, first: int, part: int, parts: int) -> None:
         self._ledger = ledger
@@ -38,7 +38,7 @@ class NewKeys:
         self._step = parts
 
     def take(self) -> int:
-        """A key that nobody has used."""
+        """The next unused key."""
         key = self._next
         self._next += self._step
         if key > KEYS_MAX:

@@ -1,9 +1,8 @@
-"""What one operation does: its requests, and what its answers must say.
+"""The operations of workloads: their requests, and the checks of their responses.
 
-An operation is a generator here. It yields a request (method and message), gets the answer's bytes, and may
-go on with another; when it returns, it is done. An error of a request is thrown into it, so that it can note
-that a write may have happened or not. What an answer must not say raises CheckFailedError. Puts and gets of
-one key that are nothing but that are done by `single_key`, without a generator.
+An operation is a generator that yields requests (method and message) and receives the responses' bytes. A
+request's error is thrown into it, so that it can record a write whose outcome is unknown. An incorrect
+response raises CheckFailedError. Plain single-key puts and gets are in `single_key`, without a generator.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ def next_stamp(writer: Writer) -> int:
 
 
 class Operations:
-    """Of one load, noted in the ledger."""
+    """The operations of one load. They record their results in the ledger."""
 
     def __init__(self, load: Load, ledger: Ledger, generator: random.Random) -> None:
         self.space = KeySpace(load.prefix.encode(), load.key_bytes)
@@ -44,7 +43,7 @@ class Operations:
         self.draw = generator.random
 
     def _put(self, key: int, stamp: int) -> bytes:
-        """With a value of any size that the load has."""
+        """A put request, with a random one of the load's value sizes."""
         puts = self.messages.puts
         return (puts[int(self.draw() * len(puts))] if len(puts) > 1 else puts[0]).made(key, stamp)
 
@@ -60,7 +59,7 @@ class Operations:
         self.ledger.put(key, revision_of(answer), stamp)
 
     def _written(self, key: int, stamp: int, request: Request) -> Generator[Request, bytes, bytes]:
-        """Without an answer, the write may have happened or not."""
+        """Send a write. If it fails, record that its outcome is unknown."""
         try:
             return (yield request)
         except RequestFailedError:
@@ -68,7 +67,7 @@ class Operations:
             raise
 
     def get(self, key: int) -> Steps:
-        """The key must be there if it is known to be."""
+        """Read a key, which must exist if the ledger knows of it."""
         floor = self.ledger.revisions[key]
         answer = yield messages.RANGE, self.messages.read.made(key)
         accept_read(answer, key, floor, self.space, self.values, self.ledger)
@@ -92,7 +91,8 @@ class Operations:
         self.ledger.put(key, revision, stamp)
 
     def compare_and_put(self, writer: Writer, key: int, lease: int = 0) -> Steps:
-        """Put if the key is as it was last seen here, or not there if it was not seen; else look at it."""
+        """Put the key if it is unchanged since this process last saw it, or still absent; otherwise read
+        it."""
         stamp = next_stamp(writer)
         change = messages.to_put(self._put(key, stamp) + messages.attached(lease))
         revision = yield from self._guarded(key, stamp, change)
@@ -100,14 +100,15 @@ class Operations:
             self.ledger.put(key, revision, stamp)
 
     def delete(self, key: int) -> Steps:
-        """If it is as it was last seen here; else look at it."""
+        """Delete the key if it is unchanged since this process last saw it; otherwise read it."""
         change = messages.to_delete(self.messages.read.made(key))
         revision = yield from self._guarded(key, NOTHING, change)
         if revision:
             self.ledger.delete(key, revision)
 
     def _guarded(self, key: int, stamp: int, change: bytes) -> Generator[Request, bytes, int]:
-        """Returns the revision that it has made; 0 if the race was lost, and what was seen then is noted."""
+        """Returns the revision of the write. After a conflict it records the key's current state and returns
+        0."""
         expected = self.ledger.revisions[key]
         guard = expected if self.ledger.stamps[key] != NOTHING else 0
         message = messages.guarded(self.space.key(key), guard, change)
@@ -125,7 +126,7 @@ class Operations:
         return 0
 
     def read_modify_write(self, writer: Writer, key: int) -> Steps:
-        """YCSB's: get, then put if nobody else did in between; one that lost the race begins anew."""
+        """YCSB's read-modify-write: get, then put if the key is unchanged. Repeated after a conflict."""
         while True:
             yield from self.get(key)
             conflicts = self.ledger.conflicts
@@ -142,8 +143,8 @@ class Operations:
     # --- leases -----------------------------------------------------------------------------------
 
     def grant(self, ttl_seconds: int) -> Generator[Request, bytes, int]:
-        """Returns the lease. Its number is chosen here: even of a grant whose answer got lost, it is known
-        which lease it may have made."""
+        """Grant a lease, and return its ID. The client chooses the ID, so it is known even without a
+        response."""
         lease = new_lease()
         try:
             answer = yield messages.LEASE_GRANT, messages.lease_grant(lease, ttl_seconds)
@@ -158,7 +159,7 @@ class Operations:
     # --- several keys -----------------------------------------------------------------------------
 
     def put_many(self, writer: Writer, keys: Sequence[int]) -> Steps:
-        """In one transaction; values have all sizes in turns."""
+        """Put the keys in one transaction, cycling through the value sizes."""
         stamp, sizes = next_stamp(writer), self.values.sizes
         puts = [
             messages.put(self.space.key(key), self.values.value(key, stamp, sizes[key % len(sizes)]))
@@ -175,7 +176,7 @@ class Operations:
             self.ledger.put(key, revision, stamp)
 
     def neighbours(self, key: int, count: int, *, serializable: bool) -> Steps:
-        """A range of keys that all exist; one of them is looked at closely."""
+        """Read `count` adjacent keys that all exist, and verify a random one."""
         at = int(self.draw() * count)
         floor = 0 if serializable else self.ledger.revisions[key + at]
         ends = self.space.key(key), self.space.key(key + count)
@@ -186,7 +187,7 @@ class Operations:
         self.accept(found[at], key + at, floor)
 
     def scan(self, key: int, limit: int) -> Steps:
-        """Up to so many keys from one on that is known to exist."""
+        """Read up to `limit` keys, starting at one that is known to exist."""
         floor = self.ledger.revisions[key]
         answer = yield messages.RANGE, messages.get(self.space.key(key), self.space.end, limit)
         found = _range_response(answer).kvs
@@ -200,7 +201,7 @@ class Operations:
         self.accept(found[-1], last, 0)
 
     def list_all(self, count: int, page_keys: int) -> Steps:
-        """Page after page of the first keys, as it was when the first page was read."""
+        """Read the first `count` keys in pages, all at the revision of the first page."""
         floors = self.ledger.revisions[:count]
         at, end, revision = self.space.key(0), self.space.key(count), 0
         while True:
@@ -227,5 +228,6 @@ def _only_pair(response: rpc_pb2.TxnResponse, key: int) -> kv_pb2.KeyValue:
 
 
 def new_lease() -> int:
-    """Not from the seed: a second run of a load must not ask for the leases that the first one left."""
+    """A random lease ID. It ignores the seed, so that a second run does not collide with leases of the
+    first."""
     return 1 + secrets.randbits(62)

@@ -1,4 +1,4 @@
-"""What a load is: everything about it that can vary, checked when it is made."""
+"""The parameters of a load, and their validation."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ WORKLOADS: Final = {
 
 _ZIPFIAN: Final = frozenset({"ycsb-a", "ycsb-b", "ycsb-c", "ycsb-e", "ycsb-f"})
 _UNWRITTEN: Final = frozenset({"put", "txn", "create", "lease-grant", "lease-keep-alive", "lease", "watch"})
-"""They begin with an empty store, unless told otherwise."""
+"""Workloads that start without preloaded keys by default."""
 _CLOSED_ONLY: Final = frozenset({"lease", "lease-keep-alive", "watch"})
 _LEASES: Final = frozenset({"lease-grant", "lease-keep-alive", "lease"})
 
@@ -47,25 +47,25 @@ STAMP_BYTES: Final = 20
 """At the start of each value: key, writer and the writer's sequence, in 7, 5 and 8 hexadecimal digits."""
 KEYS_MAX: Final = 99_999_999
 WRITERS_MAX: Final = 16**5 - 5
-"""The last four write the store before the load begins."""
+"""Leaves the last four writer numbers for the preload."""
 NUMBER_DIGITS_MIN: Final = 8
 VALUE_BYTES_MAX: Final = 1_000_000
-"""Of etcd's 1.5 MiB for a request, with room for what is around the value."""
+"""Leaves room for the rest of the request within etcd's limit of 1.5 MiB."""
 
 
 class Load(msgspec.Struct, frozen=True, kw_only=True):
-    """What to run. Raises OptionsError if it makes no sense."""
+    """The parameters of a load. Raises OptionsError for invalid ones."""
 
     endpoints: tuple[str, ...]
     """HOST:PORT. Connections are spread over them in turns."""
     workload: str = "put"
     clients: int = 64
-    """Closed loop: so many operations are under way. Open loop: at most so many."""
+    """Operations in flight: exactly so many in a closed loop, and at most so many in an open one."""
     rate: float | None = None
     """Operations begun in a second, by all processes together. None: a closed loop."""
     arrivals: Arrivals = "poisson"
     connections: int = 8
-    """Of all processes together, and at least one for each endpoint and process."""
+    """The total over all processes. There is at least one for each endpoint and process."""
     processes: int = 1
     seconds: float = 10.0
     warmup_seconds: float = 2.0
@@ -87,7 +87,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     watchers: int = 0
     watchers_per_stream: int = 1
     prefix: str = "bench/"
-    """What is below it is deleted first."""
+    """All keys under it are deleted first."""
     seed: int = 1
     tolerate_failures: bool = False
     """Connect again and go on. A write without an answer may then have happened or not."""
@@ -163,7 +163,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def value_sizes(self) -> tuple[int, int]:
-        """The least and the largest."""
+        """The smallest and the largest value size."""
         if self.value_bytes is None and self.value_bytes_max is None and self.workload == "kubernetes":
             return 1024, 4096
         least = 256 if self.value_bytes is None else self.value_bytes

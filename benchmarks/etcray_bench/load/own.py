@@ -170,7 +170,7 @@ class _OwnPart:
         ]
 
     def _clients(self, kind: Any) -> list[Any]:
-        """One for each connection. Each prefers another endpoint, and fails over to the rest."""
+        """One client for each connection. Each prefers another endpoint, and fails over to the rest."""
         load, parts = self._load, self._parts
         count = min(
             len(self._workers), max(math.ceil(len(load.endpoints) / parts), load.connections // parts)

@@ -1,5 +1,4 @@
-"""What is done before and after a load, outside of what is measured, by clients like those of the load: empty
-the store, write all keys, revoke leases."""
+"""The unmeasured setup and teardown of a load: delete old keys, preload keys, and revoke leases."""
 
 from __future__ import annotations
 
@@ -30,8 +29,8 @@ Thing = TypeVar("Thing")
 
 
 async def empty_and_preload(load: Load, ledger: Ledger, on_progress: Callable[[int], None]) -> int:
-    """Delete what is below the prefix, and write all keys if the load wants them. The ledger is told.
-    Returns the store's revision then."""
+    """Delete the keys under the prefix, and preload keys into the store and the ledger if the load needs
+    them. Returns the store's revision afterwards."""
     operations = Operations(load, ledger, random.Random(load.seed))
     space = operations.space
     step = keys_at_once(space, operations.values)
@@ -52,7 +51,7 @@ async def empty_and_preload(load: Load, ledger: Ledger, on_progress: Callable[[i
 
 
 async def revoke_all(load: Load, ledger: Ledger) -> None:
-    """So that a run leaves no leases behind."""
+    """Revoke the leases that the run has left."""
 
     def revoke(writer: Writer, lease: int) -> Steps:
         revision_of((yield LEASE_REVOKE, lease_request(lease)))
@@ -65,7 +64,7 @@ async def revoke_all(load: Load, ledger: Ledger) -> None:
 async def _do_all(
     load: Load, clients_max: int, things: Sequence[Thing], do: Callable[[Writer, Thing], Steps]
 ) -> None:
-    """Each client takes the next one until there is none. Raises LoadError if a request fails."""
+    """Run `do` for each of `things`, on up to `clients_max` clients. Raises LoadError if a request fails."""
     left = iter(things)
 
     def work(writer: Writer) -> Steps:

@@ -1,5 +1,5 @@
 # etcray: compiled
-"""What is noted while a load runs: as little as possible for each operation."""
+"""Records the measurements of a running load, with as little work per operation as possible."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Recorder:
         self.since = math.inf
         self.until = math.inf
         self.requests = 0
-        """Answered within the measured time."""
+        """Responses within the measured time."""
         self.total = 0
         """Operations done since the load began, whether they are measured or not."""
         self.latencies: dict[str, Tally] = {}
@@ -37,7 +37,7 @@ class Recorder:
         self.unstarted = 0
         self.recent: list[float] = []
         self.longest_pause = 0.0
-        """In which nothing was completed, within the measured time."""
+        """The longest interval without a completed operation, within the measured time."""
         self._last = 0.0
 
     def begin(self, since: float, seconds: float) -> None:
@@ -46,7 +46,7 @@ class Recorder:
         self.completions, self.worst, self.failed = [0] * slots, [0.0] * slots, [0] * slots
 
     def completed(self, name: str, intended: float, sent: float, now: float) -> None:
-        """In a closed loop, `intended` is `sent`."""
+        """Record a completed operation. In a closed loop, `intended` equals `sent`."""
         latency = now - intended
         self.total += 1
         if len(self.recent) < RECENT_MAX:
@@ -63,8 +63,8 @@ class Recorder:
                     self.worst[slot] = latency
         elif not self.is_open:
             return
-        # What came before the measured time may have waited for the sampling at its first moment. An open
-        # loop's slow operations are those that end behind it: they belong to when they were meant to begin.
+        # Latencies count by scheduled start. Earlier operations may have waited for the sampling at the start
+        # of the measurement, and an open loop's slowest ones finish after its end.
         if since <= intended < self.until:
             _add(self.latencies, name, latency)
             if self.is_open:
@@ -80,7 +80,8 @@ class Recorder:
         self._end_pause(until)
 
     def delivered(self, starts: Sequence[float], now: float) -> None:
-        """Events whose puts were sent then, at one watcher: `completed` for all of them, in a closed loop."""
+        """Record events that one watcher has received. `starts` are the times at which their puts were
+        sent."""
         self.total += len(starts)
         if not self.since <= now < self.until:
             return
@@ -97,7 +98,7 @@ class Recorder:
             self.worst[slot] = max(self.worst[slot], worst)
 
     def timed(self, name: str, sent: float, now: float) -> None:
-        """A request that is not what is counted as completed."""
+        """Record a request's latency, without counting it as a completed operation."""
         if self.since <= sent and now < self.until:
             _add(self.latencies, name, now - sent)
 
@@ -109,8 +110,8 @@ class Recorder:
                 self.failed[slot] += 1
 
     def never_began(self, intended: float, now: float) -> None:
-        """An open loop's operation that was still waiting for a client at the end: it took longer than it
-        has waited, and that is what is counted."""
+        """Record an open loop's operation that never got a client. Its waiting time is a lower bound of its
+        latency, and counts as that."""
         if self.since <= intended < self.until:
             self.unstarted += 1
             _add(self.latencies, "never begun", now - intended)

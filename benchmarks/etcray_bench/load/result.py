@@ -1,4 +1,4 @@
-"""What came out of a load."""
+"""The results of a load."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ PROGRESS_SECONDS: Final = 0.25
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """How far it is."""
+    """A progress report."""
 
     phase: str
     """preload, warm-up, run, drain or check."""
     seconds: float = 0.0
-    """Since the phase began."""
+    """Seconds since the phase began."""
     of_seconds: float = 0.0
     operations: int = 0
-    """So far, of all phases; in the preload: keys."""
+    """Operations of all phases so far; during the preload, keys."""
     operations_per_second: float = 0.0
     p99_ms: float = 0.0
-    """Since the last report."""
+    """The p99 latency since the last report."""
     failures: int = 0
-    """So far."""
+    """Failures so far."""
 
 
 class OperationResult(msgspec.Struct, frozen=True, kw_only=True):
-    """Of one kind of operations."""
+    """The result for one kind of operation."""
 
     count: int
     latency: Latency
@@ -46,46 +46,46 @@ class OperationResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Series(msgspec.Struct, frozen=True, kw_only=True):
-    """How it went on, slot by slot, from the first measured moment."""
+    """A time series in slots, from the start of the measurement."""
 
     slot_seconds: float
     completions: list[int]
     worst_ms: list[float]
-    """Of those that were completed in the slot; 0 if none was."""
+    """The highest latency among the operations that completed in each slot; 0 if none did."""
     failures: list[int]
 
 
 class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything about one run. A run whose check failed has no result, but raised CheckFailedError."""
+    """The result of one run. A run whose verification fails raises CheckFailedError instead."""
 
     load: Load
     started_at: float
-    """The first measured moment, in seconds since 1970."""
+    """The start of the measurement, as Unix time."""
     started_monotonic: float
     """The same by perf_counter of this machine."""
     seconds: float
     operations: int
-    """Completed within the measured time."""
+    """Operations completed within the measured time."""
     requests: int
-    """Answered within it. Some operations need several."""
+    """Requests answered within that time. Some operations need several."""
     latency: Latency
-    """Of all operations (for watch: of the deliveries), from when they were meant to begin: in an open loop
-    that is the schedule's moment, which corrects for coordinated omission; else it is when they began."""
+    """The latency of all operations, or for `watch` of the deliveries. In an open loop it is measured from
+    the scheduled start, which corrects for coordinated omission."""
     service_time: Latency
-    """From when they began."""
+    """The latency from the actual start."""
     by_operation: dict[str, OperationResult]
     series: Series
     failures: dict[str, int]
-    """By what was said, in the whole run."""
+    """Counts by error message, over the whole run."""
     conflicts: int
     """Guarded writes that lost a race."""
     unstarted: int
     """An open loop's operations that never had a client; they count with the time that they waited."""
     longest_pause_ms: float
-    """In which nothing was completed. Of several processes, the shortest one: at most that."""
+    """The longest interval without a completed operation. For several processes, an upper bound."""
     connections_lost: int
     generator_cpu_seconds: float
-    """Of all generator processes, within the measured time."""
+    """The CPU time of all generator processes within the measured time."""
     checked: Checked
 
     @property
@@ -124,8 +124,7 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Part(NamedTuple):
-    """What one process noted in its share of a load, as it travels to the one that puts the parts together.
-    Of the measured time, but for the failures: those are of the whole run."""
+    """The measurements of one generator process. Failures cover the whole run, the rest the measured time."""
 
     seconds: float
     started_at: float
@@ -143,15 +142,15 @@ class Part(NamedTuple):
     connections_lost: int
     ledger: LedgerState
     events: int
-    """That its watchers got, altogether."""
+    """The events that its watchers received, in total."""
     changes: list[Change]
-    """Those events, once."""
+    """The distinct events, in order."""
     counts: Mapping[str, float] = {}
     """The counters of a user's workload."""
 
 
 def part_of(recorder: Recorder, started_at: float, cpu_seconds: float, ledger: LedgerState) -> Part:
-    """After the measured time has ended."""
+    """A process's `Part`. Call this after the measured time has ended."""
     return Part(
         seconds=recorder.until - recorder.since,
         started_at=started_at,
@@ -174,7 +173,7 @@ def part_of(recorder: Recorder, started_at: float, cpu_seconds: float, ledger: L
 
 
 def together(load: Load, parts: Sequence[Part], checked: Checked, conflicts: int) -> LoadResult:
-    """One result of what several processes noted at the same time."""
+    """Combine the parts of processes that ran at the same time."""
     names = sorted({name for part in parts for name in part.latencies})
     latencies = {name: _added(part.latencies.get(name, {}) for part in parts) for name in names}
     services = latencies

@@ -1,8 +1,8 @@
 """One load, from an empty store to a checked result; in this process, or in parts.
 
-A part is a share of the clients (every n-th), with a ledger and notes of its own. `run_load` does it all; who
-has generators on several machines calls `prepare` once, `run_part` everywhere at the same time, and
-`conclude` with what they return.
+A part is a share of the clients (every n-th), with its own ledger and measurements. `run_load` runs a whole
+load. With generators on several machines, call `prepare` once, `run_part` on all of them at the same time,
+and `conclude` with their results.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ from etcray_bench.load.workloads import make_workload
 
 
 class Prepared(msgspec.Struct, frozen=True, kw_only=True):
-    """What is in the store when the load begins."""
+    """The contents of the store when the load begins."""
 
     ledger: LedgerState
     revision: int
-    """The store's."""
+    """The store's revision."""
 
 
 def prepare(load: Load, on_progress: OnProgress = lambda progress: None) -> Prepared:
-    """Empty the store and write what the load will find."""
+    """Delete the keys under the load's prefix, and preload its keys."""
     ledger = Ledger(load.keys)
     started = time.perf_counter()
 
@@ -73,7 +73,7 @@ def run_part(
 
 
 class PartRun:
-    """The course of one part. Create it in a running loop."""
+    """Runs one part through its phases. Create it in a running loop."""
 
     def __init__(
         self, load: Load, prepared: Prepared, part: int, parts: int, on_progress: OnProgress
@@ -122,7 +122,7 @@ class PartRun:
         )
 
     async def _hold(self, phase: str, seconds: float, until: asyncio.Future[None] | None = None) -> None:
-        """Let it run, and say how it goes on; raises what breaks it off."""
+        """Let one phase run, and report progress. Raises the error that aborts the run."""
         began = last = time.perf_counter()
         recorder = self._driver.recorder
         counted = recorder.total

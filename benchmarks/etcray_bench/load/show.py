@@ -1,4 +1,4 @@
-"""What `etcray bench` prints: a line that says how it goes, then the result as a table, JSON or CSV."""
+"""The output of `etcray bench`: a progress line, then the result as a table, JSON or CSV."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ _FIELDS: Final = {
 
 
 def load_from(options: Mapping[str, Any]) -> Load:
-    """Of the command's options; raises OptionsError."""
+    """The `Load` for the command's options. Raises OptionsError."""
     if options["json"] and options["csv"]:
         raise OptionsError("--json and --csv are mutually exclusive")
     fields = {
@@ -67,18 +67,18 @@ def list_workloads(*, as_json: bool) -> None:
 
 
 def run(load: Load, output: Format) -> None:
-    """Raises LoadError, after the result was printed if that is no more than failed operations."""
+    """Run the load and print its result. Raises LoadError; for failed operations, only after printing."""
     try:
         result = run_load(load, on_progress=lambda progress: write_over(progress_text(progress)))
     finally:
         write_over("")
-    surroundings = environment(load)
+    setup = environment(load)
     if output == "json":
-        print(json_of(result, surroundings))
+        print(json_of(result, setup))
     elif output == "csv":
         print_csv(result)
     else:
-        print_table(result, surroundings)
+        print_table(result, setup)
     if result.failures and not load.tolerate_failures:
         raise LoadError(
             f"{result.failed} operations failed, the first with: {result.first_failure}. Use "
@@ -87,7 +87,7 @@ def run(load: Load, output: Format) -> None:
 
 
 def write_over(text: str) -> None:
-    """The last line on the terminal of standard error; nothing if there is none."""
+    """Overwrite the last line of standard error, if that is a terminal."""
     if sys.stderr.isatty():
         print(f"\r\x1b[K{text}", end="", file=sys.stderr, flush=True)
 
@@ -131,19 +131,19 @@ def environment_line(found: Mapping[str, str]) -> str:
     )
 
 
-def json_of(result: LoadResult, surroundings: Mapping[str, str]) -> str:
-    """Everything, and what can be computed of it, so that nobody has to."""
+def json_of(result: LoadResult, setup: Mapping[str, str]) -> str:
+    """The whole result as JSON, with the derived rates and the environment."""
     content = msgspec.to_builtins(result) | {
         "operations_per_second": result.operations_per_second,
         "requests_per_second": result.requests_per_second,
         "generator_cpu_us_per_request": result.generator_cpu_us_per_request,
-        "environment": dict(surroundings),
+        "environment": dict(setup),
     }
     return msgspec.json.encode(content).decode()
 
 
 def _rows(result: LoadResult) -> dict[str, OperationResult]:
-    """Each kind of operations, and all if there are several."""
+    """The result for each kind of operation, and the total if there are several."""
     rows = dict(result.by_operation)
     if len(rows) > 1:
         rows["all"] = OperationResult(
@@ -176,7 +176,7 @@ def print_csv(result: LoadResult) -> None:
         )
 
 
-def print_table(result: LoadResult, surroundings: Mapping[str, str]) -> None:
+def print_table(result: LoadResult, setup: Mapping[str, str]) -> None:
     console = Console(highlight=False)
     load = result.load
     loop = (
@@ -196,7 +196,7 @@ def print_table(result: LoadResult, surroundings: Mapping[str, str]) -> None:
         columns.append(["service time", "", "", *_milliseconds(result.service_time)])
     for table in _side_by_side(columns, console.width):
         console.print(table, end="")
-    for line in (*_notes(result), environment_line(surroundings)):
+    for line in (*_notes(result), environment_line(setup)):
         console.print(line, soft_wrap=True)
     if connection.__file__.endswith(".py"):
         console.print(NOT_COMPILED, soft_wrap=True, markup=False)
@@ -207,7 +207,7 @@ def _milliseconds(latency: Latency) -> list[str]:
 
 
 def _side_by_side(columns: list[list[str]], width: int) -> list[Table]:
-    """In as many tables as it takes for no number to be cut."""
+    """Lay the columns out in as many tables as needed to fit `width` without cutting a number."""
     names = ["latency in ms", "count", "per second", *map(_percentile_name, PERCENTILES)]
     groups: list[list[list[str]]] = []
     for column in columns:

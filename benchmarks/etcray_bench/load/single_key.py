@@ -1,7 +1,6 @@
 # etcray: compiled
-"""Puts and gets of one key, which are most of what any load does, at the least possible cost: requests are
-written straight into what is sent next, and answers read by hand.
-"""
+"""Single-key puts and gets, which are most of any load, at minimal cost: requests are written straight into
+the send buffer, and responses are parsed by hand."""
 
 from __future__ import annotations
 
@@ -17,7 +16,7 @@ from etcray_bench.load.messages import PUT, RANGE, GetMessage, Messages, PutMess
 
 
 class Put(Operation):
-    """`draw` decides between values of several sizes."""
+    """A single-key put. `draw` chooses among the value sizes."""
 
     __slots__ = ("_choose", "_draw", "_ledger", "_messages")
 
@@ -53,7 +52,7 @@ class Put(Operation):
 
 
 class Get(Operation):
-    """A serializable one may find an old value."""
+    """A single-key get. A serializable one may return a stale value."""
 
     __slots__ = ("_choose", "_is_serializable", "_ledger", "_message", "_space", "_values")
 
@@ -91,42 +90,42 @@ class Get(Operation):
         return True
 
     def failed(self, client: Client, error: str) -> None:
-        """A read leaves nothing behind."""
+        """A failed read changes nothing in the ledger."""
 
 
 def revision_of(message: bytes) -> int:
     """The revision in the header with which every response begins; raises ValueError without one."""
-    end = behind_header(message)
+    end = after_header(message)
     at: i64 = 2
     while at < end:
         is_revision = message[at] == 0x18
         at += 1
         if is_revision:
             return varint(message, at)
-        at = behind_varint(message, at)
+        at = after_varint(message, at)
     raise ValueError("a response's header has no revision")
 
 
 def has_succeeded(message: bytes) -> bool:
-    """Whether the condition of a transaction was true: its answer says so right behind the header."""
-    at = behind_header(message)
+    """Whether a transaction succeeded. That field follows the header of its response."""
+    at = after_header(message)
     return message[at : at + 2] == b"\x10\x01"
 
 
 def accept_read(
     message: bytes, key: int, floor: int, space: KeySpace, values: Values, ledger: Ledger
 ) -> None:
-    """The answer to a get must hold what was written to that key, and nothing older than `floor`, the
-    revision that was known when it was sent (0: an old value will do); then there must be something."""
-    at = behind_header(message)
+    """Verify the response to a get. The value must have been written to that key. If `floor`, the key's known
+    revision when the get was sent, is not 0, the key must exist and be at least that new."""
+    at = after_header(message)
     if at == len(message) or message[at] != 0x12:
         if floor and key not in ledger.deleted:
             raise CheckFailedError(
                 f"key {key} was written at revision {floor}, but a later read did not find it"
             )
         return
-    at = behind_varint(message, at + 1) + 1
-    start = behind_varint(message, at)
+    at = after_varint(message, at + 1) + 1
+    start = after_varint(message, at)
     end: i64 = start + varint(message, at)
     if not space.is_key(key, message, start, end):
         raise CheckFailedError(f"a read of {space.key(key)!r} was answered with {message[start:end]!r}")
@@ -135,20 +134,20 @@ def accept_read(
     while message[at] != 0x2A:
         if message[at] == 0x18:
             revision = varint(message, at + 1)
-        at = behind_varint(message, at + 1)
-    start = behind_varint(message, at + 1)
+        at = after_varint(message, at + 1)
+    start = after_varint(message, at + 1)
     value = message[start : start + varint(message, at + 1)]
     ledger.seen(key, revision, values.stamp_of(key, value), floor)
 
 
-def behind_header(message: bytes) -> i64:
+def after_header(message: bytes) -> i64:
     if message[0] != 0x0A or message[1] > 0x7F:
         raise ValueError(f"a response begins with {message[:2]!r}, not with a short header")
     return 2 + message[1]
 
 
 def varint(message: bytes, at: i64) -> int:
-    """The number that begins there."""
+    """The varint at this offset."""
     byte: i64 = message[at]
     found: i64 = byte & 0x7F
     shift: i64 = 7
@@ -160,7 +159,7 @@ def varint(message: bytes, at: i64) -> int:
     return found
 
 
-def behind_varint(message: bytes, at: i64) -> i64:
+def after_varint(message: bytes, at: i64) -> i64:
     while message[at] > 0x7F:
         at += 1
     return at + 1

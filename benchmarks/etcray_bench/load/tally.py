@@ -16,12 +16,12 @@ EXACT_BELOW: Final = 65_536
 """Microseconds."""
 
 Counts = dict[int, int]
-"""How often each number of microseconds came."""
+"""The number of occurrences of each latency in microseconds."""
 
 
 @final
 class Tally:
-    """Of one kind of operations."""
+    """The latencies of one kind of operation."""
 
     __slots__ = ("_exact", "_longer")
 

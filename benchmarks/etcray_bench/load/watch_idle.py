@@ -1,10 +1,10 @@
 # etcray: compiled
-"""Many watchers that nothing happens to: what each costs the servers in memory.
+"""Measures the server memory of idle watchers, each on its own key.
 
-Every watcher has a key of its own. Memory is read before the first and after the last was created, when
-it has come to rest; a few hundred were created before, so that what they need once is there already. At
-the end some of the keys are written, and exactly their watchers must be told, or the run has failed.
-Only the first run on fresh processes means something: later ones find memory that was freed.
+Memory is read before the first and after the last watcher is created, once it has settled. A few hundred
+warm-up watchers come first, so that one-time allocations do not count. At the end some keys are written, and
+exactly their watchers must get an event. Only the first run on fresh processes is meaningful: later ones
+reuse freed memory.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from etcray_storage.proto import rpc_pb2
 
 WARM_UP_WATCHERS: Final = 500
 CREATIONS_UNDER_WAY: Final = 100
-"""Of one stream."""
+"""Create requests in flight on one stream."""
 SETTLE_SECONDS: Final = 3.0
 SAMPLE_KEYS: Final = 50
 LATE_SECONDS: Final = 0.5
-"""So long an event that nobody wants is waited for."""
+"""How long to wait for events, including unexpected ones."""
 
 
 class IdleResult(NamedTuple):
@@ -45,12 +45,12 @@ class IdleStream:
     """Creates a watcher for each key, a few at a time, then listens."""
 
     def __init__(self, keys: list[bytes]) -> None:
-        self.told: list[tuple[bytes, bytes]] = []
+        self.events_seen: list[tuple[bytes, bytes]] = []
         """Each event's key, and the key that its watcher watches."""
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._keys = keys
         self._requests = [watch(key) for key in keys]
-        """Made beforehand: it is the servers that are measured."""
+        """Encoded in advance, so that only the servers are timed."""
         self._created = 0
         self._stream: OpenStream | None = None
 
@@ -63,7 +63,7 @@ class IdleStream:
         watch_id, tail = split(message)
         if has_events(tail):
             events = rpc_pb2.WatchResponse.FromString(tail).events
-            self.told.extend((event.kv.key, self._keys[watch_id]) for event in events)
+            self.events_seen.extend((event.kv.key, self._keys[watch_id]) for event in events)
             return
         if watch_id != self._created:
             raise CheckFailedError(f"watcher {self._created} was created as {watch_id}")
@@ -90,11 +90,11 @@ def run_idle(
         connections = await connect_all(endpoints, max(len(endpoints), streams))
         try:
             warm_up = [b"bench/idle/warm-up/%08d" % number for number in range(WARM_UP_WATCHERS)]
-            await _create(connections, _dealt_out(warm_up, min(streams, WARM_UP_WATCHERS)))
+            await _create(connections, _distribute(warm_up, min(streams, WARM_UP_WATCHERS)))
             await asyncio.sleep(settle_seconds)
             before = memory()
             keys = [b"bench/idle/%08d" % number for number in range(watchers)]
-            created = _dealt_out(keys, streams)
+            created = _distribute(keys, streams)
             started = time.perf_counter()
             await _create(connections, created)
             elapsed = time.perf_counter() - started
@@ -109,13 +109,13 @@ def run_idle(
     return run_loop(run())
 
 
-def _dealt_out(keys: list[bytes], count: int) -> list[IdleStream]:
-    """To so many streams."""
+def _distribute(keys: list[bytes], count: int) -> list[IdleStream]:
+    """Distribute the keys over `count` streams."""
     return [IdleStream(keys[number::count]) for number in range(count)]
 
 
 async def _create(connections: Sequence[Connection], streams: Sequence[IdleStream]) -> None:
-    """A watcher of each key. Raises as soon as a connection is lost."""
+    """Create a watcher for each key. Raises as soon as a connection is lost."""
     for number, stream in enumerate(streams):
         stream.begin(connections[number % len(connections)])
     lost = asyncio.gather(*(connection.lost for connection in connections))
@@ -128,7 +128,7 @@ async def _create(connections: Sequence[Connection], streams: Sequence[IdleStrea
 
 
 async def _check(endpoints: Sequence[str], streams: Sequence[IdleStream], keys: Sequence[bytes]) -> int:
-    """Write some of the keys: their watchers are told, and nobody else."""
+    """Write some of the keys, and check that exactly their watchers get an event."""
     sample = random.Random(len(keys)).sample(keys, min(SAMPLE_KEYS, len(keys)))
 
     def write() -> None:
@@ -138,7 +138,7 @@ async def _check(endpoints: Sequence[str], streams: Sequence[IdleStream], keys: 
 
     await asyncio.to_thread(write)
     await asyncio.sleep(LATE_SECONDS)
-    told = sorted(pair for stream in streams for pair in stream.told)
-    if told != sorted((key, key) for key in sample):
-        raise CheckFailedError(f"{len(sample)} keys were written, but watchers received {len(told)}")
+    events_seen = sorted(pair for stream in streams for pair in stream.events_seen)
+    if events_seen != sorted((key, key) for key in sample):
+        raise CheckFailedError(f"{len(sample)} keys were written, but watchers received {len(events_seen)}")
     return len(sample)

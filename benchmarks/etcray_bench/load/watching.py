@@ -1,12 +1,12 @@
 # etcray: compiled
 """Watchers of everything that a load writes: each must get every change once, in order, unaltered.
 
-A thousand watchers of one range get the same events in the same bytes; only the watch id differs. So a
-response is cut behind its id, and the rest, its tail, is decoded once for all who get it. The changes that
-watchers saw are kept once; at the end they are compared with what was acknowledged.
+A thousand watchers of one range get the same events in the same bytes; only the watch id differs. So the part
+of a response after the id, its tail, is decoded once for all watchers. The changes that watchers saw are kept
+once; at the end they are compared with what was acknowledged.
 
 In the load `watch` a client sends its next put when its last one is answered and every watcher has its event.
-So nobody can fall behind, and the rate is one that every watcher keeps up with. The latency of a delivery
+So no watcher can fall behind, and the rate is one that every watcher keeps up with. The latency of a delivery
 runs from handing the put to the socket until the event's bytes were read.
 """
 
@@ -27,15 +27,16 @@ from etcray_bench.load.keys import KeySpace, Values
 from etcray_bench.load.ledger import NOTHING, Change, Ledger
 from etcray_bench.load.messages import WATCH, Messages, watch
 from etcray_bench.load.options import Load
-from etcray_bench.load.single_key import Put, behind_header, behind_varint, varint
+from etcray_bench.load.single_key import Put, after_header, after_varint, varint
 from etcray_storage.proto import kv_pb2, rpc_pb2
 
 TAILS_KEPT: Final = 4096
 CHANGES_KEPT: Final = 10_000
-"""Of `watch`, or some for each client: there every watcher has a change before its writer goes on."""
+"""Changes that the workload `watch` keeps, or four per client if that is more. Older ones have reached every
+watcher, since their writers have continued."""
 CREATE_SECONDS_MAX: Final = 60.0
 EVENTS_SECONDS_MAX: Final = 10.0
-"""So long the last events may take to arrive."""
+"""How long to wait for the last events."""
 KUBERNETES_WATCHERS: Final = 4
 
 _CREATED: Final = b"\x18\x01"
@@ -45,14 +46,15 @@ _EVENTS_TAG: Final = 0x5A
 
 def split(message: bytes) -> tuple[int, bytes]:
     """A response's watch id, and its tail: everything behind the id."""
-    at = behind_header(message)
+    at = after_header(message)
     if at == len(message) or message[at] != _ID_TAG:
         return 0, message[at:]
-    return varint(message, at + 1), message[behind_varint(message, at + 1) :]
+    return varint(message, at + 1), message[after_varint(message, at + 1) :]
 
 
 def has_events(tail: bytes) -> bool:
-    """If not, it must say that a watcher was made, and lives: else it raises CheckFailedError."""
+    """Whether the response has events. Otherwise it must confirm a new watcher, or raises
+    CheckFailedError."""
     if tail and tail[0] == _EVENTS_TAG:
         return True
     if tail != _CREATED:
@@ -63,7 +65,7 @@ def has_events(tail: bytes) -> bool:
 
 
 class Batch:
-    """Decoded events: their place among all changes, and for `watch` whose puts they are, sent when."""
+    """Decoded events: their position among all changes, and for `watch` their writers and send times."""
 
     __slots__ = ("at", "count", "starts", "writers")
 
@@ -102,14 +104,14 @@ class WatchStream:
 
 
 class Watchers:
-    """Of all keys of a load. Create them in a running loop; `revision` is the store's before it begins."""
+    """The watchers of a load's keys, from after `revision`. Create them in a running loop."""
 
     def __init__(self, load: Load, ledger: Ledger, revision: int, driver: Driver) -> None:
         self.count = load.watchers or KUBERNETES_WATCHERS
         self.batches: dict[bytes, Batch] = {}
         """By tail."""
         self.changes: list[Change] = []
-        """All that were seen, in their order; without the first ones, once there are very many of `watch`."""
+        """The changes seen so far, in order. The workload `watch` drops the oldest; see CHANGES_KEPT."""
         self._dropped = 0
         self.streams: list[WatchStream] = []
         self._load = load
@@ -125,11 +127,11 @@ class Watchers:
 
     @property
     def events(self) -> int:
-        """Every watcher's, in the whole run; each was checked."""
+        """The total of verified events over all watchers and the whole run."""
         return sum(sum(stream.seen) for stream in self.streams)
 
     async def connect(self) -> None:
-        """Until all were created."""
+        """Create all watchers, and wait for their confirmations."""
         load, each = self._load, self._load.watchers_per_stream
         streams = math.ceil(self.count / each)
         most = max(len(load.endpoints), load.connections)
@@ -157,7 +159,7 @@ class Watchers:
             self._created.set_result(None)
 
     def decode(self, tail: bytes, at: int) -> Batch:
-        """What comes behind so many changes. Raises CheckFailedError if that cannot be."""
+        """Decode and verify the events that follow the first `at` changes. Raises CheckFailedError."""
         if self._is_measured and len(self.changes) > max(CHANGES_KEPT, 4 * len(self._driver.clients)):
             old = len(self.changes) // 2
             del self.changes[:old]
@@ -190,7 +192,7 @@ class Watchers:
         return pair.mod_revision, key, self._values.stamp_of(key, pair.value) if is_put else NOTHING
 
     def _writer_of(self, change: Change) -> int:
-        """Who waits for this event."""
+        """The client that waits for this event."""
         revision, key, stamp = change
         writer = stamp >> 32
         clients = self._driver.clients
@@ -214,18 +216,18 @@ class Watchers:
         if not client.missing:
             self._driver.free(client)
 
-    def break_off(self, error: str) -> None:
-        self._driver.break_off(LoadError(error))
+    def abort(self, error: str) -> None:
+        self._driver.abort(LoadError(error))
 
     def _lost(self, lost: asyncio.Future[None]) -> None:
         error = lost.exception()
         if error is not None:
             known = isinstance(error, LoadError)
-            self._driver.break_off(error if known else LoadError(f"a watch ended: {error}"))
+            self._driver.abort(error if known else LoadError(f"a watch ended: {error}"))
 
     async def finish(self) -> None:
-        """Wait until all have what this process was acknowledged; raises CheckFailedError if it does not
-        come. In `watch` they have: else it would not have come to its end."""
+        """Wait until every watcher has all changes that were acknowledged to this process; raises
+        CheckFailedError after a timeout. In the workload `watch`, each put has waited for that already."""
         if self._ledger.changes is None:
             return
         last = max((revision for revision, _, _ in self._ledger.changes), default=0)
@@ -238,7 +240,7 @@ class Watchers:
             await asyncio.sleep(0.02)
 
     def _position(self) -> int:
-        """The revision that all have got."""
+        """The revision that every watcher has reached."""
         least = min(min(stream.seen) for stream in self.streams)
         return self.changes[least - 1][0] if least else 0
 
@@ -248,7 +250,7 @@ class Watchers:
 
 
 class WatchedPut(Put):
-    """It is over when nothing is missing: neither its answer nor any watcher's event."""
+    """A put that completes when its response and every watcher's event have arrived."""
 
     __slots__ = ("_watchers",)
 
@@ -273,11 +275,12 @@ class WatchedPut(Put):
         return False
 
     def failed(self, client: Client, error: str) -> None:
-        self._watchers.break_off(f"a put failed: {error}")
+        self._watchers.abort(f"a put failed: {error}")
 
 
 def check_changes(ledger: Ledger, seen: list[Change]) -> None:
-    """What watchers saw is what was acknowledged, as far as they had come; raises CheckFailedError."""
+    """Compare the watchers' events with the acknowledged changes up to the last event. Raises
+    CheckFailedError."""
     assert ledger.changes is not None, "nobody noted the changes"
     position = seen[-1][0] if seen else 0
     acknowledged = {change for change in ledger.changes if change[0] <= position}

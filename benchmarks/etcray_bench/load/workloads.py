@@ -39,7 +39,7 @@ YCSB_SHARES: Final[dict[str, dict[str, float]]] = {
 
 
 class Inserts:
-    """Puts of new keys, which are popular at once."""
+    """Inserts new keys, which immediately become the most popular ones."""
 
     def __init__(self, operations: Operations, first: int, new: NewKeys, zipfian: Zipfian) -> None:
         self._operations = operations
@@ -56,7 +56,7 @@ class Inserts:
         self._zipfian.grow(self._first + len(self._done))
 
     def latest(self) -> int:
-        """A key that is there, the likelier the newer it is."""
+        """An existing key; newer keys are more likely."""
         place = self._zipfian.items - 1 - self._zipfian.rank()
         return place if place < self._first else self._done[place - self._first]
 
@@ -64,7 +64,7 @@ class Inserts:
 def make_workload(
     load: Load, ledger: Ledger, part: int, parts: int, watchers: Watchers | None = None
 ) -> Workload:
-    """For one part of a load; the ledger knows what is in the store."""
+    """The workload for one part of a load. `ledger` has the store's contents."""
     operations = Operations(load, ledger, random.Random(f"{load.seed}/{part}/{parts}"))
     if load.workload.startswith("lease"):
         return Leases(load, operations)
@@ -129,8 +129,8 @@ def _ycsb(load: Load, operations: Operations, choose: Choose, part: int, parts: 
 
 
 class CreateOrDelete(Workload):
-    """Each key once, if it is as it was last seen. When none is left to delete, new ones are written, many
-    in one transaction, so that deletions stay what is measured."""
+    """Creates or deletes each key once, in a guarded transaction. When no key is left to delete, it writes
+    many in one transaction, so that deletions still dominate."""
 
     def __init__(self, load: Load, operations: Operations, part: int, parts: int) -> None:
         self._operations = operations
@@ -154,7 +154,7 @@ class CreateOrDelete(Workload):
 
 
 class KeepAlive(Operation):
-    """Renewals. A client that renews a lease again sends and expects the same bytes again."""
+    """Lease renewals. Each client's request and expected response are cached."""
 
     __slots__ = ("_held", "_made", "_ttl")
 
@@ -184,7 +184,7 @@ class KeepAlive(Operation):
         return True
 
     def failed(self, client: Client, error: str) -> None:
-        """Nothing is known of the lease that was not known before."""
+        """A failed renewal changes nothing in the ledger."""
 
 
 class Leases(Workload):
@@ -219,7 +219,7 @@ class Leases(Workload):
         self._stage[writer.number] = 0
 
     def revoke(self, writer: Writer) -> Steps:
-        """And with it the key that is attached."""
+        """Revoke the writer's lease, which deletes the attached key."""
         key = writer.number
         lease = self._held.pop(key)
         ledger = self._operations.ledger

@@ -28,7 +28,7 @@ _RANGES: Final = {
 }
 
 VARIABLES: Final[Mapping[str, type]] = {"sites": int, **dict.fromkeys(_RANGES, float)}
-"""Those of a sweep that `network_of` reads."""
+"""The sweep variables that `network_of` reads."""
 
 
 class Path(NamedTuple):
@@ -60,7 +60,7 @@ class Partition(msgspec.Struct, frozen=True):
 
 
 class Network(msgspec.Struct, frozen=True, kw_only=True):
-    """Raises LaboratoryError if it makes no sense."""
+    """An emulated network. Raises LaboratoryError for invalid values."""
 
     sites: tuple[str, ...] = ("site1", "site2", "site3")
     rtt_ms: Matrix = 0.0
@@ -121,14 +121,14 @@ class Network(msgspec.Struct, frozen=True, kw_only=True):
         return Path(rtt / 2e3, jitter / 1e3, loss, mbit * 1e6 / 8 or inf)
 
     def is_cut(self, one: str, other: str, seconds: float) -> bool:
-        """So many seconds into the schedule."""
+        """Whether a partition separates the two sites, `seconds` into the schedule."""
         return any(
             cut.at <= seconds < cut.at + cut.seconds and (one in cut.inside) != (other in cut.inside)
             for cut in self.partitions
         )
 
     def site_of_member(self, number: int) -> str:
-        """Counted from 0, as are gateways."""
+        """The site of a member. Members and gateways are counted from 0."""
         sites = self.members or self.sites
         return sites[number % len(sites)]
 
@@ -137,7 +137,7 @@ class Network(msgspec.Struct, frozen=True, kw_only=True):
         return sites[number % len(sites)]
 
     def leader_site(self, voters: int) -> str:
-        """Raises LaboratoryError if none of so many voters is there."""
+        """The leader's site. Raises LaboratoryError if none of the first `voters` members is there."""
         site = self.leader or self.site_of_member(0)
         if site not in map(self.site_of_member, range(voters)):
             raise LaboratoryError(f"the leader cannot be at {site}: no voting member is there")

@@ -36,7 +36,7 @@ GIVE_UP_SECONDS: Final = 2.0
 """A call or a stream fails after so long in a partition, as the sockets of `direct` do."""
 QUEUED_BYTES_MAX: Final = 16 * MIB
 """A stream that holds so much is not ready. Above Raft's window, so that only the window limits it."""
-LOOK_SECONDS: Final = 0.25
+POLL_SECONDS: Final = 0.25
 """How often an idle stream checks for a partition."""
 
 
@@ -65,7 +65,7 @@ class Emulator:
         self.wiring: Wiring | None = None
         """May be replaced at any time; applies to the messages that are sent from then on."""
         self.envelopes = 0
-        """Sent to peers so far."""
+        """The number of envelopes sent to peers so far."""
 
     def _site(self, wiring: Wiring) -> str:
         if self._member is not None:
@@ -79,7 +79,7 @@ class Emulator:
         return wiring is None or self._site(wiring) == wiring.site_of(member)
 
     def path_to(self, member: int) -> Path | None:
-        """None during a partition."""
+        """The path to a member; None during a partition."""
         wiring = self.wiring
         if wiring is None:
             return PERFECT
@@ -253,7 +253,7 @@ class _DelayedCall:
         self._begin = partial(callee.begin, kind, request)
         self._gives_up_at = time.monotonic() + GIVE_UP_SECONDS
         self._arrival = connection.out(request)
-        """Of the request, and then of the answer."""
+        """The arrival time of the request, and later that of the response."""
         self._pending = None if self._arrival else self._begin()
         self._answer: bytes | None = None
 
@@ -361,11 +361,11 @@ class _StreamLink(_Wrapper[Link]):
             raise
 
     def _send_next(self, observer: Observer) -> None:
-        """Or wait for a while, if none is due."""
+        """Send the next envelope if it is due; otherwise wait briefly."""
         with self._changed:
             seconds = self._queue[0][0] - time.monotonic() if self._queue else inf
             if seconds > 0:
-                self._changed.wait(min(seconds, LOOK_SECONDS))
+                self._changed.wait(min(seconds, POLL_SECONDS))
                 return
             _, envelope, reply_to = self._queue[0]
         self._link.send(envelope, reply_to=reply_to)
@@ -396,7 +396,7 @@ class _Observed:
         return self._observer.has_messages
 
     def round_trip(self, seconds: float) -> None:
-        """The link measures this on its socket, which is behind the queue."""
+        """Add the emulated delay: the link measures the round trip on its socket, after the queue."""
         if (path := self._connection.path()) is not None:
             self._observer.round_trip(seconds + 2 * path.delay)
 

@@ -18,7 +18,7 @@ class Direction:
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
         self._busy_until = 0.0
-        """With transmitting earlier messages, at the path's bandwidth."""
+        """When earlier messages will have been transmitted, at the path's bandwidth."""
         self._last_arrival = 0.0
 
     def arrival(self, path: Path, now: float, size: int) -> float:

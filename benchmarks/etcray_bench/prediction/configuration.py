@@ -55,7 +55,7 @@ _RANGES: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Configuration:
-    """A closed loop of single-key puts and linearizable gets. Raises LaboratoryError if it makes no sense."""
+    """A closed loop of single-key puts and linearizable gets. Raises LaboratoryError for invalid values."""
 
     transport: str = "ray"
     members: int = 3
@@ -72,11 +72,11 @@ class Configuration:
     machines: str = "own"
     """own: a machine for each member, gateway, load generator and history. shared: one for all."""
     cores: int = 4
-    """Of each machine."""
+    """The cores of each machine."""
     cpu_speed: float = 1.0
     """Relative to the machine of the fit."""
     sync_ms: float | None = None
-    """None, here and for the next: as fitted."""
+    """For this and `disk_mb_per_second`, None means the fitted value."""
     disk_mb_per_second: float | None = None
     leader_cpu: float = 0.0
     """This and the next three: see `systems.throttling`."""
@@ -112,7 +112,7 @@ class Configuration:
 
     @property
     def open_connections(self) -> int:
-        """As the load generator makes them."""
+        """The number of connections that the load generator would open."""
         return min(self.clients, max(self.gateways, self.connections))
 
     @property

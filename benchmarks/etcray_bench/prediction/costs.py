@@ -35,13 +35,13 @@ class Cost(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
 
 
 class Costs(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Of one transport."""
+    """The costs of one transport."""
 
     roles: dict[str, Cost]
     sync_seconds: float
     sync_seconds_per_byte: float
     network_seconds: float = 0.0
-    """For one message between two processes, beyond their CPU time."""
+    """The time of one message between two processes, beyond their CPU time."""
     overlap: float = 0.0
     """The share of the CPU time for calls and batches that no request waits for."""
     crowding: float = 0.0
@@ -55,7 +55,7 @@ class Costs(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 class Model(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     format: int = 1
     machine: str
-    """On which it was fitted, in words."""
+    """A description of the machine on which it was fitted."""
     cores: int
     transports: dict[str, Costs]
 

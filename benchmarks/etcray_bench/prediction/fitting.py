@@ -37,7 +37,7 @@ _TERMS: Final = {
     "ray": ("second",),
 }
 _IN_BURSTS: Final = ("tables", "history")
-"""A short load sees a burst of their work or none, so only absolute errors average out."""
+"""Roles that work in bursts. A short load may see one or none, so only absolute errors average out."""
 
 _Point = tuple[float, ...]
 _SWEEPS_MAX: Final = 20_000
@@ -85,7 +85,7 @@ class Observation:
 
 
 def fit(observations: Sequence[Observation]) -> Costs:
-    """Of one transport. Raises LaboratoryError."""
+    """Fit the costs of one transport. Raises LaboratoryError."""
     if len(observations) < POINTS_MIN:
         raise LaboratoryError(f"a fit needs {POINTS_MIN} measured points, and there are {len(observations)}")
     loads = [one for one in observations if one.is_closed_loop]
@@ -111,7 +111,7 @@ def fit(observations: Sequence[Observation]) -> Costs:
 
 
 def _descend(error: Callable[[_Point], float]) -> _Point:
-    """From zero along each axis in turn, while that helps; then the same with shorter steps."""
+    """Minimize `error` by coordinate descent from zero, with three step sizes."""
     best: _Point = (0.0,) * len(_SEARCHED)
     for scale in (1.0, 0.5, 0.25):
         before = None
@@ -151,7 +151,7 @@ def _sync(observations: Sequence[Observation]) -> list[float]:
 def least_squares(
     rows: Sequence[Sequence[float]], targets: Sequence[float], weights: Sequence[float]
 ) -> list[float]:
-    """With no negative coefficient, by coordinate descent on the normal equations."""
+    """Weighted non-negative least squares, by coordinate descent on the normal equations."""
     columns = [list(map(mul, column, weights)) for column in (*zip(*rows, strict=True), targets)]
     products = [[sum(map(mul, one, other)) for other in columns] for one in columns[:-1]]
     found = [0.0] * len(products)

@@ -22,7 +22,7 @@ _DRAWN_MAX: Final = 32
 
 
 class _Requests(NamedTuple):
-    """That were sent together on one connection."""
+    """Requests that were sent together on one connection."""
 
     connection: int
     began: float
@@ -80,10 +80,10 @@ class Gateway:
         self._queues = [queue for queue in queues if queue.share]
         self._is_advancing = self._is_holding = False
         self.latencies: list[tuple[float, int]] = []
-        """Seconds, and how many requests took so long."""
+        """Pairs of a latency in seconds and its number of requests."""
 
     def ask(self, connection: int, number: int) -> None:
-        """So many clients send their next request."""
+        """Have `number` clients send their next request."""
         began, counts = self._world.clock.now, self._divide(number)
         seconds = sum(
             count * queue.seconds(self._cost, self._request_bytes) for queue, count in counts.items()
@@ -105,7 +105,7 @@ class Gateway:
         return +counts
 
     def _advance_soon(self) -> None:
-        """Behind what has arrived, as in one turn of an event loop."""
+        """Schedule `_advance` after the work that has arrived, as an event loop would."""
         if not self._is_advancing:
             self._is_advancing = True
             self._process.run(0.0, self._advance)
@@ -167,7 +167,7 @@ class Gateway:
         self._advance_soon()
 
     def _respond(self, queue: _Queue, group: list[_Requests], connections: int) -> None:
-        """`connections`: how many the batch has answered."""
+        """Deliver responses on one connection. The batch had requests from `connections` connections."""
         cost, number = self._world.costs["generator"], sum(requests.number for requests in group)
 
         def completed() -> None:

@@ -15,7 +15,7 @@ from etcray_bench.systems.throttling import PERIOD_SECONDS
 Action = Callable[[], None]
 
 _NOTHING: Final = 1e-12
-"""Seconds that are left by rounding."""
+"""Remaining seconds below this are rounding error."""
 
 
 @dataclass(eq=False, slots=True)
@@ -37,7 +37,7 @@ class _Thread:
 
 
 class Process:
-    """Requests wait for one thread, because of Python's lock. A second thread does the rest."""
+    """A process with one thread for requests, because of the GIL, and one for background work."""
 
     def __init__(self, clock: Clock, role: str, machine: Machine, quota: float = 0.0) -> None:
         self.role = role
@@ -55,11 +55,11 @@ class Process:
 
     @property
     def is_crowded(self) -> bool:
-        """Other processes want every core of its machine."""
+        """Whether other processes want every core of its machine."""
         return self.machine.running - self.main.is_running - self.background.is_running >= self.machine.cores
 
     def run(self, seconds: float, then: Action) -> None:
-        """After the jobs that it was given before."""
+        """Queue a job on the main thread."""
         self.work[self.role] += seconds
         self._add(self.main, seconds, then)
 
@@ -95,7 +95,7 @@ class Clock:
         self._running: list[_Thread] = []
 
     def phase(self) -> float:
-        """From 0 to 1, spread evenly over the calls: the periods of different cgroups are not aligned."""
+        """The next phase from 0 to 1, spread evenly: the periods of different cgroups are not aligned."""
         return next(self._phases) * 0.618 % 1
 
     def at(self, moment: float, action: Action) -> None:

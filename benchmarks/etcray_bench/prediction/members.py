@@ -44,7 +44,7 @@ class _EmptyLog:
 
 
 def _elected(chosen: Configuration) -> list[Raft]:
-    """The cores of a group. The first leads."""
+    """The Raft cores of a group, after the first has been elected."""
     voters = tuple(MemberId(number + 1) for number in range(chosen.members))
     cores = []
     for member in voters:
@@ -82,7 +82,7 @@ def _size(entries: Iterable[Entry]) -> int:
 
 
 class _Member:
-    """What leader and followers share: a log that syncs everything that has gathered in one write."""
+    """The base of leader and followers: a log that syncs all pending entries in one write."""
 
     def __init__(self, world: World, core: Raft, role: str, host: int) -> None:
         self.world = world
@@ -95,7 +95,7 @@ class _Member:
         self._is_syncing = False
 
     def after_sync(self, entries: Sequence[Entry], then: Action) -> None:
-        """Once these entries and all earlier ones are durable."""
+        """Call `then` once these entries and all earlier ones are durable."""
         if not entries and not self._is_syncing:
             then()
             return
@@ -122,10 +122,10 @@ class _Member:
             self._sync()
 
     def note_serial(self, seconds: float) -> None:
-        """Time for requests and bytes, during which nothing else of this member can be in progress."""
+        """Account for time during which this member can do nothing else."""
 
     def store(self, size: int) -> int:
-        """Have the tables written, later. Returns how many requests these bytes are."""
+        """Queue the background work of writing the tables. Returns the number of requests in `size` bytes."""
         requests, cost = size // self.world.configuration.request_bytes, self.world.costs["tables"]
         self.process.run_beside(requests * cost.request + size * cost.byte, "tables")
         return requests
@@ -137,7 +137,7 @@ class _Follower(_Member):
         self._leader = leader
         self.inward, self._outward = world.wire(leader.site, self.site), world.wire(self.site, leader.site)
         self.outbox: list[Message] = []
-        """The leader's, to this follower."""
+        """The leader's messages to this follower."""
         self.is_called = False
 
     def note_serial(self, seconds: float) -> None:
@@ -163,7 +163,9 @@ class _Follower(_Member):
         self.after_sync(entries, partial(self._respond, responses, committed))
 
     def _respond(self, responses: list[Message], committed: int) -> None:
-        send = partial(self._outward.send, _MESSAGE_BYTES, partial(self._leader.hear, self, responses))
+        send = partial(
+            self._outward.send, _MESSAGE_BYTES, partial(self._leader.receive_responses, self, responses)
+        )
         seconds = self.store(committed) * self.cost.request + committed * self.cost.byte / 2
         self.note_serial(seconds + committed * self.cost.byte / 2)
         if self._leader.uses_calls:
@@ -192,7 +194,7 @@ class Leader(_Member):
         self._perform()
 
     def sizes(self, batch: Batch) -> tuple[int, int]:
-        """Of its request and of its response."""
+        """The bytes of the batch's request and of its response."""
         large = batch.requests * self.world.configuration.request_bytes
         small = batch.requests * _RESPONSE_BYTES
         return (small, large) if batch.is_read else (large, small)
@@ -215,7 +217,7 @@ class Leader(_Member):
         self._perform()
         self.process.run(size * self.cost.byte / 2, lambda: None)  # it writes its log after it has sent
 
-    def hear(self, follower: _Follower, responses: list[Message]) -> None:
+    def receive_responses(self, follower: _Follower, responses: list[Message]) -> None:
         def step() -> None:
             follower.is_called = False
             for response in responses:

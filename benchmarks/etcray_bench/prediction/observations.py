@@ -21,7 +21,7 @@ OTHER_CORES_MAX: Final = 0.25
 
 
 def fit_model(runs: Sequence[Run], warn: Callable[[str], None]) -> Model:
-    """From all runs of `calibrate` among these. Raises LaboratoryError."""
+    """Fit a model to all runs of `calibrate` among these. Raises LaboratoryError."""
     runs = [run for run in runs if run.experiment == EXPERIMENT and any(one.samples for one in run.points)]
     if not runs:
         raise LaboratoryError(f"there is nothing to fit: first run `etcray experiment run {EXPERIMENT}`")

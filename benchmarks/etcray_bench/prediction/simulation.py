@@ -26,10 +26,10 @@ STEPS_MAX: Final = 400_000
 SATURATED: Final = 0.8
 """A resource that is busier than this is the bottleneck."""
 WAITING: Final = "round trips"
-"""The bottleneck if no resource is: the clients wait for each step in turn."""
+"""The bottleneck if no resource is saturated: the clients wait for each step in turn."""
 
 _IDLE_STEP_SECONDS: Final = 0.02
-_BETWEEN_LOOKS: Final = 20
+_STEPS_PER_CHECK: Final = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,7 +37,7 @@ class Outcome:
     requests_per_second: float
     latency_ms_p50: float
     utilization: Mapping[str, float]
-    """Of the busiest resource of each kind, from 0 to 1. Busiest first."""
+    """The utilization of the busiest resource of each kind, from 0 to 1. Busiest first."""
 
     @property
     def bottleneck(self) -> str:
@@ -101,7 +101,8 @@ def _start(world: World) -> list[Gateway]:
 
 
 def _run(world: World, gateways: list[Gateway], rounds: float) -> list[tuple[float, int]]:
-    """Long enough for so many rounds, also of the farthest clients, and for several periods of a quota."""
+    """Simulate `rounds` rounds, also for the farthest clients, and at least several periods of a CPU
+    quota."""
     chosen, clock = world.configuration, world.clock
     has_quota = any(process.quota for process in world.processes)
     network, leader = chosen.network, chosen.network.leader_site(chosen.members)
@@ -109,8 +110,8 @@ def _run(world: World, gateways: list[Gateway], rounds: float) -> list[tuple[flo
     until = clock.now + rounds * max(4 * farthest, PERIOD_SECONDS / 6 if has_quota else 0.0)
     latencies: list[tuple[float, int]] = []
     left = rounds * chosen.clients
-    for _ in range(STEPS_MAX // _BETWEEN_LOOKS):
-        for _ in range(_BETWEEN_LOOKS):
+    for _ in range(STEPS_MAX // _STEPS_PER_CHECK):
+        for _ in range(_STEPS_PER_CHECK):
             clock.step()
         for gateway in gateways:
             left -= sum(number for _, number in gateway.latencies)

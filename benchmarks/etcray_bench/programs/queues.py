@@ -20,7 +20,7 @@ CASES: Final = ((1, 1), (1, 16), (100, 1), (100, 4))
 PADDING: Final = "x" * 64
 
 Side = tuple[Callable[[list[Any]], object], Callable[[int], list[Any]]]
-"""Puts these items; takes exactly so many."""
+"""A queue as two functions: one puts these items, the other takes exactly this many."""
 
 
 def _etcray(queue: Any) -> Side:
@@ -43,7 +43,7 @@ def _ray(queue: Any) -> Side:
 
 
 def _rate(sides: list[Side], items: int, batch: int) -> float:
-    """One side for each thread."""
+    """Items per second, with one thread for each of `sides`."""
     batches = [[[n, PADDING] for n in range(at, min(at + batch, items))] for at in range(0, items, batch)]
     shares = [batches[number :: len(sides)] for number in range(len(sides))]
     with ThreadPoolExecutor(len(sides)) as pool:

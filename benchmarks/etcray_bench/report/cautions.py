@@ -15,9 +15,9 @@ OTHER_CORES_MIN: Final = 0.25
 OTHER_SHARE_MIN: Final = 0.1
 """A machine is busy if other processes use this share of its cores, and at least OTHER_CORES_MIN."""
 LOAD_PER_CORE_MIN: Final = 0.5
-"""The same by the load average, for files without `machine.` figures."""
+"""The threshold for the load average, used for files without `machine.` figures."""
 SATURATED: Final = 0.85
-"""Of the one core that a load generator process can use."""
+"""The share of one core at which a generator process counts as saturated."""
 NAMED_POINTS_MAX: Final = 3
 WORKING_ROLES: Final = ("leader", "followers", "gateway", "history")
 
@@ -104,7 +104,7 @@ def _generator(run: Run) -> Caution | None:
 
 
 def _failed_requests(run: Run) -> Caution | None:
-    """Where a fault was injected they are expected."""
+    """Warn of failed requests, except in samples with an injected fault."""
 
     def failed(sample: Sample) -> bool:
         return sample.failures > 0 and not faults_of(sample)

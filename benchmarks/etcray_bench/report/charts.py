@@ -29,7 +29,7 @@ from etcray_bench.results.records import Run
 LINES_MAX: Final = 8
 """As many as there are colours. Further variables get panels of their own."""
 PANELS_MAX: Final = 12
-"""Of one plot. The tables have every point."""
+"""Panels of one plot. The tables have every point."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,8 +68,8 @@ def charts_of(run: Run) -> list[Chart]:
 
 
 def plots_of(run: Run) -> list[Plot]:
-    """Those that the experiment declares, or else chosen from the variables and measures. Either way
-    two variables get a heat map, and faults or elections a timeline."""
+    """The plots that the experiment declares, or else plots chosen from its variables and measures. Either
+    way, two variables get a heat map, and faults or elections a timeline."""
     experiment, varied = built_in(run), varied_in(run)
     stored: Sequence[Mapping[str, Any]] = run.plan.plots
     wanted = experiment.plots if experiment else [Plot(**fields) for fields in stored]
@@ -113,7 +113,7 @@ def _as_lines(run: Run, names: Sequence[str]) -> tuple[str, ...]:
 
 
 def _finding(run: Run, plot: Plot, panel: Panel) -> Finding:
-    """Without sentences if the panel has nothing to draw."""
+    """The panel's finding. It has no sentences if there is nothing to draw."""
     samples = [sample for mark in panel.marks for sample in mark.samples]
     if plot.kind == "timeline":
         return timelines.finding(panel) if any(map(timelines.has_events, samples)) else Finding([])

@@ -49,10 +49,10 @@ class Row:
 class Comparison:
     rows: tuple[Row, ...]
     only_before: tuple[str, ...]
-    """Points that the other does not have."""
+    """Points that only the first result has."""
     only_after: tuple[str, ...]
     differences: tuple[str, ...]
-    """Of the environments: what else may be the cause."""
+    """Differences between the environments, which may also explain a change."""
     cautions: tuple[Caution, ...]
 
 
@@ -122,14 +122,14 @@ def headline(comparison: Comparison) -> str:
 
 
 def remarks(comparison: Comparison) -> list[str]:
-    """What the two do not have in common."""
+    """Lines about the points and the environment in which the two results differ."""
     sides = (("first", comparison.only_before), ("second", comparison.only_after))
     lines = [f"Only in the {which}: {counted(len(points), 'point')}." for which, points in sides if points]
     return [*lines, *comparison.differences]
 
 
 def summary(comparison: Comparison) -> str:
-    """For a terminal."""
+    """The warnings and the headline, for a terminal."""
     warnings = [f"warning: {caution.title} {caution.text}" for caution in comparison.cautions]
     return "\n".join([*warnings, headline(comparison), *remarks(comparison)])
 

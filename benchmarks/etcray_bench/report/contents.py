@@ -36,7 +36,7 @@ class Measure:
     title: str
     better: str
     less_is_better: bool
-    """With `values`, what the consoles of older versions read."""
+    """Older consoles read this and `values`."""
     values: Sequence[float]
     mean: Mean
     log_mean: Mean | None
@@ -55,7 +55,7 @@ class RunReport:
     conditions: str
     """How it was measured."""
     caption: str
-    """What else a reader of the plots must know; may be empty."""
+    """Further information for a reader of the plots; may be empty."""
     headlines: Sequence[str]
     """Findings that belong to no single plot."""
     plots: Sequence[Drawn]
@@ -105,7 +105,7 @@ def describe(run: Run) -> RunReport:
 
 
 def report_json(runs: Sequence[Run], source: str) -> bytes:
-    """For the console and other programs. Each plot is an SVG that stands alone."""
+    """The report as JSON, for the console and other programs. Each plot is a standalone SVG."""
     style = f"<style>{COLOURS}text {{ font-family: system-ui, sans-serif; }}</style><defs>"
     found = []
     for one in map(describe, runs):

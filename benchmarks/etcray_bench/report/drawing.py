@@ -1,7 +1,7 @@
-"""matplotlib as it is used here: figures to SVG whose colours are those of the page.
+"""Renders matplotlib figures as SVG that follows the page's theme.
 
-matplotlib knows one colour for a thing, and a page has two, for light and for dark. So things are drawn in
-stand-in colours, each of which becomes a variable of the page's style sheet in the finished SVG.
+matplotlib gives each element one colour, but a page has a light and a dark theme. So elements are drawn in
+placeholder colours, which are replaced by CSS variables in the finished SVG.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SERIES: Final = tuple(f"#0{number}fe0{number}" for number in range(8))
 INK: Final = "#01fe10"
 GRID: Final = "#01fe11"
 MARK: Final = "#01fe12"
-"""Of events."""
+"""The colour of events."""
 VARIABLES: Final = {
     **{colour: f"var(--series-{number})" for number, colour in enumerate(SERIES)},
     INK: "var(--ink)",
@@ -102,14 +102,14 @@ def legend(axes: Axes, *, last: Sequence[str]) -> None:
 
 
 def plain_numbers(axis: Axis) -> None:
-    """With thousands separators, and without powers of ten."""
+    """Format the axis with thousands separators, and without powers of ten."""
     from matplotlib.ticker import FuncFormatter
 
     axis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,.10g}"))
 
 
 def to_svg(axes: Axes, description: str) -> str:
-    """As an element of a page."""
+    """The figure as an inline SVG element."""
     text = io.StringIO()
     axes.figure.savefig(text, format="svg", transparent=True, metadata={"Date": None, "Creator": None})  # type: ignore[union-attr]
     svg = text.getvalue()

@@ -23,7 +23,7 @@ from etcray_bench.report.wording import (
 from etcray_bench.results.records import Variables
 
 SENTENCES_MAX: Final = 6
-"""For one plot. More comparisons are counted, and listed in the table of ratios."""
+"""Sentences for one plot. More comparisons are only counted, and listed in the table of ratios."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +122,7 @@ def _tally(pairs: Sequence[Pair], panel: Panel, plot: Plot) -> str:
 
 
 def along(panel: Panel, plot: Plot) -> Finding:
-    """Each line's points against its first. Of numbers, only the last gets a sentence."""
+    """Compare each line's points with its first. On a numeric axis, only the last point gets a sentence."""
     lines = [line for line in panel.lines if len(line.marks) > 1]
     if not lines and len(panel.lines) > 1:
         return across(panel, plot)
@@ -146,7 +146,7 @@ def _trend(line: Line, plot: Plot) -> tuple[Pair, str]:
 
 
 def across(panel: Panel, plot: Plot) -> Finding:
-    """Each line against the first line, at every x."""
+    """Compare each line with the first line, at every x."""
     first, *others = panel.lines
     if not others:
         return along(panel, plot)

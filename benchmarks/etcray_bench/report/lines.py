@@ -17,7 +17,7 @@ class Mark:
 
     x: Value
     variables: Variables
-    """Only those that the run varies."""
+    """Only the variables that the run varies."""
     values: tuple[float, ...]
     samples: tuple[Sample, ...]
 
@@ -50,7 +50,7 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """What is drawn into one pair of axes."""
+    """The lines of one pair of axes."""
 
     common: Variables
     """The values that all its points share, of variables that the run varies."""
@@ -128,7 +128,7 @@ def are_numbers(found: Iterable[Value]) -> bool:
 
 
 def in_order(run: Run) -> list[Point]:
-    """By their values: the file has them in the order in which they were measured."""
+    """The points sorted by their values. The file has them in the order of measurement."""
     orders = {name: values_of(run, name) for name in names_of(run)}
 
     def place(point: Point) -> list[int]:

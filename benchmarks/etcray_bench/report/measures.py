@@ -45,7 +45,7 @@ _COSTS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Quantity:
-    """How a sentence speaks of a measure."""
+    """The name and unit of a measure in a sentence."""
 
     subject: str
     unit: str = ""
@@ -59,7 +59,7 @@ class Quantity:
 
 
 def title_of(name: str) -> str:
-    """For an axis or a table."""
+    """The measure's title for an axis or a table."""
     if name not in _NAMES:
         return name
     subject, unit = _NAMES[name]

@@ -1,4 +1,4 @@
-"""One HTML page, with nothing outside of it."""
+"""Renders reports as self-contained HTML pages."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from etcray_bench.report.comparison import Comparison
 from etcray_bench.report.contents import RunReport, describe
 from etcray_bench.report.style import STYLE
 from etcray_bench.results.records import Run
-from etcray_bench.tables import Table, mood_of
+from etcray_bench.tables import Table, style_of
 
 
 def report_page(runs: Sequence[Run], source: str) -> str:
@@ -25,7 +25,7 @@ def report_page(runs: Sequence[Run], source: str) -> str:
 
 
 def comparison_page(found: Comparison, before: str, after: str) -> str:
-    """The table of a comparison, and what the two do not have in common."""
+    """A page with the comparison's table, and the differences in points and environment."""
     lines = f"{_warnings(found.cautions)}<p class=headline>{escape(comparing.headline(found))}</p>"
     lines += "".join(map(_faint, comparing.remarks(found)))
     missing = [("only in the first", found.only_before), ("only in the second", found.only_after)]
@@ -81,7 +81,7 @@ def _table(table: Table) -> str:
         )
 
     body = "".join(
-        f"<tr{f' class={mood}' if (mood := mood_of(cells)) else ''}>{row('td', cells)}</tr>"
+        f"<tr{f' class={mood}' if (mood := style_of(cells)) else ''}>{row('td', cells)}</tr>"
         for cells in table.rows
     )
     return (

@@ -14,14 +14,14 @@ STEPS_PER_NINE: Final = 12
 
 
 def curve(samples: Iterable[Sample]) -> list[tuple[float, float]]:
-    """(share, milliseconds) over all samples together, from the median on, as far as there are enough
-    requests for the share to mean something. Empty if none has a histogram."""
+    """Pairs of share and milliseconds over all samples, from the median up to the highest share that the
+    number of requests supports. Empty if no sample has a histogram."""
     total = merged(base64.b64encode(one.histogram).decode() for one in samples if one.histogram is not None)
     return [(share, total.at(share * 100) / 1e3) for share in shares() if total.count * (1 - share) >= 1]
 
 
 def shares() -> Sequence[float]:
-    """Evenly spaced on an axis of nines."""
+    """The shares to plot, evenly spaced on a logarithmic percentile axis."""
     exponents = [step / STEPS_PER_NINE for step in range(NINES_MAX * STEPS_PER_NINE + 1)]
     return [1 - 0.5 * 10**-exponent for exponent in exponents]
 

@@ -23,14 +23,14 @@ REACH_MAX: Final = 1.7
 """An ideal or an interval leaves the plot at this multiple of the data, so that the data fills it."""
 NINES: Final = (0.5, 0.9, 0.99, 0.999, 0.9999, 0.99999)
 LINEAR_UP_TO: Final = 10
-"""Times the least value of a variable; if there are larger ones, its axis is logarithmic."""
+"""An axis is logarithmic if its largest value exceeds this multiple of its smallest."""
 DASHED: Final = (0, (4, 3))
 LABEL_CHARACTERS_MAX: Final = 70
-"""Of all labels along the horizontal axis; with more they are slanted."""
+"""If the labels of the horizontal axis are longer than this in total, they are slanted."""
 Y_LABEL_CHARACTERS_MAX: Final = 32
 LABELLED_BARS_MAX: Final = 14
 HEAT_OPACITY: Final = (0.04, 0.62)
-"""Of the lowest and the highest cell; text stays readable on both, in both themes."""
+"""The opacity of the lowest and the highest cell. Text stays readable on both, in both themes."""
 HEAT_COLUMNS_WITH_INTERVALS: Final = 6
 TIMELINE_STEPS_MAX: Final = 400
 PREDICTED: Final = "predicted"
@@ -100,7 +100,7 @@ def _predictions(
 
 
 def _scale_y(axes: Axes, label: str, data: Sequence[float], beyond: Sequence[float]) -> None:
-    """From zero, over all of `data` and as much of `beyond` as is near."""
+    """Scale the y axis from zero to cover all of `data`, and `beyond` up to REACH_MAX."""
     low, high = min(0.0, *data), max(0.0, *data)
     top = min(max([high, *beyond]), high * REACH_MAX)
     bottom = max(min([low, *beyond]), low * REACH_MAX)

@@ -1,4 +1,4 @@
-"""The style sheet of a page: light and dark, as the reader's system says."""
+"""The style sheet of a report, with a light and a dark theme."""
 
 from typing import Final
 
@@ -19,7 +19,7 @@ COLOURS: Final = """
   }
 }
 """
-"""Also of a plot that stands alone."""
+"""The theme variables. Standalone plots embed them too."""
 
 STYLE: Final = (
     COLOURS

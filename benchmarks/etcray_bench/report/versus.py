@@ -67,7 +67,7 @@ def pause(sample: Sample) -> float | None:
 
 
 def _compared(both: Iterable[Sequence[Sample]], of: Of) -> tuple[str, str, str]:
-    """Of etcd, of etcray, and their ratio."""
+    """The cells for etcd, for etcray, and for their ratio."""
     theirs, ours = ([value for one in samples if (value := of(one)) is not None] for samples in both)
     ratio = ""
     if ours and theirs:

@@ -66,6 +66,6 @@ def counted(count: int, noun: str) -> str:
 
 
 def sentence(text: str, context: Variables | None = None) -> str:
-    """With a capital and a full stop, after the settings under which it holds."""
+    """Capitalize the text and add a full stop. The settings in `context` go first."""
     text = f"with {settings(context)}, {text}" if context else text
     return f"{text[0].upper()}{text[1:]}."

@@ -1,4 +1,4 @@
-"""What a figure depends on besides the code: the machine, and the versions of everything."""
+"""Describes the machine and the software versions of a run."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PACKAGES: Final = ("etcray", "ray", "duckdb", "uvloop", "httpunk")
 
 
 def describe_environment(*, etcd: Path | None = None) -> Environment:
-    """As it is now. `etcd` is the program that is compared with, if there is one."""
+    """The current environment. `etcd` is the program to compare with, if any."""
     versions = {"python": platform.python_version(), **{name: version_of(name) for name in PACKAGES}}
     versions["etcray modules"] = "compiled" if is_compiled() else "interpreted"
     if etcd is not None:
@@ -33,7 +33,7 @@ def describe_environment(*, etcd: Path | None = None) -> Environment:
 
 
 def load_average() -> float:
-    """How many processes wanted to run, on the average of the last minute."""
+    """The one-minute load average."""
     return os.getloadavg()[0]
 
 
@@ -45,13 +45,13 @@ def version_of(package: str) -> str:
 
 
 def etcd_version(binary: Path) -> str:
-    """The number alone. Raises OSError if the program cannot be run."""
+    """The version number. Raises OSError if the program cannot be run."""
     shown = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout
     return shown.splitlines()[0].rpartition(":")[2].strip()
 
 
 def commit_of(directory: Path) -> str:
-    """Of the checkout that holds this directory; empty if it is in none."""
+    """The commit of the git checkout that holds this directory; empty if there is none."""
 
     def git(*arguments: str) -> str:
         done = subprocess.run(
@@ -61,7 +61,7 @@ def commit_of(directory: Path) -> str:
 
     try:
         commit = git("rev-parse", "--short=12", "HEAD")
-        # An ignored directory, such as an installed package within somebody's checkout, is not of that.
+        # An ignored directory, such as a virtual environment inside a checkout, is not part of the commit.
         if not commit or git("check-ignore", str(directory)):
             return ""
         return f"{commit}+changes" if git("status", "--porcelain", "--untracked-files=no") else commit

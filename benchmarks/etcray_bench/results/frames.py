@@ -11,7 +11,7 @@ from etcray_bench.results.records import Run, Sample
 PERCENTILES: Final = ("p50", "p90", "p99", "p999", "max")
 _FIELDS: Final = ("seconds", "requests", "failures", "requests_per_second")
 COLUMNS: Final = ("repetition", *_FIELDS, *(f"latency_ms_{share}" for share in PERCENTILES), "error")
-"""Those that every frame has."""
+"""The columns that every frame has."""
 
 
 def pandas() -> Any:

@@ -25,7 +25,7 @@ CREATE TABLE IF NOT EXISTS predictions (
 
 
 def write_predictions(path: Path, run_id: int, predictions: Sequence[Prediction]) -> None:
-    """They replace the run's earlier ones."""
+    """Store a run's predictions, replacing its earlier ones."""
     with opened(path, writing=True) as connection:
         connection.begin()
         connection.execute(TABLE)

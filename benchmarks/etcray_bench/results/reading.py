@@ -1,4 +1,4 @@
-"""A results file, read back."""
+"""Reads a results file."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from etcray_bench.results.store import ResultsError, opened
 
 Record = TypeVar("Record")
 LATENCY: Final = "latency_ms_"
-"""Columns that begin so are one field of a sample."""
+"""The columns with this prefix form one field of a sample."""
 
 
 def _of_sample(table: str, order: str) -> str:
-    """A column with all rows of that table."""
+    """SQL for a column that lists a sample's rows of that table."""
     ids = " AND ".join(f"each.{name} = samples.{name}" for name in ("run_id", "point_id", "repetition"))
     return f"ARRAY(SELECT each FROM {table} each WHERE {ids} ORDER BY {order}) AS {table}"
 
@@ -74,7 +74,7 @@ def _rows(connection: duckdb.DuckDBPyConnection, query: str, *run_id: int) -> li
 
 
 def _made(record: type[Record], row: dict[str, Any], **more: Any) -> Record:
-    """A record's fields are columns of its table; there may be others."""
+    """Build a record from a row, ignoring columns that are not among its fields."""
     return msgspec.convert({**row, **more}, record, builtin_types=(bytes, datetime))
 
 

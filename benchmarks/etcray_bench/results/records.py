@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 Value = int | float | str | bool
-"""Of a variable."""
+"""The value of a variable."""
 
 Variables = Mapping[str, Value]
 
@@ -27,12 +27,12 @@ class RoleUse:
     processes: int
     cpu_seconds: float
     resident_bytes: int
-    """At its end."""
+    """Resident memory at the end of that time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Slice:
-    """A short time within a sample."""
+    """A short interval within a sample."""
 
     at_seconds: float
     """Its beginning, counted from the beginning of the measured time."""
@@ -70,7 +70,7 @@ class Sample:
     first_failure: str = ""
     requests_per_second: float = 0.0
     latency_ms: Mapping[str, float] = field(default_factory=dict)
-    """By p50, p90, p99, p999 and max; empty if nothing was timed."""
+    """Keyed by p50, p90, p99, p999 and max; empty if nothing was timed."""
     generator_cpu_seconds: float = 0.0
     log_entries: int = 0
     histogram: bytes | None = None
@@ -78,7 +78,7 @@ class Sample:
     series: tuple[Slice, ...] = ()
     events: tuple[Event, ...] = ()
     figures: Mapping[str, float] = field(default_factory=dict)
-    """Named with their units."""
+    """Further measures. Their names include their units."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,13 +108,13 @@ class Plan:
     warmup_seconds: float
     quick: bool
     address: str = ""
-    """Of the Ray that is joined; empty: one of its own for each cluster."""
+    """The address of the joined Ray cluster; empty: each cluster starts its own Ray."""
     etcd: str = ""
-    """Which etcd it is compared with, if it is."""
+    """The choice of etcd to compare with; empty if there is none."""
     given: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """By system: the endpoints of a cluster that somebody else runs."""
+    """By system: the endpoints of an external cluster."""
     variables: tuple[str, ...] = ()
-    """Their names, in the order in which they were declared."""
+    """The names of the variables, in the order of their declaration."""
     options: Mapping[str, Variables] = field(default_factory=dict)
     """By canonical point: the options of the cluster and the load that do not have their defaults."""
     networks: Mapping[str, str] = field(default_factory=dict)
@@ -128,7 +128,7 @@ class Plan:
     lower_is_better: tuple[str, ...] = ()
     """Names of figures."""
     digest: str = ""
-    """Of a user's code, so that a run is not resumed after that has changed."""
+    """A hash of the user's code, so that a run is not resumed after that has changed."""
 
     def encode(self) -> str:
         return msgspec.json.encode(self, order="sorted").decode()
@@ -159,7 +159,7 @@ class Prediction:
     variables: Variables
     requests_per_second: float
     latency_ms: Mapping[str, float]
-    """By p50 and p99."""
+    """Keyed by percentile, such as p50."""
     bottleneck: str
     extrapolated: str = ""
     """What is outside of the fitted range."""

@@ -19,7 +19,7 @@ from etcray_bench.results.schema import SCHEMA_VERSION, TABLES
 from etcray_storage import urls
 
 LOCK_SECONDS_MAX: Final = 15.0
-"""Another process may have the file open for as long."""
+"""How long to wait for another process to close the file."""
 
 STORED: Final = """
 SELECT variables::VARCHAR, point_id, count(repetition), error != ''
@@ -32,13 +32,13 @@ class ResultsError(LaboratoryError):
 
 
 def now() -> datetime:
-    """UTC without its zone, as it is stored."""
+    """The current time as it is stored: UTC, without a zone."""
     return datetime.now(UTC).replace(tzinfo=None)
 
 
 @contextmanager
 def opened(path: Path, *, writing: bool = False) -> Generator[duckdb.DuckDBPyConnection]:
-    """The file, for a short time; it is made if it is to be written and not there. Raises ResultsError."""
+    """Open the file briefly. With `writing`, a missing file is created. Raises ResultsError."""
     if not writing and not path.exists():
         raise ResultsError(f"there is no results file {path}. `etcray experiment run` creates one")
     connection = _connect(path, writing)
@@ -134,7 +134,8 @@ class ResultsWriter:
         return stored is None or (not stored.has_failed and stored.samples <= repetition)
 
     def add_points(self, points: Iterable[Point]) -> None:
-        """All or none of them. The samples of a point that the run has already are appended to it."""
+        """Store the points in one transaction. Samples of a point that the run already has are appended to
+        it."""
         done = dict(self.done)
         with opened(self.path, writing=True) as connection:
             connection.begin()
@@ -193,13 +194,13 @@ def _insert_sample(connection: duckdb.DuckDBPyConnection, ids: dict[str, int], s
 
 
 def _fields(record: Any) -> dict[str, Any]:
-    """Those that have a column of their name. What there are many of has a table."""
+    """The record's scalar fields, which are columns. Collections have tables of their own."""
     found = {name: getattr(record, name) for name in record.__dataclass_fields__}
     return {name: value for name, value in found.items() if not isinstance(value, tuple | dict)}
 
 
 def _insert(connection: duckdb.DuckDBPyConnection, table: str, rows: Sequence[dict[str, Any]]) -> None:
-    """Statement by statement costs about a millisecond a row, so all rows go into one."""
+    """Insert all rows in one statement, since each statement costs about a millisecond."""
     if rows:
         each = f"({', '.join('?' * len(rows[0]))})"
         values = [value for row in rows for value in row.values()]

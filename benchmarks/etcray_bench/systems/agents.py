@@ -21,7 +21,7 @@ from etcray_bench.systems.hosted import unpacked
 from etcray_bench.systems.machines import Reading, read_machine
 
 START_SECONDS_MAX: Final = 180.0
-"""For all generators to connect."""
+"""The time for all generators to connect."""
 TEMPORARY: Final = ("experiment-", "etcray-experiment-")
 """The prefixes of the temporary directories of a cluster, and of a run."""
 
@@ -85,7 +85,7 @@ class Generator:
 
 
 def send_signal(process_id: int, which: int) -> None:
-    """The supervisor may have replaced a paused process meanwhile."""
+    """Signal a process, unless it is gone: the supervisor may have replaced a paused one."""
     with suppress(ProcessLookupError):
         os.kill(process_id, which)
 

@@ -26,10 +26,11 @@ def flags_of(spec: SystemSpec) -> dict[str, str]:
 
 
 class EtcdSystem(System):
-    """Raises SystemFailedError if it does not start.
+    """An etcd cluster. Raises SystemFailedError if it does not start.
 
-    Its processes are in the group of a shell that waits for the end of its input, and then kills the group:
-    so none outlives the laboratory, whatever ends that, and Ctrl-C is not for them."""
+    Its processes are in the process group of a shell, which kills the group when its input closes. So none
+    outlives the experiment, however that ends, and Ctrl-C does not reach them.
+    """
 
     def __init__(self, spec: SystemSpec, directory: Path, binary: Path) -> None:
         super().__init__(spec)
@@ -53,7 +54,7 @@ class EtcdSystem(System):
             raise
         self.endpoints = tuple(self._cluster.endpoints)
 
-    def look(self) -> None:
+    def refresh_roles(self) -> None:
         leader = self._leader()
         processes = [Process(one) for one in self._cluster.process_ids]
         self._roles = {
@@ -62,7 +63,7 @@ class EtcdSystem(System):
         }
 
     def _leader(self) -> int:
-        """The number of the member that leads, by its own word."""
+        """The number of the member that reports itself as the leader."""
         for number, endpoint in enumerate(self._cluster.endpoints):
             if number in self._killed:
                 continue

@@ -38,7 +38,7 @@ class EtcraySystem(System):
         self._address = address
         self._status: dict[str, Any] = {}
         self._killed: set[Process] = set()
-        """The status lists them until the supervisor has noticed."""
+        """Killed processes. The status lists them until the supervisor has noticed."""
         self._generators: list[str] = []
         """The names of the nodes that ran the last load."""
         directory.mkdir(parents=True, exist_ok=True)
@@ -53,10 +53,10 @@ class EtcraySystem(System):
             "etcray_bench.systems.host", arguments, environment, directory / "host.log"
         )
         try:
-            started = self._host.hear()
+            started = self._host.read_response()
             self.endpoints = tuple(started["endpoints"])
             self.access, self.warnings = started["access"], started["warnings"]
-            self.look()
+            self.refresh_roles()
         except BaseException:
             self.stop()
             raise
@@ -72,10 +72,10 @@ class EtcraySystem(System):
 
     # --- observing --------------------------------------------------------------------------------
 
-    def look(self) -> None:
-        heard = self.ask("status")
-        self._status = heard["status"]
-        roles = {**_roles_in(self._status), "ray": [Process(one) for one in heard["ray"]]}
+    def refresh_roles(self) -> None:
+        response = self.ask("status")
+        self._status = response["status"]
+        roles = {**_roles_in(self._status), "ray": [Process(one) for one in response["ray"]]}
         self._roles = {role: processes for role, processes in roles.items() if processes}
 
     def _usage(self, groups: Mapping[str, Sequence[Process]]) -> Mapping[str, RoleUse]:

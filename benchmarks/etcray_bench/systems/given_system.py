@@ -1,4 +1,4 @@
-"""A cluster that somebody else runs, on whichever machines: it is loaded, and nothing else."""
+"""An external cluster, on any machines. Experiments can only send load to it."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ class GivenSystem(System):
         if not self.is_whole():
             raise SystemFailedError(f"no {self.name} with a leader answers at {', '.join(endpoints)}")
 
-    def look(self) -> None:
-        """Its processes are not known."""
+    def refresh_roles(self) -> None:
+        """Does nothing: its processes are unknown."""
 
     def readings(self, load: Load) -> list[Reading]:
-        """None: its processes could not be told from other programs."""
+        """No readings: its processes cannot be told from other programs."""
         return []
 
     def find(self, role: str) -> Process:
@@ -37,4 +37,4 @@ class GivenSystem(System):
         return all(answers(endpoint) for endpoint in self.endpoints)
 
     def stop(self) -> None:
-        """It goes on."""
+        """Does nothing: the cluster keeps running."""

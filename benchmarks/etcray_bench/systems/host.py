@@ -36,7 +36,7 @@ from etcray.runtime.log_places import Everywhere
 from etcray.supervisor.gateways.gateway_plan import compose_gateway
 from etcray.supervisor.placement.matching import ANY, pin_of, suited
 from etcray_bench.systems import agents
-from etcray_bench.systems.hosted import answer_lines, own_stdout, packed, say, say_error
+from etcray_bench.systems.hosted import answer_lines, own_stdout, packed, send_error, send_response
 from etcray_bench.systems.spec import SystemSpec
 from etcray_bench.systems.system import Process, SystemFailedError
 
@@ -51,7 +51,7 @@ POLL_SECONDS: Final = 0.2
 
 
 class Host:
-    """Answers for one cluster."""
+    """Runs the commands for one cluster."""
 
     def __init__(self, cluster: Cluster, spec: SystemSpec, *, is_joined: bool) -> None:
         self._cluster, self._spec, self._is_joined = cluster, spec, is_joined
@@ -60,7 +60,7 @@ class Host:
         self._generators: dict[tuple[int, str], Any] = {}
         """By part and node. They are kept for the next load."""
         self._generating: dict[Process, Any] = {}
-        """Those of the current load."""
+        """The generators of the current load."""
         self._paused: set[Process] = set()
         self._control: Control | None = None
         self._events: Everywhere | None = None
@@ -71,7 +71,7 @@ class Host:
         return found
 
     def do_status(self) -> dict[str, Any]:
-        """With the processes of its own Ray."""
+        """The cluster's status, and the processes of its own Ray."""
         return {"status": msgspec.to_builtins(self._cluster.status()), "ray": own_ray_processes()}
 
     def do_events(self) -> dict[str, Any]:
@@ -96,7 +96,7 @@ class Host:
     def do_readings(
         self, workers: Sequence[tuple[int, str]], others: Sequence[tuple[int, str]]
     ) -> dict[str, Any]:
-        """One for each node that has any of these processes, or a generator."""
+        """One reading for each node that has any of these processes, or a generator."""
         groups = ([*workers, *self._generating], others)
         calls = [
             self._observer(node).read.remote(*([one for one, at in group if at == node] for group in groups))
@@ -163,7 +163,7 @@ class Host:
         return {"outcomes": packed(get(calls, COLLECT_SECONDS_MAX))}
 
     def close(self) -> None:
-        """Before the cluster stops."""
+        """Resume paused processes and end the helper actors. Call this before the cluster stops."""
         for process in list(self._paused):
             self.do_signal(process, signal.SIGCONT)
         for actor in (*self._generators.values(), *self._observers.values()):
@@ -203,7 +203,7 @@ def nodes_for(variable: str, words: str) -> list[dict[str, Any]]:
 
 
 def spread_gateways(spec: SystemSpec) -> tuple[GatewaySpec, ...]:
-    """On the nodes in turn, each on a port that is free there. `etcray up` starts at most one per machine."""
+    """Place gateways on the nodes in turn, each on a free port. `etcray up` starts only one per machine."""
     able = nodes_for("gateways_on", str(spec.keywords.get("gateways_on", "")))[: spec.gateways]
     pins = [pin_of(node) for node in able]
     asked = [(node["NodeID"], free_ports, spec.gateways, node["NodeManagerAddress"]) for node in able]
@@ -215,7 +215,7 @@ def spread_gateways(spec: SystemSpec) -> tuple[GatewaySpec, ...]:
 
 
 def own_ray_processes() -> list[int]:
-    """Of a Ray that this process started: its servers, not its workers."""
+    """The server processes, without workers, of a Ray that this process started."""
     import ray._private.worker as worker
 
     node: Any = worker._global_node
@@ -262,7 +262,7 @@ def serve(spec: SystemSpec, where: Mapping[str, str], answers: TextIO) -> None:
             host = Host(cluster, spec, is_joined=bool(where["address"]))
             stack.callback(host.close)
         except Exception as error:
-            say_error(answers, error)
+            send_error(answers, error)
             return
         scheme = "" if status.client_tls is None else "https://"
         started = {
@@ -270,7 +270,7 @@ def serve(spec: SystemSpec, where: Mapping[str, str], answers: TextIO) -> None:
             "access": files_for_own_clients(status),
             "warnings": [step for step in steps if step.startswith("warning: ")],
         }
-        say(answers, started)
+        send_response(answers, started)
         answer_lines(answers, host.answer)
 
 

@@ -1,7 +1,7 @@
-"""A process that is told what to do: one line of JSON on its standard input, one on its standard output.
+"""A subprocess that takes commands: one JSON line on its standard input, one on its standard output.
 
-Both ends are here. `HostedProcess` is the end of whoever asks, `answer_lines` is the end of the process. That
-one ends with its input: nobody can forget to stop it, however its parent ends.
+`HostedProcess` is the parent's end, and `answer_lines` the child's. The child exits when its input closes, so
+it never outlives its parent.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ from etcray_bench.systems.system import SystemFailedError
 
 
 class HostedProcess:
-    """`python -m MODULE ARGUMENTS`, in a session of its own: Ctrl-C is for the parent, which then tells it.
+    """Runs `python -m MODULE ARGUMENTS` in its own session, so that Ctrl-C reaches only the parent.
 
-    What it says on its standard error goes to the log. It runs in the directory, or in its parent's."""
+    Its standard error goes to `log_path`. It runs in `directory`, by default the parent's.
+    """
 
     def __init__(
         self,
@@ -35,7 +36,7 @@ class HostedProcess:
         directory: Path | None = None,
     ) -> None:
         self._log_path = log_path
-        self._talking = threading.Lock()
+        self._lock = threading.Lock()
         with log_path.open("a") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", module, *arguments],
@@ -49,34 +50,35 @@ class HostedProcess:
             )
 
     def ask(self, do: str, **arguments: Any) -> dict[str, Any]:
-        """Raises SystemFailedError with its reason, or when it has ended."""
-        with self._talking:
+        """Send a command, and return the response. Raises SystemFailedError for an error or an ended
+        process."""
+        with self._lock:
             assert self.process.stdin is not None
             try:
                 self.process.stdin.write(json.dumps({"do": do, **arguments}) + "\n")
                 self.process.stdin.flush()
             except OSError as error:
                 raise self._ended() from error
-            return self.hear()
+            return self.read_response()
 
-    def hear(self) -> dict[str, Any]:
-        """What it says next. Raises SystemFailedError as `ask` does."""
+    def read_response(self) -> dict[str, Any]:
+        """Read the next response. Raises SystemFailedError as `ask` does."""
         assert self.process.stdout is not None
         line = self.process.stdout.readline()
         if not line:
             raise self._ended()
-        heard: dict[str, Any] = json.loads(line)
-        if "error" in heard:
-            raise SystemFailedError(heard["error"])
-        return heard
+        response: dict[str, Any] = json.loads(line)
+        if "error" in response:
+            raise SystemFailedError(response["error"])
+        return response
 
     def _ended(self) -> SystemFailedError:
         lines = [line for line in self._log_path.read_text(errors="replace").splitlines() if line.strip()]
-        last_words = lines[-1] if lines else "no output"
-        return SystemFailedError(f"the cluster's process has ended: {last_words} (see {self._log_path})")
+        last_error = lines[-1] if lines else "no output"
+        return SystemFailedError(f"the cluster's process has ended: {last_error} (see {self._log_path})")
 
     def end_input(self, seconds_max: float) -> bool:
-        """Let it end by itself. False if it takes longer."""
+        """Close its pipes, and wait for it to exit. Returns False after `seconds_max`."""
         for pipe in (self.process.stdin, self.process.stdout):  # it may be blocked in writing a long answer
             assert pipe is not None
             with suppress(OSError):
@@ -88,16 +90,16 @@ class HostedProcess:
         return True
 
     def close(self) -> None:
-        """When it has ended, or was killed."""
+        """Reap the process and close its pipes, after it has ended or was killed."""
         self.process.wait()
         for pipe in (self.process.stdin, self.process.stdout):
             assert pipe is not None
-            with suppress(OSError):  # what was not said yet has nobody to hear it
+            with suppress(OSError):  # flushing to an ended process fails
                 pipe.close()
 
 
 def packed(thing: object) -> str:
-    """For what JSON cannot carry."""
+    """Pickle an object into a string that JSON can carry."""
     return base64.b64encode(pickle.dumps(thing)).decode()
 
 
@@ -106,25 +108,25 @@ def unpacked(text: str) -> Any:
 
 
 def own_stdout() -> TextIO:
-    """The standard output for the answers alone: whatever else is printed goes where errors go."""
+    """Reserve the standard output for responses, and redirect all other output to standard error."""
     answers = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)
     return answers
 
 
-def say(answers: TextIO, thing: Mapping[str, Any]) -> None:
+def send_response(answers: TextIO, thing: Mapping[str, Any]) -> None:
     answers.write(json.dumps(thing) + "\n")
     answers.flush()
 
 
 def answer_lines(answers: TextIO, answer: Callable[[dict[str, Any]], Mapping[str, Any]]) -> None:
-    """Until the input ends. What `answer` raises is an answer, too."""
+    """Respond to each command until the input ends. An exception of `answer` becomes an error response."""
     for line in sys.stdin:
         try:
-            say(answers, answer(json.loads(line)))
+            send_response(answers, answer(json.loads(line)))
         except Exception as error:
-            say_error(answers, error)
+            send_error(answers, error)
 
 
-def say_error(answers: TextIO, error: Exception) -> None:
-    say(answers, {"error": f"{type(error).__name__}: {error}"})
+def send_error(answers: TextIO, error: Exception) -> None:
+    send_response(answers, {"error": f"{type(error).__name__}: {error}"})

@@ -38,7 +38,7 @@ class Reading:
 
 
 def read_machine(own: Iterable[int], workers: int) -> Reading:
-    """`own` are the ids of the experiment's processes."""
+    """Read this machine's counters. `own` are the ids of the experiment's processes."""
     per_core = psutil.cpu_times(percpu=True)
     # Some containers number their cores from 0, whichever they are. The total is used then.
     ours = [per_core[core] for core in _CORES] if max(_CORES) < len(per_core) else [psutil.cpu_times()]

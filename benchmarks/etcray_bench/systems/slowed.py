@@ -178,7 +178,8 @@ class Control:
         return dict(totals)
 
     def close(self) -> None:
-        """Before the cluster stops: its leader hands over, and Ray may outlive it."""
+        """Remove the emulated network before the cluster stops: its leader hands over, and Ray may outlive
+        it."""
         if internal_kv._internal_kv_exists(_key(self._cluster.name)):
             self._rewire(None)
 

@@ -17,7 +17,7 @@ class SystemSpec:
     """Points of a sweep with equal specs share one cluster."""
 
     system: str = ETCRAY
-    """Or etcd, which takes only `members`, `preload_keys` and the `options` that etcd has too."""
+    """etcray or etcd. etcd takes only `members`, `preload_keys` and the `options` that it has too."""
     members: int = 3
     gateways: int = 1
     learners: int = 0
@@ -41,7 +41,7 @@ class SystemSpec:
 
     @property
     def keywords(self) -> dict[str, Any]:
-        """For `Cluster.launch`."""
+        """The keyword arguments for `Cluster.launch`."""
         own = {name: getattr(self, name) for name in ("gateways", "history", "transport", "durability")}
         return {"nodes": self.members, **own, "tune": dict(self.tune), **dict(self.options)}
 

@@ -1,4 +1,4 @@
-"""What a running cluster can do for an experiment, whichever system it is."""
+"""The interface of a running cluster, etcray or etcd, for experiments."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class SystemFailedError(Exception):
 
 
 class Process(NamedTuple):
-    """A process id means nothing without its machine."""
+    """A process id with its node, since ids are unique only on one machine."""
 
     id: int
     node: str = ""
@@ -47,9 +47,9 @@ class System(ABC):
         self.access: Mapping[str, str] = {}
         """The TLS arguments that a `Client` needs."""
         self.warnings: Sequence[str] = ()
-        """From its start."""
+        """Warnings from the cluster's start."""
         self._roles: dict[str, list[Process]] = {}
-        """As of the last `look`."""
+        """The processes by role, as of the last `refresh_roles`."""
 
     @property
     def name(self) -> str:
@@ -57,7 +57,7 @@ class System(ABC):
         return self.spec.system
 
     def client(self, timeout: float = HEAL_SECONDS_MAX, endpoints: Sequence[str] = ()) -> Client:
-        """A new one, for the caller to close."""
+        """A new client, which the caller must close."""
         options: dict[str, Any] = {**from_environment(), **self.access}
         return Client(list(endpoints or self.endpoints), timeout, **options)
 
@@ -71,21 +71,21 @@ class System(ABC):
     # --- observing --------------------------------------------------------------------------------
 
     @abstractmethod
-    def look(self) -> None:
+    def refresh_roles(self) -> None:
         """Find out which process has which role now."""
 
     def processes(self) -> dict[str, list[int]]:
-        """Process ids by role, as of the last `look`."""
+        """Process ids by role, as of the last `refresh_roles`."""
         return {role: [one.id for one in processes] for role, processes in self._roles.items()}
 
     def usage(self) -> Mapping[str, RoleUse]:
         """By role: CPU seconds since the processes began, and memory now. The roles are those of the last
-        `look`, so that two calls cover the same processes."""
+        `refresh_roles`, so that two calls cover the same processes."""
         return self._usage(self._roles)
 
     def member_usage(self) -> list[RoleUse]:
-        """Of each member, now."""
-        self.look()
+        """The current resource use of each member."""
+        self.refresh_roles()
         members = [one for role in ("leader", "followers") for one in self._roles.get(role, ())]
         return list(self._usage({str(number): [one] for number, one in enumerate(members)}).values())
 
@@ -93,7 +93,7 @@ class System(ABC):
         return {name: use_of([one.id for one in processes]) for name, processes in groups.items()}
 
     def readings(self, load: Load) -> list[Reading]:
-        """Of the machines that run the cluster and the generators of this load."""
+        """Readings of the machines that run the cluster and the generators of this load."""
         workers = load.processes + sum(len(self._roles.get(role, ())) for role in WORKING_ROLES)
         return [read_machine([os.getpid(), *descendants(os.getpid())], workers)]
 
@@ -124,10 +124,10 @@ class System(ABC):
 
     @abstractmethod
     def is_whole(self) -> bool:
-        """Every member is there, and they have one leader."""
+        """Whether all members run and agree on one leader."""
 
     def await_whole(self, seconds_max: float = HEAL_SECONDS_MAX) -> None:
-        """Raises SystemFailedError if that takes too long."""
+        """Wait until `is_whole`. Raises SystemFailedError after `seconds_max`."""
         deadline = time.monotonic() + seconds_max
         while not self.is_whole():
             if time.monotonic() > deadline:
@@ -166,10 +166,10 @@ class System(ABC):
 
     @abstractmethod
     def stop(self) -> None:
-        """Idempotent."""
+        """Stop the cluster. Idempotent."""
 
     def collect_failures(self) -> None:  # noqa: B027
-        """Within a `failures.Watch`: add those that its processes cannot log there themselves."""
+        """Add to the current `failures.Watch` the failures that remote processes cannot log there."""
 
     def __enter__(self) -> Self:
         return self
@@ -179,7 +179,7 @@ class System(ABC):
 
 
 def write_keys(endpoints: Sequence[str], count: int) -> None:
-    """Keys that stay, because loads use another prefix. Values have 256 bytes."""
+    """Write `count` keys with values of 256 bytes, under a prefix that loads do not touch."""
     prepare(Load(endpoints=tuple(endpoints), workload="range", keys=count, prefix=PRELOADED))
 
 

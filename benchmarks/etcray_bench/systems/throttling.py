@@ -1,4 +1,4 @@
-"""Small machines out of one: a CPU quota for each process of a role, or a core that only one role uses.
+"""Emulates small machines on one: a CPU quota for each process of a role, or a core that only one role uses.
 
 Quotas are cgroups, as with `docker run --cpus`, and need root. Pinning needs no privileges.
 """
@@ -28,7 +28,7 @@ VARIABLES: Final[Mapping[str, type]] = {**dict.fromkeys(QUOTAS, float), "pinned"
 
 
 def check(variables: Variables) -> None:
-    """Raises LaboratoryError for a value that makes no sense."""
+    """Raises LaboratoryError for an invalid value."""
     for name in QUOTAS:
         cores = float(variables.get(name, 0.0))
         if cores and not QUOTA_MIN <= cores <= 1_024:
