@@ -92,7 +92,7 @@ class CompactResult:
 class LeaseResult:
     id: int
     ttl: int
-    """The granted TTL in seconds. The server raises one that is below its minimum."""
+    """The granted TTL in seconds, which is at least the server's minimum."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from etcray.maps import records, results
 from etcray.maps.errors import MapError
 
 QUOTA_SHARE: Final = 0.5
-"""From this use of the quota on, discarding results compacts the store."""
+"""Discarding results compacts the store if at least this share of the quota is used."""
 WATCH_GRACE_SECONDS: Final = 1.0
 """Time for watchers to receive the deletions before they are compacted."""
 ALARM_SECONDS_MAX: Final = 30.0

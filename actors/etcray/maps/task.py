@@ -68,7 +68,8 @@ def _expire(*_: object) -> NoReturn:
 
 @contextmanager
 def _time_limit(seconds: float) -> Iterator[None]:
-    """A signal interrupts Python code and system calls. A thread without the GIL ends anything else."""
+    """Raise TimeoutError in the block after `seconds`. SIGALRM interrupts Python code and system calls; for
+    any other code, faulthandler's watchdog ends the process after a grace period."""
     before = signal.signal(signal.SIGALRM, _expire)
     faulthandler.dump_traceback_later(seconds + TIMEOUT_GRACE_SECONDS, exit=True, file=sys.__stderr__ or 2)
     try:

@@ -213,7 +213,7 @@ class Experiment:
         return list({canonical(point): point for point in combinations if self.makes_sense(point)}.values())
 
     def makes_sense(self, point: PointValues) -> bool:
-        """False for combinations that would say nothing new."""
+        """Whether to measure this point. Override it to skip redundant combinations."""
         return True
 
     def repetitions_of(self, point: PointValues, settings: Settings) -> int:

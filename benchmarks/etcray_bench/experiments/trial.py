@@ -1,4 +1,4 @@
-"""One repetition at one point, as an experiment's own functions see it; and the settings of a run."""
+"""The `Trial` that an experiment's functions get for each repetition, and the settings of a run."""
 
 from __future__ import annotations
 

@@ -141,6 +141,6 @@ def cells(row: Row) -> tuple[str, ...]:
 
 
 def table(comparison: Comparison) -> Table:
-    """Clear changes first; within a verdict, in the order of the points."""
+    """The comparison as a table: clear changes first, and within a verdict in the order of the points."""
     rows = sorted(comparison.rows, key=lambda row: list(VERDICTS).index(row.verdict))
     return Table(TITLE, HEADINGS, [cells(row) for row in rows], 3)

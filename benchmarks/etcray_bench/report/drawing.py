@@ -58,7 +58,7 @@ STYLE: Final = {
     "axes.unicode_minus": False,
 }
 LEGEND_CHARACTERS: Final = 110
-"""About as many fit across a figure."""
+"""About the number of characters that fit across a figure."""
 LEGEND_HANDLE_CHARACTERS: Final = 8
 
 _OWN_IDS: Final = re.compile(

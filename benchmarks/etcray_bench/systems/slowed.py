@@ -139,7 +139,8 @@ class Control:
         """By role: the member that `slow` has slowed. It may have another role by now."""
 
     def set_network(self, network: str) -> None:
-        """`Network.encode()`, or empty for none. Moves the leader to its site. Raises LaboratoryError."""
+        """Apply a network from `Network.encode()`, or none if empty, and move the leader to its site. Raises
+        LaboratoryError."""
         self._chosen = None
         if network:
             described = Network.decode(network)

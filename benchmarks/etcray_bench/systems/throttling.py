@@ -39,8 +39,8 @@ def check(variables: Variables) -> None:
 
 @contextmanager
 def limited(processes: Mapping[str, Sequence[int]], variables: Variables) -> Iterator[None]:
-    """`processes`: by role, all on this machine. This process counts as the load generator. Raises
-    LaboratoryError."""
+    """Apply the CPU quotas and pinning during the block. `processes` lists local process ids by role; this
+    process counts as the load generator. Raises LaboratoryError."""
     check(variables)
     with ExitStack() as undo:
         for name, role in QUOTAS.items():

@@ -248,7 +248,7 @@ class Consumer:
     def _claimable(
         self, context: Context, candidates: Sequence[KeyValue], limit: int
     ) -> Steps[list[tuple[KeyValue, Item]]]:
-        """Keys to claim, each with its value once it is claimed."""
+        """Choose the keys to claim. Returns each with the value that it will have once claimed."""
         layout, since = self._layout, context.wall_ns() // 1_000_000 / 1_000
         claims: list[tuple[KeyValue, Item]] = []
         for pair in self._choose(context, candidates, limit) or candidates[:1]:
