@@ -5,7 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 PARTS: Final = {
-    "jobs": ("examples/test_jobs.py", "cluster/test_dashboard.py", "objects/test_map"),
+    "jobs": (
+        "examples/test_jobs.py",
+        "examples/test_sql_tools.py::test_ray_data",
+        "cluster/test_dashboard.py",
+        "objects/test_map",
+    ),
     "hosts": (
         "cluster/test_autoscaling.py",
         "cluster/test_kuberay.py",

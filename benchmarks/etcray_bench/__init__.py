@@ -45,6 +45,7 @@ Each of these imports only from those below it:
 These run with `python -m etcray_bench.NAME`:
 
     first_minutes         the time from a fresh clone to the first put
+    follow_lag            how far `etcray up --follow` is behind etcd
     idle                  CPU time and memory of a cluster without clients
     kubernetes_decoding   Kubernetes objects decoded per second in SQL
     log_cost              CPU time of the log per entry

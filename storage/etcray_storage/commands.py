@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -73,6 +73,8 @@ class CommandKind(IntEnum):
     """A `PrefixQuotas`, from the leader itself."""
     CLUSTER_VERSION = 30
     """A number, from the leader itself: see `versions`, where every later command needs a row."""
+    SOURCE_CHANGES = 31
+    """A `SourceChanges`, from the follower of a source. Answered with a `SourceState`."""
 
 
 RECONFIGURATIONS: Final = frozenset(
@@ -325,6 +327,45 @@ class PrefixQuotas(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Prefixes, and the bytes that their keys and values may take."""
 
 
+_Number = Annotated[int, msgspec.Meta(ge=0, le=1 << 61)]
+_Lease = Annotated[int, msgspec.Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
+
+
+class SourceChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One key as the source has it at a revision. A deletion has version 0."""
+
+    revision: _Number
+    key: bytes
+    value: bytes
+    create_revision: _Number
+    version: _Number
+    lease: _Lease
+
+
+class SourceChanges(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Whole revisions of the source, in order. Without arguments it only asks for the `SourceState`."""
+
+    after: int = 0
+    """Nothing is applied unless this is the store's revision."""
+    cluster_id: int = 0
+    """Of the source. Nothing is applied if an earlier command named another."""
+    changes: list[SourceChange] = []
+    is_late: bool = False
+    """The changes may be much older than the entry's time."""
+    compact_revision: _Number = 0
+    divergence: str = ""
+    """Why the source no longer continues this copy. No later command is applied."""
+
+
+class SourceState(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The copy after a `SourceChanges`."""
+
+    is_applied: bool
+    revision: int
+    cluster_id: int
+    divergence: str
+
+
 class Right(IntEnum):
     """What a `PermissionCheck` asks for."""
 
@@ -427,6 +468,7 @@ decode_auth_enable = msgspec.msgpack.Decoder(AuthEnable).decode
 encode_prefix_quotas = msgspec.msgpack.Encoder().encode
 encode_cluster_version = msgspec.msgpack.Encoder().encode
 decode_cluster_version = msgspec.msgpack.Decoder(int).decode
+decode_source_changes = msgspec.msgpack.Decoder(SourceChanges).decode
 decode_prefix_quotas = msgspec.msgpack.Decoder(PrefixQuotas).decode
 decode_credentials = msgspec.msgpack.Decoder(Credentials).decode
 decode_permission_check = msgspec.msgpack.Decoder(PermissionCheck).decode

@@ -184,6 +184,9 @@ TOO_MUCH_READ: Final = _define(
 TOO_MUCH_DELETED: Final = _define(
     68, Code.RESOURCE_EXHAUSTED, "etcray: the request would delete more than 1 GiB of keys; delete in parts"
 )
+READ_ONLY: Final = _define(
+    69, Code.FAILED_PRECONDITION, "etcray: this cluster is a read-only copy (--follow); write to its source"
+)
 
 
 class OperatingError(Exception):

@@ -10,6 +10,7 @@ and the older release can still open every directory.
     3   answers to commands hold references in place of values, in sessions and in the state hash
     4   snapshots for lagging members are streams, not files
     5   commands are refused beyond `machine.budget`; sessions do not keep very large responses
+    6   the command SOURCE_CHANGES, and the state that it leaves
 """
 
 from __future__ import annotations
@@ -25,10 +26,14 @@ LOG_COLUMNS: Final = 2
 ANSWER_REFERENCES: Final = 3
 SNAPSHOT_STREAMS: Final = 4
 COMMAND_BUDGET: Final = 5
-NEWEST: Final = 5
+SOURCE_CHANGES: Final = 6
+NEWEST: Final = 6
 """The highest that this release supports."""
 
-COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {CommandKind.CLUSTER_VERSION: 2}
+COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {
+    CommandKind.CLUSTER_VERSION: 2,
+    CommandKind.SOURCE_CHANGES: SOURCE_CHANGES,
+}
 """A new command needs a row here, with a new version; all others are in FIRST. `tests/upgrade` checks it."""
 
 

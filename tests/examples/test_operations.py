@@ -78,7 +78,7 @@ def test_one_start_command(machine):
     assert "greeting\nhello\n" in machine.run(example("backup.md", "--auto-restore"))
 
 
-def test_migration(machine):
+def start_old_etcd(machine):
     require_etcdctl()
     urls = "http://10.0.0.2:2379,http://10.0.0.3:2379"
     for name, address in (("old1", "10.0.0.2"), ("old2", "10.0.0.3")):
@@ -87,6 +87,9 @@ def test_migration(machine):
     machine.start(f"{require_etcd()} --listen-client-urls {urls} --advertise-client-urls {urls}", until="")
     machine.retry("etcdctl --endpoints old1:2379 put before snapshot")
 
+
+def test_migration(machine):
+    start_old_etcd(machine)
     machine.run(example("migration.md", "--from-snapshot"))
     machine.run("etcdctl --endpoints old2:2379 put after snapshot")
     migrate = example("migration.md", "etcray migrate")
@@ -97,6 +100,15 @@ def test_migration(machine):
     last = json.loads(machine.run(f"{migrate.strip()} --once --json 2>/dev/null").splitlines()[-1])
     assert last["clients_can_move"]
     assert list(last) == list(json.loads(example("migration.md", '"clients_can_move"')))
+
+
+@pytest.mark.long("starts a cluster for one example; tests/migration/test_follow.py tests the follower")
+def test_following(machine):
+    start_old_etcd(machine)
+    machine.run(example("migration.md", "--follow"))
+    machine.retry("etcray status --name copy | grep '0 revisions behind, following'")
+    assert machine.run("etcdctl --endpoints 127.0.0.1:2479 get before").split() == ["before", "snapshot"]
+    assert "read-only copy" in machine.run("etcray put a b --endpoints 127.0.0.1:2479 2>&1 || true")
 
 
 @pytest.mark.long("starts Ray twice, as tests/cluster does")

@@ -29,3 +29,10 @@ def test_psql_psycopg_and_duckdb_read_the_history_of_a_real_cluster(machine):
     for printed in map(machine.run, readers):
         assert "new" in printed
         assert "canary-1" not in printed
+
+
+@pytest.mark.long("starts a second Ray, for Ray Data")
+def test_ray_data_reads_an_export(serving):
+    serving.run("etcray put a 1; etcray put b 1; etcray history export ./export")
+    serving.run("etcray put a 2; etcray del a; etcray history export ./export; etcray down")
+    assert "[(b'a', 3), (b'b', 1)]" in serving.python(example("sql-tools.md", "ray.data.read_parquet"))

@@ -26,7 +26,7 @@ from etcray.protocol.history import (
     decode_requests_note,
     encode,
 )
-from etcray.protocol.spec import BackupPlan, HistorySpec, Transport
+from etcray.protocol.spec import BackupPlan, HistorySpec, SourceSpec, Transport
 from etcray.transport.calls import CallServer
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import Batch, CommandKind
@@ -224,10 +224,11 @@ def serving_history(
     directory: Path,
     backups: BackupPlan | None = None,
     audit_bytes: int | None = None,
+    source: SourceSpec | None = None,
 ) -> Iterator[HistoryService]:
     """The whole history but for Ray: store, follower, and a pool of workers."""
     history = HistorySpec(directory=str(directory), backups=backups, audit_bytes=audit_bytes)
-    spec = msgspec.structs.replace(cluster.spec, history=history)
+    spec = msgspec.structs.replace(cluster.spec, history=history, source=source or SourceSpec())
     service = HistoryService(spec)
     service.open()
     try:

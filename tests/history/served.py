@@ -21,26 +21,32 @@ class Served(NamedTuple):
     gateway: ServingGateway
     kv: Client
 
+    def connect(self):
+        """Link the gateway to the members that run now."""
+        self.cluster.leader()
+        members = self.cluster.board.members
+        links = {one: AsyncCallLink(one, MemoryAddress(members[one].answer)) for one in members}
+        self.gateway.call(lambda: self.gateway.server.dispatcher.set_links(links))
+
     def redact(self, *prefixes):
         history = HistorySpec(directory="", redact=prefixes)
         self.service.configure(msgspec.structs.replace(self.cluster.spec, history=history))
 
 
 @contextmanager
-def serving(directory, nodes=1, spec=None):
+def serving(directory, nodes=1, spec=None, source=None):
     """`spec` is that of a cluster that was restored in the directory."""
     with (
         LocalCluster(directory, spec=spec)
         if spec
         else LocalCluster(directory / "members", nodes=nodes) as cluster,
-        serving_history(cluster, directory / "history") as service,
+        serving_history(cluster, directory / "history", source=source) as service,
         ServingGateway(client_auth=ClientAuth(bcrypt_cost=4)) as gateway,
         Client(gateway.address, timeout=30) as kv,
     ):
-        cluster.leader()
-        members = cluster.board.members
-        links = {one: AsyncCallLink(one, MemoryAddress(members[one].answer)) for one in members}
-        gateway.call(lambda: gateway.server.dispatcher.set_links(links))
+        served = Served(cluster, service, gateway, kv)
+        served.connect()
+        gateway.server.dispatcher.is_read_only = source is not None
         gateway.server.sql.is_kept = True
         gateway.server.sql.channel = ServiceChannel(service)
-        yield Served(cluster, service, gateway, kv)
+        yield served

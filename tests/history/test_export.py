@@ -330,3 +330,21 @@ def test_a_result_is_an_arrow_stream_and_a_table_in_a_notebook(history):
     assert "<th>a&amp;b</th>" in shown
     assert "<td>19</td><td>&lt;script&gt;</td>" in shown
     assert "30 rows, 20 shown; revision 1" in shown
+
+
+def test_a_revision_that_exceeds_a_result_is_read_in_pieces(history, monkeypatch):
+    monkeypatch.setattr(exporting, "BYTES_PER_FILE", 2_000)
+    sizes, ask = [], exporting.Export._ask
+
+    def counting(self, sql, parameters):
+        answer = ask(self, sql, parameters)
+        sizes.append(answer.arrow().num_rows)
+        return answer
+
+    monkeypatch.setattr(exporting.Export, "_ask", counting)
+    keys = [b"/k/%03d" % number for number in range(60, 0, -1)]
+    history.write({b"a": b"1"}, dict.fromkeys(keys, b"v"), dict.fromkeys(keys), {b"a": b"2"})
+    history.export()
+    assert max(sizes) < 20
+    exported = history.rows("SELECT mod_revision, key FROM history ORDER BY mod_revision, sub_revision")
+    assert exported == [(row.main, row.key) for row in history.model.rows]

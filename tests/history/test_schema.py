@@ -192,6 +192,7 @@ def test_the_contract_is_what_show_tables_and_describe_tell(filled: tuple[Histor
         *(("create_revision", "BIGINT"), ("version", "BIGINT"), ("lease", "BIGINT"), ("op", "VARCHAR")),
         *(("committed_at", "TIMESTAMP WITH TIME ZONE"), ("author", "VARCHAR")),
         ("lease_expired", "BOOLEAN"),
+        ("time_source", "VARCHAR"),
     ]
     for table in TABLES:
         assert rows_of(ask(store, f"DESCRIBE {table}"))

@@ -28,7 +28,11 @@ COLUMNS = {
     "version": "Number of writes since the key was created.",
     "lease": "ID of the attached lease; 0 for none.",
     "op": "`put` or `delete`.",
-    "committed_at": "Time of the change, by the leader's clock.",
+    "committed_at": "Time of the change, by the leader's clock; see `time_source`.",
+    "time_source": (
+        "`commit`. In a copy made with `--follow`: `observed` if `committed_at` is the time of arrival, "
+        "within 5 s of the commit, and `late` if the commit may have been much earlier."
+    ),
     "author": "The user who made the change, if authentication was enabled.",
     "previous_value": "The value before the change; NULL if there was none, or it is in a gap.",
     "previous_value_text": "The previous value as text.",

@@ -5,7 +5,8 @@ from collections.abc import Iterator
 import pytest
 
 from etcray.client import Client
-from etcray.operations.migration import migrator, store
+from etcray.mirror import store
+from etcray.operations.migration import migrator
 from tests.gateway.serving import ServingGateway
 
 

@@ -16,9 +16,10 @@ import pytest
 from etcray.cli.operations.migration import run
 from etcray.client import Client, CompactedError, Put
 from etcray.errors import CommandFailedError
-from etcray.operations.migration import store, writer
+from etcray.mirror import store
+from etcray.mirror.plan import MARKER
+from etcray.operations.migration import writer
 from etcray.operations.migration.migrator import Migration, Status
-from etcray.operations.migration.plan import MARKER
 from etcray_bench.etcd import EtcdCluster
 from etcray_storage.limits import REQUEST_BYTES_MAX
 from tests.gateway.serving import ServingGateway

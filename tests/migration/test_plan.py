@@ -7,9 +7,9 @@ import random
 import pytest
 
 from etcray.client import KeyValue
-from etcray.operations.migration import plan
-from etcray.operations.migration.plan import Change
-from etcray.operations.migration.spool import sorted_by_revision
+from etcray.mirror import plan
+from etcray.mirror.plan import Change
+from etcray.mirror.spool import sorted_by_revision
 
 State = dict[bytes, KeyValue]
 KEYS = [b"\0", b"\0a", b"\0z", *(b"k%02d" % number for number in range(20))]
@@ -17,7 +17,7 @@ KEYS = [b"\0", b"\0a", b"\0z", *(b"k%02d" % number for number in range(20))]
 
 def apply(state: State, changes: list[Change], revision: int) -> None:
     assert len({change.key for change in changes}) == len(changes)
-    for _, key, value, lease, end in changes:
+    for _, key, value, lease, end, *_ in changes:
         assert not key <= plan.MARKER < end
         if value is None:
             for gone in [one for one in state if one == key or key <= one < end]:

@@ -258,8 +258,8 @@ MUTANTS = (
         (
             Edit(
                 "StateMachine.apply",
-                "        parts = (self.leases, self._alarms,",
-                "        parts = (self._alarms,",
+                "            self.leases,\n            self._alarms,",
+                "            self._alarms,",
             ),
         ),
         (_HASH,),

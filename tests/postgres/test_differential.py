@@ -37,7 +37,7 @@ CHANGES = [
 """Revisions 2 to 6."""
 TABLE = """CREATE TABLE history (key bytea, value bytea, key_text text, value_text text, value_json json,
     mod_revision bigint, sub_revision integer, create_revision bigint, version bigint, lease bigint, op text,
-    committed_at timestamptz, author text, lease_expired boolean)"""
+    committed_at timestamptz, author text, lease_expired boolean, time_source text)"""
 
 
 def uri(port):

@@ -215,7 +215,7 @@ def _change(
         version=row["version"],
         lease=row["lease"],
         committed_at=row["committed_at"],
-        author=row["author"],
+        author=row["author"] or "",
         lease_expired=bool(row["lease_expired"]),
         sub_revision=row["sub_revision"],
         ends_revision=ends_revision,

@@ -389,6 +389,22 @@ class LaunchOptions:
         setting="history.redact",
         changeable=True,
     )
+    follow: str | Sequence[str] | None = option(
+        text("HOST:PORT,..."),
+        "Make a new cluster a read-only copy of the etcd at these endpoints, and keep it current.",
+        setting="source.endpoints",
+    )
+    follow_cacert: str | None = option(
+        types.PATH, "CA certificates to verify the etcd of --follow.", setting="source.cacert"
+    )
+    follow_cert: str | None = option(types.PATH, "Client certificate for that etcd.", setting="source.cert")
+    follow_key: str | None = option(types.PATH, "The private key of --follow-cert.", setting="source.key")
+    follow_user: str | None = option(
+        text("NAME", OFF), "User at that etcd; must be able to read all keys.", setting="source.user"
+    )
+    follow_password_file: str | None = option(
+        types.PATH, "A file with the password of --follow-user.", setting="source.password_file"
+    )
     sql_memory_bytes: int | str | None = option(
         types.SIZE,
         "Memory for one SQL query, such as 2G. Three queries run at once.",

@@ -177,6 +177,7 @@ def integer(metavar: str = "N", reset: str = "") -> Type:
 
 
 SWITCH: Final = Type(None, _boolean, lambda value: str(value).lower(), (bool,))
+PATH: Final = Type("FILE", os.path.abspath, reset=OFF)
 SECONDS: Final = Type("DURATION", parse_duration, show_duration)
 """A Go duration, or a number of seconds."""
 INTERVAL: Final = Type("DURATION", parse_seconds, show_seconds, (int,))

@@ -16,6 +16,7 @@ from etcray.config.gateways import extra_addresses, parse_client_urls, parse_lis
 from etcray.config.option_table import BLANK_SPEC, OPTIONS, value_of
 from etcray.config.option_table import LaunchOptions as LaunchOptions
 from etcray.config.restore_options import BackupMoment, RestoreOptions
+from etcray.config.source import check_source
 from etcray.config.tuning_options import tuned, unused_choices
 from etcray.errors import OptionsError
 from etcray.protocol.spec import (
@@ -60,6 +61,12 @@ def check_options(options: LaunchOptions) -> None:
         raise OptionsError(f"--gateways must be from 1 to {GATEWAYS_MAX}, not {options.gateways}")
     if options.has_past and (options.must_exist or options.cluster_id is not None):
         raise OptionsError("a restore creates a cluster, which --must-exist and --cluster-id forbid")
+    if options.follow is not None and not options.follow:
+        raise OptionsError(
+            "--follow needs endpoints. A copy cannot be made writable; restore its backup instead"
+        )
+    if options.follow and options.from_snapshot is not None:
+        raise OptionsError("--follow copies the keys itself: leave --from-snapshot out")
     restore_source(options)
     restore_options(options).check(has_source=options.has_past, is_automatic=options.auto_restore)
     history_options.check(options, has_history=options.history is not False)
@@ -103,6 +110,7 @@ def merged(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> Cluste
     all use this merge. It reads no certificate or key, so it works on any machine. Raises OptionsError."""
     spec = with_settings(spec, options)
     history_options.check(options, has_history=spec.has_history)
+    check_source(spec)
     tls = client_tls.chosen(spec.client_tls, options.client_tls, directory)
     client_tls.check_listen(options.listen, tls)
     mode, retention = options.auto_compaction_mode, options.auto_compaction_retention
@@ -193,6 +201,11 @@ def check_against_stored(options: LaunchOptions, stored: ClusterSpec) -> None:
             f"there is a cluster {stored.name!r} in {lasting(options.data_dir)} already, and a "
             f"{kind} would create a new one. Leave --from-{kind} out to start the stored cluster; or choose "
             "another --data-dir or --name"
+        )
+    if options.follow and not stored.source.endpoints:
+        raise OptionsError(
+            f"the cluster {stored.name!r} in {lasting(options.data_dir)} has data of its own, which --follow "
+            "would overwrite. Choose another --data-dir or --name"
         )
     if options.nodes is not None and options.nodes != stored.nodes:
         raise OptionsError(

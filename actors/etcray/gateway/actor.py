@@ -132,6 +132,7 @@ class GatewayActor:
                 client_auth=self._cluster.client_auth,
                 listener=None if self._requests is None else self._requests.hear,
             )
+            server.dispatcher.is_read_only = bool(self._cluster.source.endpoints)
         except (TlsFileError, OptionsError) as error:
             raise ListenError(
                 f"{error} (on {os.uname().nodename}: each machine with a gateway needs the file at this path)"

@@ -76,7 +76,9 @@ class Present(NamedTuple):
 class ClusterReads:
     """Safe to use from several threads."""
 
-    def __init__(self, links: MemberLinks) -> None:
+    def __init__(self, links: MemberLinks, *, is_copy: bool = False) -> None:
+        """`is_copy`: the cluster follows a source, so the TTLs of its leases are unknown."""
+        self._is_copy = is_copy
         self._links = links
         self._lock = threading.Lock()
         self._leader = NOBODY
@@ -111,7 +113,7 @@ class ClusterReads:
         sides = empty_sides()
         if wants_leases:
             ids = [lease.ID for lease in LeaseLeasesResponse.FromString(reply.bodies[1]).leases]
-            sides = sides._replace(leases=_lease_table(ids, ask))
+            sides = sides._replace(leases=_lease_ids(ids) if self._is_copy else _lease_table(ids, ask))
         if wants_members:
             members = MemberListResponse.FromString(reply.bodies[-1])
             sides = sides._replace(members=_member_table(members, reply.leader))
@@ -217,6 +219,10 @@ def _role(name: str, permissions: bytes) -> bytes:
     """The one that may everything has no permission that says so."""
     found = [] if name == ROOT else AuthRoleGetResponse.FromString(permissions).perm
     return Role(name=name.encode(), keyPermission=found).SerializeToString()
+
+
+def _lease_ids(ids: list[int]) -> pa.Table:
+    return pa.Table.from_pylist([{"id": lease} for lease in ids], schema=LEASES_SCHEMA)
 
 
 def _lease_table(ids: list[int], ask: Callable[[Sequence[Question]], ReadReply]) -> pa.Table:

@@ -26,6 +26,7 @@ from typing import Final
 import msgspec
 
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
+from etcray.history.ingest.source import SourceThread
 from etcray.history.links import MemberLinks
 from etcray.history.maintenance.erasing import erase_running, finish_erasures, follow_spec
 from etcray.history.maintenance.pruning import new_pruning, prune_running
@@ -43,6 +44,7 @@ from etcray.protocol.history import (
     QueryReply,
     QueryRequest,
     RequestsNote,
+    SourceStatus,
     SyncReply,
     encode,
 )
@@ -94,8 +96,9 @@ class HistoryService:
         self._active_from = 0.0 if is_alone else None
         """When it may make scheduled backups; None while another copy does."""
         self._scheduling = threading.Lock()
+        self._source: SourceThread | None = None
         self._links = MemberLinks()
-        self._reads = ClusterReads(self._links)
+        self._reads = ClusterReads(self._links, is_copy=bool(cluster.source.endpoints))
         self._opening = threading.Lock()
         self._opened: Opened | None = None
         self._queries: dict[str, threading.Event] = {}
@@ -114,7 +117,7 @@ class HistoryService:
             if self._opened is None:
                 self._opened = Opened(self._cluster, self._links, self._reads, self._peers, self._fail)
                 self._opened.following.set_members(self._links.members)
-                self._schedule_backups()
+                self._apply_role()
 
     def set_links(self, links: Mapping[MemberId, Link]) -> None:
         """The members; called again whenever one of them was created anew."""
@@ -131,7 +134,7 @@ class HistoryService:
         opened.store.retention = Retention(
             spec.retention_seconds, spec.retention_revisions, spec.retention_bytes
         )
-        self._schedule_backups()
+        self._apply_role()
         follow_spec(opened.store, newer)
 
     def set_peers(self, peers: Mapping[str, Exchange], *, is_active: bool, is_one_starting: bool) -> None:
@@ -141,16 +144,35 @@ class HistoryService:
             self._active_from = None
         elif self._active_from is None:
             self._active_from = time.monotonic() + TAKEOVER_SECONDS
-        self._schedule_backups()
+        self._apply_role()
         if (opened := self._opened) is not None:
             opened.syncing.wake()
 
-    def _schedule_backups(self) -> None:
+    def _apply_role(self) -> None:
+        """Start or stop the work of the active copy: scheduled backups, and following a source."""
         with self._scheduling:
             opened, active_from = self._opened, self._active_from
             if opened is not None:
                 plan = None if active_from is None else self._spec.backups
                 opened.backups.set_plan(plan, active_from or 0.0)
+            follows = opened is not None and active_from is not None and bool(self._cluster.source.endpoints)
+            if follows and self._source is None:
+                self._source = SourceThread(self._cluster.source, self._links, self._reads, self._fail)
+            elif not follows and self._source is not None:
+                self._source.stop()
+                self._source = None
+
+    def _source_warning(self) -> str:
+        if not self._cluster.source.endpoints:
+            return ""
+        status = self._source_status()
+        if status is not None and not status.is_late:
+            return ""
+        return "this copy may lack recent changes of its source: see `etcray status`"
+
+    def _source_status(self) -> SourceStatus | None:
+        source = self._source
+        return None if source is None else source.status()
 
     def exchange(self, data: bytes) -> bytes:
         """A call of another copy; see `peer_link`."""
@@ -189,6 +211,7 @@ class HistoryService:
         """Cancel what runs and close the store. Idempotent."""
         with self._opening:
             opened, self._opened = self._opened, None
+        self._apply_role()
         if opened is not None:
             with self._queries_lock:
                 running = list(self._queries)
@@ -286,6 +309,7 @@ class HistoryService:
             readable_through=readable_through,
             only_columns=request.only_columns,
             postgres=request.postgres,
+            warning=self._source_warning(),
         )
         sides = present.sides
         if "requests" in request.sql.lower():
@@ -402,7 +426,9 @@ class HistoryService:
             problem=opened.problem,
             damage=store.damage,
             gaps=[(gap.first, gap.last) for gap in store.gaps],
+            imports=[(gap.first, gap.last) for gap in store.imports],
             backup=opened.backups.status if self._spec.backups and self._active_from is not None else None,
+            follow=self._source_status(),
             copy=CopyStatus(
                 building=opened.copying.doing,
                 is_erasing=opened.store.is_erasing,

@@ -12,6 +12,9 @@ EVERYTHING: Final = (b"\0", b"")
 SILENT_SECONDS: Final = 5.0
 """A copy that has not answered for so long is not used. Ray may take a minute to declare its node dead."""
 
+LATE_SECONDS: Final = 5.0
+"""A copy that is further behind its source marks the times of new changes as late, and warns in results."""
+
 
 class QueryRequest(msgspec.Struct, frozen=True, kw_only=True):
     """One SQL statement of a user."""
@@ -142,6 +145,28 @@ class SyncReply(msgspec.Struct, frozen=True, kw_only=True):
     """Both as in `EraseReply`."""
 
 
+class SourceStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """How far a cluster that was started with `--follow` is behind its source."""
+
+    endpoints: str
+    state: str
+    """`connecting`, `copying`, `following`, `retrying`, or `diverged`, which is final."""
+    revision: int
+    """The copy has the source's changes up to here."""
+    lag_revisions: int
+    """Behind the source's revision as last read."""
+    lag_seconds: float
+    """Since the copy was last known to have everything, or since the follower started."""
+    is_late: bool
+    """The lag is unknown, or above `LATE_SECONDS`."""
+    problem: str = ""
+
+    @property
+    def text(self) -> str:
+        lag = f"{self.lag_seconds:.1f} s and {self.lag_revisions} revisions behind"
+        return f"copy of {self.endpoints}, {lag}, {self.state}{': ' if self.problem else ''}{self.problem}"
+
+
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The status that the history actor reports."""
 
@@ -176,6 +201,10 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Free space on the history's disk; None if it is unknown."""
     copy: CopyStatus | None = None
     """None if the history runs a release without copies."""
+    imports: list[tuple[int, int]] = []
+    """As `gaps`: revisions that were copied from another cluster without their states."""
+    follow: SourceStatus | None = None
+    """None unless the cluster follows a source and this is the active copy."""
 
 
 encode = msgspec.msgpack.Encoder().encode

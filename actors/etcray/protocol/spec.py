@@ -203,6 +203,18 @@ class HistorySpec(msgspec.Struct, frozen=True, kw_only=True):
     """So many copies are kept, if as many nodes have members."""
 
 
+class SourceSpec(msgspec.Struct, frozen=True, kw_only=True):
+    """The etcd of which this cluster is a read-only copy. Files are absolute paths on the history's nodes."""
+
+    endpoints: str = ""
+    """With commas. Empty: the cluster is no copy."""
+    cacert: str = ""
+    cert: str = ""
+    key: str = ""
+    user: str = ""
+    password_file: str = ""
+
+
 class HistoryCopy(msgspec.Struct, frozen=True, kw_only=True):
     """One history actor. Its directory has its name, and is beside the members'."""
 
@@ -397,6 +409,7 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Durability and sizes, as the newest launch chose them."""
     cache_bytes: int = CACHE_BYTES
     query_limits: QueryLimits = QueryLimits()
+    source: SourceSpec = SourceSpec()
     upkeep: Upkeep = DEFAULT_UPKEEP
     client_tls: ClientTls | None = None
     """None: clients speak without. Stays until a launch says something else, as a closed door should."""

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
+from etcray.protocol.history import SourceStatus
 from etcray.protocol.spec import ClientTls
 from etcray.protocol.tuning import Tuning
 from etcray_storage.progress import Progress
@@ -139,6 +141,10 @@ class HistoryReport(ActorReport, frozen=True, kw_only=True):
     """Why the last backup attempt failed."""
     redact: tuple[str, ...] = ()
     """Prefixes whose values it does not store."""
+    imports: Sequence[tuple[int, int]] = ()
+    """As `gaps`: revisions that were copied from another cluster without their states."""
+    follow: SourceStatus | None = None
+    """With `--follow`, of the active copy."""
 
 
 class SupervisorReport(msgspec.Struct, frozen=True, kw_only=True):

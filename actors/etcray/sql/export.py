@@ -36,14 +36,23 @@ ROWS_PER_FILE: Final = 500_000
 BYTES_PER_FILE: Final = 32 * MIB
 """Keys and values before compression. Low enough that decoded Kubernetes objects fit in a result too."""
 KEYS_PER_QUERY: Final = 100_000
+ROW_BYTES: Final = 128
+"""Of a row in a result, besides its key and value."""
 
 _BETWEEN: Final = "mod_revision BETWEEN ? AND ?"
 _ROWS: Final = (
     f"SELECT {EXPORT_COLUMNS} FROM history WHERE {_BETWEEN} ORDER BY mod_revision, sub_revision, key"
 )
+_ROWS_OF_KEYS: Final = f"SELECT {EXPORT_COLUMNS} FROM history WHERE {_BETWEEN} AND key >= ? AND key < ?"
+_KEY_BOUNDS: Final = f"""SELECT min(key), max(key) FROM (
+        SELECT key, sum(sum(octet_length(key) + coalesce(octet_length(value), 0) + {ROW_BYTES}))
+            OVER (ORDER BY key) // ? AS piece
+        FROM history WHERE {_BETWEEN} GROUP BY key)
+    GROUP BY piece ORDER BY piece"""
 _BOUNDARY: Final = f"""SELECT max(mod_revision)
     FROM (SELECT mod_revision FROM history WHERE {_BETWEEN} ORDER BY mod_revision LIMIT ?)"""
-_SIZES: Final = f"""SELECT mod_revision, sum(octet_length(key) + coalesce(octet_length(value), 0))::BIGINT
+_SIZES: Final = f"""SELECT mod_revision, sum(octet_length(key) + coalesce(octet_length(value), 0))::BIGINT,
+        count(*)
     FROM history WHERE {_BETWEEN} GROUP BY mod_revision ORDER BY mod_revision"""
 _FINGERPRINT: Final = f"""SELECT count(*), sum(mod_revision), sum(epoch_ms(committed_at)),
     sum(octet_length(key)) FROM {{}} WHERE {_BETWEEN}"""
@@ -97,6 +106,8 @@ class Export:
         self.end = self._now
         """The last revision that was asked for."""
         self.erased_values = 0
+        self._large: set[int] = set()
+        """Revisions that may not fit into one result."""
 
     def run(self, first: int | None, last: int | None) -> Iterator[tuple[Path, int]]:
         """Export these revisions; without `first`, all that the directory lacks. Yields each new file with
@@ -212,7 +223,7 @@ class Export:
         """Files of an earlier etcray lack columns. Those that the history still has whole are replaced."""
         for file in self._directory.chain():
             if file.gaps is None and not within(gaps, file.first - 1, file.last):
-                pages = [self._ask(_ROWS, list(page)).arrow() for page in self._pages(file.first, file.last)]
+                pages = [self._read(*page) for page in self._pages(file.first, file.last)]
                 rows = pa.concat_tables([self._no_rows, *pages])
                 yield self._directory.add(file.first, file.last, rows, []), rows.num_rows
 
@@ -223,7 +234,7 @@ class Export:
             *before, (begin, _) = [*self._pages(first, base)] or [(first, base)]
             pages = itertools.chain(before, [(begin, base)], self._pages(base + 1, last))
         for begin, through in pages:
-            rows = self._ask(_ROWS, [begin, through]).arrow()
+            rows = self._read(begin, through)
             gaps = self.gaps()  # after the rows, because retention may drop revisions at any time
             if self._base_in(begin, last, gaps) not in (None, base):
                 yield from self._fetch(begin, last)
@@ -232,11 +243,24 @@ class Export:
                 rows = pa.concat_tables([rows, self._lost_deletions(base, rows)])
             yield self._directory.add(begin, through, rows, within(gaps, begin, through)), rows.num_rows
 
+    def _read(self, first: int, last: int) -> pa.Table:
+        """The rows of one page. A page with a large revision is read in ranges of keys."""
+        if not any(first <= revision <= last for revision in self._large):
+            return self._ask(_ROWS, [first, last]).arrow()
+        pieces = [
+            self._ask(_ROWS_OF_KEYS, [first, last, start, end + b"\0"]).arrow()
+            for start, end in self._rows(_KEY_BOUNDS, BYTES_PER_FILE, first, last)
+        ]
+        order = [(name, "ascending") for name in ("mod_revision", "sub_revision", "key")]
+        return pa.concat_tables([self._no_rows, *pieces]).sort_by(order)
+
     def _pages(self, first: int, last: int) -> Iterator[tuple[int, int]]:
         """Consecutive ranges of revisions, up to the last one with a row, each small enough for a file."""
         while first <= last and (end := self._rows(_BOUNDARY, first, last, self._rows_per_file)[0][0]):
             total = 0
-            for revision, size in self._rows(_SIZES, first, end):
+            for revision, size, count in self._rows(_SIZES, first, end):
+                if size + count * ROW_BYTES > BYTES_PER_FILE:
+                    self._large.add(revision)
                 if total and total + size > BYTES_PER_FILE:
                     yield first, revision - 1
                     first, total = revision, 0

@@ -60,6 +60,7 @@ class StoreStatus(msgspec.Struct, frozen=True):
     tail_rows: int
     gaps: list[Gap]
     damage: list[str]
+    imports: list[Gap]
 
 
 class Snapshot:
@@ -410,11 +411,13 @@ class HistoryStore:
     def snapshot(self) -> Snapshot:
         """All of it, now. Costs no disk access. Call its `release` when done."""
         with self._mutex:
-            marks = [mark for of_part in self._marks.values() for mark in of_part]
-            snapshot = Snapshot(self, self._manifest, self._tail, marks)
+            snapshot = Snapshot(self, self._manifest, self._tail, self._sealed_marks())
             self._pins.update(snapshot.names)
             self._snapshots.add(snapshot)
             return snapshot
+
+    def _sealed_marks(self) -> list[Mark]:
+        return [mark for of_part in self._marks.values() for mark in of_part]
 
     def snapshot_to_copy(self) -> Snapshot:
         """As `snapshot`, for whoever copies it again and again. The tail is sealed first if it is worth a
@@ -448,6 +451,7 @@ class HistoryStore:
                 tail_rows=tail.rows,
                 gaps=gaps,
                 damage=list(self.damage),
+                imports=imported([*self._sealed_marks(), *tail.marks]),
             )
 
     def verify(self) -> list[str]:

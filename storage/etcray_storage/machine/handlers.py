@@ -26,6 +26,7 @@ from etcray_storage.commands import (
     LeaseExpiry,
     Level,
     ReadKind,
+    SourceChanges,
     decode_auth_enable,
     decode_by_user,
     decode_cluster_version,
@@ -39,6 +40,7 @@ from etcray_storage.commands import (
     decode_member_update,
     decode_permission_check,
     decode_prefix_quotas,
+    decode_source_changes,
     decode_space_report,
     encode_level,
 )
@@ -55,6 +57,7 @@ from etcray_storage.machine.members import Members
 from etcray_storage.machine.operations import check_put_applies, execute_delete_range, execute_put
 from etcray_storage.machine.plain import PlainOperation, PlainTxn
 from etcray_storage.machine.quotas import Quotas
+from etcray_storage.machine.source import Source
 from etcray_storage.machine.txn import execute_txn
 from etcray_storage.machine.version import Version
 from etcray_storage.mvcc.memory import references
@@ -96,8 +99,9 @@ _TXN_OPS_UNLIMITED = REQUEST_BYTES_MAX
 differently on every gateway, and members must not disagree about it."""
 
 _WRAPPERS: Final = frozenset((CommandKind.AS_USER, CommandKind.RECONFIGURE_AS_USER))
-_NOT_PLAIN: Final = frozenset({*_WRAPPERS, int(CommandKind.CLUSTER_VERSION)})
-"""A version that is too new stops the member, so only the leader's own batches may name one."""
+_NOT_PLAIN: Final = frozenset({*_WRAPPERS, int(CommandKind.CLUSTER_VERSION), int(CommandKind.SOURCE_CHANGES)})
+"""Only the cluster's own batches may name a version, since one that is too new stops the member, or write
+changes at revisions of their choice."""
 _READ_WRAPPERS: Final = frozenset((ReadKind.AS_USER, ReadKind.KEY_AS_USER))
 _OWN: Final = ByUser(OWN, 0, 0, 0, 0, b"")
 
@@ -119,6 +123,7 @@ class Handlers:
         auth: Auth,
         quotas: Quotas,
         version: Version,
+        source: Source,
     ) -> None:
         self._store = store
         self._leases = leases
@@ -127,6 +132,7 @@ class Handlers:
         self._auth = auth
         self._quotas = quotas
         self._version = version
+        self._source = source
         self._access = Access(auth, store)
         self.budget = Budget(store)
         self.index = Index(0)
@@ -159,6 +165,7 @@ class Handlers:
             CommandKind.SPACE: (decode_space_report, may.own, alarms.report_space),
             CommandKind.PREFIX_QUOTAS: (decode_prefix_quotas, may.own, self._quotas.set),
             CommandKind.CLUSTER_VERSION: (decode_cluster_version, may.own, self._version.raise_to),
+            CommandKind.SOURCE_CHANGES: (decode_source_changes, may.own, self._source_changes),
             CommandKind.AUTH_ENABLE: (decode_auth_enable, may.admin, auth.enable),
             CommandKind.AUTH_DISABLE: (AuthDisableRequest.FromString, may.admin, auth.disable),
             CommandKind.USER_ADD: (AuthUserAddRequest.FromString, may.admin, auth.add_user),
@@ -374,6 +381,10 @@ class Handlers:
     def _checkpoint(self, command: LeaseCheckpoint) -> bytes:
         self._leases.checkpoint(command)
         return b""
+
+    def _source_changes(self, command: SourceChanges) -> bytes:
+        self._refuse_write(needs_space=len(command.changes) > 0)
+        return self._source.apply(command, self.index, self._clock.time_ms)
 
     def _refuse_write(self, needs_space: bool) -> None:
         if self._alarms.corrupt:

@@ -110,6 +110,13 @@ class Leases:
         self._note(request.ID)
         return wire.varint_field(2, request.ID) + wire.varint_field(3, ttl_seconds)
 
+    def hold(self, lease: int, index: Index) -> None:
+        """Make a lease of the source exist here, with a TTL that never runs out."""
+        known = self._leases.get(lease)
+        if known is None or known.ttl_seconds != LEASE_TTL_SECONDS_MAX:
+            self._leases[lease] = Lease(LEASE_TTL_SECONDS_MAX, LEASE_TTL_SECONDS_MAX * 1000, index)
+            self._note(lease)
+
     def revoke(self, lease: int, time_ms: int) -> None:
         """End a lease, and delete its keys, in their order and in one revision. Raises
         LEASE_NOT_FOUND."""

@@ -36,6 +36,7 @@ from etcray_storage.machine import (
     plain,
     quotas,
     sessions,
+    source,
     state_hash,
     version,
 )
@@ -48,6 +49,7 @@ from etcray_storage.machine.members import ListedMember, Members
 from etcray_storage.machine.needs import KeyRange, needed_ranges
 from etcray_storage.machine.quotas import PrefixUse, Quotas
 from etcray_storage.machine.sessions import Sessions, refusal
+from etcray_storage.machine.source import Source
 from etcray_storage.machine.state_hash import StateHash
 from etcray_storage.machine.version import Version
 from etcray_storage.mvcc import pair as pairs
@@ -97,6 +99,7 @@ class StateMachine:
         self._auth = Auth()
         self._quotas = Quotas(self._store)
         self._version = Version()
+        self._source = Source(self._store, self.leases)
         self._handlers = Handlers(
             self._store,
             self.leases,
@@ -106,6 +109,7 @@ class StateMachine:
             self._auth,
             self._quotas,
             self._version,
+            self._source,
         )
 
     @property
@@ -210,7 +214,15 @@ class StateMachine:
         self.applied_term = entry.term
         self._handlers.index = entry.index
         self._handlers.may_reconfigure = entry.kind == EntryKind.MEMBERSHIP
-        parts = (self.leases, self._alarms, self._members, self._auth, self._quotas, self._version)
+        parts = (
+            self.leases,
+            self._alarms,
+            self._members,
+            self._auth,
+            self._quotas,
+            self._version,
+            self._source,
+        )
         for part in parts:
             part.effects = []
         self._store.trim()
@@ -448,6 +460,7 @@ class StateMachine:
             + self._auth.take_items()
             + self._quotas.take_items()
             + self._version.take_items()
+            + self._source.take_items()
             + self._state_hash.take_items(),
             self.membership,
         )
@@ -478,6 +491,7 @@ class StateMachine:
         self._members.restore(of_part.pop(members.PART, []))
         self._auth.restore(of_part.pop(auth.PART, []))
         self._quotas.restore(of_part.pop(quotas.PART, []))
+        self._source.restore(of_part.pop(source.PART, []))
         if applied_index:
             self._state_hash.restore(next(iter(of_part.pop(state_hash.PART, [])), None))
         assert not of_part, f"state items of unknown parts: {', '.join(sorted(of_part))}"

@@ -32,6 +32,11 @@ EXPIRY_AUTHOR: Final = "\0etcray"
 """The author of the tombstones of an expired lease; no user can have this name (`commands.OWN`). Members of
 earlier versions write none, so it is part of neither the state hash nor HashKV."""
 
+OBSERVED_AUTHOR: Final = "\0observed"
+"""The author of a change that was copied from a source. Its time is when it arrived, within seconds."""
+LATE_AUTHOR: Final = "\0late"
+"""The same for a change that arrived an unknown time after its commit."""
+
 
 class LoadedRows(NamedTuple):
     """Rows in order of (main, sub), as a start needs them: a list for each column."""

@@ -76,6 +76,7 @@ def connect(contents: Contents, database: str = ":memory:", *, copies_rows: bool
 
 
 def _statements(contents: Contents, copies_rows: bool) -> Iterator[str]:
+    yield "ALTER TABLE store.no_rows ADD COLUMN IF NOT EXISTS time_source VARCHAR"
     rows = "FROM store.no_rows"  # it supplies the columns that older files lack
     if contents.files:
         stored = literal(contents.url or _pattern(contents.directory))

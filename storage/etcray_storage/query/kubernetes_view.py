@@ -70,9 +70,10 @@ def kubernetes_history(changes: str) -> str:
         CASE WHEN previous_object IS NULL THEN {_only_manager(_NEWEST)}
             WHEN entries = previous_entries THEN {_only_manager(_OWNERS)}
             ELSE {_only_manager(_WRITERS)} END AS field_manager,
-        {_PATHS} AS changed_paths, object, previous_object, lease_expired
+        {_PATHS} AS changed_paths, object, previous_object, lease_expired, time_source
     FROM (SELECT *, {_ENTRIES.format("object")} AS entries,
               {_ENTRIES.format("previous_object")} AS previous_entries
           FROM (SELECT key, key_text, kind, namespace, {_NAME} AS name, op, mod_revision, version,
-                    committed_at, value_json AS object, previous_value_json AS previous_object, lease_expired
+                    committed_at, value_json AS object, previous_value_json AS previous_object, lease_expired,
+                    time_source
                 FROM ({changes})))"""

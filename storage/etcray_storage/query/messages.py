@@ -57,6 +57,8 @@ class Query(msgspec.Struct, frozen=True):
     """Do not run it: the result has its columns, and no rows."""
     postgres: dict[str, str] | None = None
     """The settings of the PostgreSQL session that it comes from, which also gives it PostgreSQL's catalog."""
+    warning: str = ""
+    """Added to the warnings of a result that reads the history."""
 
 
 class LogRange(msgspec.Struct, frozen=True):

@@ -111,7 +111,8 @@ class Narrowing:
             return 0
         start, end = self._covering(self._reference.first, self._reference.last)
         with_tail = True
-        for begin, through in _backwards(start, end):
+        is_one_key = self._reference.table == "history_of"  # it reads one row group of each part
+        for begin, through in _backwards(start, end, FEW_PARTS if is_one_key else 1):
             sql = f"SELECT mod_revision FROM {self._source()} ORDER BY 1 DESC LIMIT {rows}"
             found = self._ask(self._run.parts[begin:through], sql, with_tail=with_tail)
             if found.num_rows == rows:
@@ -129,14 +130,15 @@ class Narrowing:
             return None
         columns = wanted.column_names
         done: list[pa.Table] = []
-        for begin, through in ((start, end), *(_backwards(0, start) if start else ())):
+        for begin, through in _backwards(0, end, end - start + 1):
             found = self._ask(parts[begin:through], _BEFORE, with_tail=not done, wanted=wanted)
             is_open = compute.and_(found["found"].is_null(), compute.not_equal(found["version"], 1))
             done.append(found.filter(compute.invert(is_open)))
             wanted = found.filter(is_open).select(columns)
             if not wanted.num_rows:
                 break
-        return begin, pa.concat_tables([*done, found.filter(is_open)])
+        pairs = pa.concat_tables([*done, found.filter(is_open)])
+        return self._covering(min(first, compute.min(pairs["found"]).as_py() or first), last)[0], pairs
 
     def _source(self) -> str:
         """FROM and WHERE of the statement, without previous values. A condition on those fails to bind."""
@@ -161,9 +163,8 @@ class Narrowing:
         return True
 
 
-def _backwards(start: int, end: int) -> Iterator[tuple[int, int]]:
+def _backwards(start: int, end: int, size: int) -> Iterator[tuple[int, int]]:
     """Growing slices of this range, from its end; at least one."""
-    size = 1
     while True:
         yield (begin := max(start, end - size)), end
         if begin == start:

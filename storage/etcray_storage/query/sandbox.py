@@ -66,7 +66,10 @@ from etcray_storage.query.result_types import (
 )
 from etcray_storage.query.schema import (
     LAST_TIME_MS,
+    LATE_TIME,
     OF_MEMBERS,
+    OF_REVISIONS,
+    OF_STATES,
     OF_TIMES,
     PYTHON_FUNCTIONS,
     RETENTION_MARK,
@@ -169,7 +172,7 @@ class Sandbox:
         try:
             return self._attempt(run, relations, prepared, begun, unknown_times, [])
         except QueryFailedError as error:
-            if not (met := [span.text for span in unknown_times if span.text in str(error)]):
+            if not (met := [span.text for span in (*unknown_times, LATE_TIME) if span.text in str(error)]):
                 raise
         return self._attempt(run, relations, prepared, begun, [], met)
 
@@ -201,6 +204,10 @@ class Sandbox:
         try:
             asked = [self._asked(engine, run, one) for one in references]
             notes = [*notes, *warnings(run, asked, gap_times)]
+            if query.warning and prepared.tables & (OF_REVISIONS | OF_STATES):
+                notes.append(query.warning)
+            if "kv" in prepared.tables and any(run.position == gap.last for gap in run.imports):
+                notes.append("keys are being copied from another cluster, which never had this state")
             if "requests" in allowed.names and not run.keeps_requests:
                 notes.append(
                     "requests are not kept: `etcray up --audit 1G` enables an audit log of that size"

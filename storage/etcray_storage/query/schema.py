@@ -30,7 +30,7 @@ from etcray_storage.history.parts import COLUMNS, KEY_TEXT, quoted_list
 from etcray_storage.history.rows import HIDDEN, LOST_DELETION_SUB, ROWS_SCHEMA, Gap
 from etcray_storage.kubernetes import MAGIC, identity_json, object_json
 from etcray_storage.lineage import UnknownTime
-from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
+from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
 from etcray_storage.query import json_paths
 from etcray_storage.query.kubernetes_view import OBJECTS, kubernetes_history
 from etcray_storage.query.sql_tokens import literal
@@ -106,21 +106,30 @@ _NEEDS: Final = {
 
 _IS_PROTOBUF: Final = f"value[:{len(MAGIC)}] = unhex('{MAGIC.hex()}')"
 _EXPIRY_AUTHOR: Final = f"decode(unhex('{EXPIRY_AUTHOR.encode().hex()}'))"
-_LEASE_EXPIRED: Final = (
-    f"CASE WHEN tombstone AND sub IS DISTINCT FROM {LOST_DELETION_SUB} THEN author = {_EXPIRY_AUTHOR} END"
-)
+_OBSERVED_AUTHOR: Final = f"decode(unhex('{OBSERVED_AUTHOR.encode().hex()}'))"
+_LATE_AUTHOR: Final = f"decode(unhex('{LATE_AUTHOR.encode().hex()}'))"
+_IS_OWN: Final = f"author NOT IN ({_OBSERVED_AUTHOR}, {_LATE_AUTHOR})"
+_LEASE_EXPIRED: Final = f"""CASE WHEN tombstone AND sub IS DISTINCT FROM {LOST_DELETION_SUB} AND {_IS_OWN}
+    THEN author = {_EXPIRY_AUTHOR} END"""
+_TIME_SOURCE: Final = f"""CASE author WHEN {_OBSERVED_AUTHOR} THEN 'observed' WHEN {_LATE_AUTHOR} THEN 'late'
+    ELSE 'commit' END AS time_source"""
+
+LATE_TIME: Final = UnknownTime(0, 0, "the copy was behind its source before the next change arrived")
+"""Only its text is used: the spans follow from the rows."""
 
 _PAIR_COLUMNS: Final = f"""key, value, key_text, try(decode(value)) AS value_text,
     store.value_json(value, main, decoded) AS value_json, main AS mod_revision, sub AS sub_revision,
     create_revision, version, lease{{op}}, make_timestamptz(time_ms * 1000) AS committed_at,
-    CASE WHEN author = {_EXPIRY_AUTHOR} THEN '' ELSE author END AS author"""
-_STATE_COLUMNS: Final = _PAIR_COLUMNS.format(op="")
+    CASE WHEN author = {_EXPIRY_AUTHOR} THEN '' WHEN {_IS_OWN} THEN author END AS author"""
+_STATE_COLUMNS: Final = f"{_PAIR_COLUMNS.format(op='')}, {_TIME_SOURCE}"
 _CHANGE_COLUMNS: Final = _PAIR_COLUMNS.format(op=", CASE WHEN tombstone THEN 'delete' ELSE 'put' END AS op")
-_HISTORY_COLUMNS: Final = f"{_CHANGE_COLUMNS}, {_LEASE_EXPIRED} AS lease_expired"
+_HISTORY_COLUMNS: Final = f"{_CHANGE_COLUMNS}, {_LEASE_EXPIRED} AS lease_expired, {_TIME_SOURCE}"
 
 EXPORT_COLUMNS: Final = f"""key, value, mod_revision, sub_revision, create_revision, version, lease, op,
-    committed_at, author, lease_expired, CASE WHEN {_IS_PROTOBUF} THEN value_json::VARCHAR END AS decoded"""
-"""What to select from `history` for an export, so that `statements` can define all tables over it."""
+    committed_at, author, COLUMNS('^(lease_expired|time_source)$'),
+    CASE WHEN {_IS_PROTOBUF} THEN value_json::VARCHAR END AS decoded"""
+"""What to select from `history` for an export, so that `statements` can define all tables over it. The
+history of an earlier release has no `time_source`, hence the pattern."""
 
 
 class GapTime(NamedTuple):
@@ -221,7 +230,8 @@ def _rows(parts: Sequence[str]) -> str:
 def _exported_rows(source: str) -> str:
     return f"""CREATE VIEW store.rows AS SELECT mod_revision AS main, sub_revision AS sub, key, value,
         create_revision, version, lease, op = 'delete' AS tombstone, epoch_ms(committed_at) AS time_ms,
-        CASE WHEN lease_expired THEN {_EXPIRY_AUTHOR} ELSE author END AS author, {KEY_TEXT},
+        CASE WHEN lease_expired THEN {_EXPIRY_AUTHOR} WHEN time_source = 'observed' THEN {_OBSERVED_AUTHOR}
+            WHEN time_source = 'late' THEN {_LATE_AUTHOR} ELSE author END AS author, {KEY_TEXT},
         decoded::VARCHAR AS decoded FROM {source}"""
 
 
@@ -256,6 +266,9 @@ def _revisions(
         f"WHEN ms > {span.after_ms} AND ms < {span.before_ms} THEN error({literal(span.text)})\n"
         for span in unknown_times
     )
+    if unknown_times:
+        following = "(SELECT arg_min(author, main) FROM store.rows WHERE time_ms > ms)"
+        unknown += f"WHEN {following} = {_LATE_AUTHOR} THEN error({literal(LATE_TIME.text)})"
     future = f"'{RETENTION_MARK}revision ' || r || ' is in the future: the newest is {position}'"
     below = f"'{RETENTION_MARK}there is no revision ' || r || ': the first one is 1'"
     return [
@@ -309,7 +322,7 @@ def _states(position: int) -> dict[str, str]:
 _PREVIOUS_COLUMNS: Final = f"""{_CHANGE_COLUMNS}, before_value AS previous_value,
     {_text("before_value")} AS previous_value_text, before_main AS previous_mod_revision,
     store.value_json(before_value, before_main, before_decoded) AS previous_value_json,
-    {_LEASE_EXPIRED} AS lease_expired"""
+    {_LEASE_EXPIRED} AS lease_expired, {_TIME_SOURCE}"""
 
 _LISTED_WITH_PREVIOUS: Final = f"""SELECT {_PREVIOUS_COLUMNS}
     FROM (FROM store.rows SEMI JOIN store.pairs USING (key, main)) JOIN store.pairs USING (key, main)
@@ -338,6 +351,8 @@ def _with_previous(keys: str = "") -> str:
                FROM store.rows) USING (key, before_main)"""
 
 
+# Deletions are excluded in the aggregates. A filter on the rows would make DuckDB take them for the smaller
+# side of the join, and hold all values in memory.
 _CHANGES: Final = f"""CREATE MACRO changes(from_revision, to_revision) AS TABLE
     WITH bounds AS (SELECT {_revision_of("from_revision")} AS old_bound,
         {_revision_of("to_revision")} AS new_bound),
@@ -347,16 +362,16 @@ _CHANGES: Final = f"""CREATE MACRO changes(from_revision, to_revision) AS TABLE
           AND main <= (SELECT greatest(old_bound, new_bound) FROM bounds)),
     old_mains AS (
         SELECT key, max(main) AS main FROM store.rows SEMI JOIN touched USING (key)
-        WHERE main <= (SELECT old_bound FROM bounds) GROUP BY key),
+        WHERE main <= (SELECT old_bound FROM bounds) GROUP BY key HAVING NOT arg_max(tombstone, main)),
     new_mains AS (
         SELECT key, max(main) AS main FROM store.rows SEMI JOIN touched USING (key)
-        WHERE main <= (SELECT new_bound FROM bounds) GROUP BY key),
+        WHERE main <= (SELECT new_bound FROM bounds) GROUP BY key HAVING NOT arg_max(tombstone, main)),
     old_rows AS (
         SELECT key, key_text, value, decoded, main
-        FROM store.rows SEMI JOIN old_mains USING (key, main) WHERE NOT tombstone),
+        FROM store.rows SEMI JOIN old_mains USING (key, main)),
     new_rows AS (
         SELECT key, key_text, value, decoded, main
-        FROM store.rows SEMI JOIN new_mains USING (key, main) WHERE NOT tombstone)
+        FROM store.rows SEMI JOIN new_mains USING (key, main))
     SELECT key, coalesce(o.key_text, n.key_text) AS key_text,
         CASE WHEN o.main IS NULL THEN 'added' WHEN n.main IS NULL THEN 'removed' ELSE 'changed' END AS change,
         o.value AS old_value, n.value AS new_value,

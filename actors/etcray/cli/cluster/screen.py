@@ -364,6 +364,8 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
     ]
     if status.history is not None:
         lines += filter(None, [*history_lines(status), backups_of(status.history)])
+        if status.history.follow is not None:
+            lines.append(status.history.follow.text)
     lines.append(f"supervisor, {process_of(status, status.supervisor)}")
     lines.append(f"transport {status.transport}, cluster version {status.cluster_version}")
     if (newest := status.supported_version) > max(status.cluster_version, status.configured_version):

@@ -25,9 +25,9 @@ PATHS_MAX: Final = 4
 """Changed paths shown for a change of a Kubernetes object."""
 ERASED: Final = "(erased)"
 
-# A pattern, because the history of an earlier version has no column lease_expired.
+# A pattern, because the history of an earlier version lacks the last two columns.
 _LOG: Final = """SELECT mod_revision, sub_revision, committed_at, op, key, version, lease, author,
-    COLUMNS('^(value|lease_expired)$')
+    COLUMNS('^(value|lease_expired|time_source)$')
     FROM history WHERE {condition} ORDER BY mod_revision DESC, sub_revision DESC"""
 
 _MANAGERS: Final = """SELECT mod_revision, field_manager, changed_paths FROM kubernetes_history
@@ -139,6 +139,8 @@ def log_line(row: dict[str, Any], *, with_key: bool, full: bool) -> str:
         f"{row['mod_revision']:>8}",
         f"{row['committed_at'].isoformat(sep=' ', timespec='milliseconds')}",
     ]
+    if row.get("time_source") in ("observed", "late"):
+        parts.append("(observed)" if row["time_source"] == "observed" else "(observed late)")
     if row["author"]:
         parts.append(row["author"])
     if with_key:

@@ -8,6 +8,7 @@ from etcray.cli.cluster.screen import backups_of, history_cells, history_lines, 
 from etcray.cli.options import Running
 from etcray.errors import CommandFailedError
 from etcray.protocol.status import HistoryReport, as_json
+from etcray_storage.history.rows import Gap, merged
 
 
 def status(at: Running) -> None:
@@ -25,10 +26,10 @@ def status(at: Running) -> None:
 def _lines(history: HistoryReport) -> Iterator[str]:
     _, held, behind, _ = history_cells(history)
     yield f"revisions {history.first_revision} to {history.revision}, {history.rows} rows, {held} on disk"
-    if history.gaps:
-        yield f"lacks revisions {', '.join(f'{first} to {last}' for first, last in history.gaps)}"
+    if gaps := merged(map(Gap._make, (*history.gaps, *history.imports))):
+        yield f"lacks revisions {', '.join(f'{first} to {last}' for first, last in gaps)}"
     yield f"{retention_of(history)}; `etcray up --history-retention-...` changes that"
     if history.redact:
         yield f"keeps no values under {', '.join(history.redact)} (--history-redact)"
     yield f"{behind} {history.source}".rstrip() + f", pid {history.process_id or '-'}, {state_of(history)}"
-    yield from filter(None, (backups_of(history), history.note))
+    yield from filter(None, (history.follow and history.follow.text, backups_of(history), history.note))

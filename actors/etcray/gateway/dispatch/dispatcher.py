@@ -32,7 +32,7 @@ from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
 from etcray.support.tick_clock import TickClock
 from etcray.transport.link import AsyncLink, MemberUnreachableError
 from etcray_storage.commands import OWN, By, CommandKind, ReadKind, command_by, read_by
-from etcray_storage.errors import STOPPED, EtcdError, error_by_number
+from etcray_storage.errors import READ_ONLY, STOPPED, EtcdError, error_by_number
 from etcray_storage.types import NOBODY, MemberId
 
 OWN_PARTS: Final[By] = (OWN, 0, 0, 0)
@@ -42,6 +42,15 @@ PROBE_SECONDS_MAX: Final = 0.3
 LEADER_CONFIRMED_SECONDS = 1.0
 """For how long an answer of the leader proves that there is one. Not final, because tests shorten it."""
 
+_WRITES: Final = frozenset(
+    (
+        CommandKind.PUT,
+        CommandKind.DELETE_RANGE,
+        CommandKind.TXN,
+        CommandKind.LEASE_GRANT,
+        CommandKind.LEASE_REVOKE,
+    )
+)
 _KEY: Final = ReadKind.KEY
 _KEYS: Final = 0
 _RANGES: Final = 1
@@ -62,6 +71,8 @@ class Dispatcher:
         self.clock = TickClock(self._loop.time)
         """For all patience with the cluster."""
         self._links = dict(links)
+        self.is_read_only = False
+        """The cluster follows a source: clients may change neither keys nor leases."""
         self.election_seconds = timing.election_seconds
         self.delivery = Delivery(links, secrets.randbits(62))
         self.delivery.request_seconds = max(REQUEST_SECONDS, 5.0 + 2 * self.election_seconds)
@@ -106,6 +117,8 @@ class Dispatcher:
         """Have a validated command applied, exactly once. `by`: who wants it. None: nobody said who, which is
         enough unless users and roles count; the cluster's own parts are `OWN_PARTS`."""
         self._check_running()
+        if self.is_read_only and kind in _WRITES:
+            raise error_by_number(READ_ONLY.number)
         if by is not None:
             kind, request = command_by(by, kind, request)
         self._schedule_advance()

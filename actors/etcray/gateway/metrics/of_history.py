@@ -28,4 +28,20 @@ def add_history(page: Page, status: HistoryStatus) -> None:
         page.gauge(
             "etcray_history_backup_timestamp_seconds", "Unix time of the latest scheduled backup.", seconds
         )
+    if (follow := status.follow) is not None:
+        page.gauge(
+            "etcray_follow_lag_seconds",
+            "Time since the copy last had all changes of its source (--follow).",
+            follow.lag_seconds,
+        )
+        page.gauge(
+            "etcray_follow_lag_revisions",
+            "Revisions by which the copy lags its source.",
+            follow.lag_revisions,
+        )
+        page.gauge(
+            "etcray_follow_up",
+            "1 while the source's changes arrive, else 0.",
+            int(follow.state == "following"),
+        )
     page.counter("etcray_history_queries_total", "SQL queries received.", status.query_count)

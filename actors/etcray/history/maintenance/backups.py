@@ -218,7 +218,7 @@ class Backups:
         present = self._reads.present(
             "leases", stale=False, deadline=deadline, is_cancelled=self._closing.is_set
         )
-        table = present.sides.leases
+        table = present.sides.leases.drop_null()  # a copy does not know its TTLs
         return present.revision, dict(
             zip(table["id"].to_pylist(), table["ttl_seconds"].to_pylist(), strict=True)
         )

@@ -100,7 +100,7 @@ class EventRing:
             if not len(changes):
                 return
             first, last = changes.first(), changes.last()
-            assert first == self._revision + 1, f"revision {first} behind {self._revision}"
+            assert first > self._revision, f"revision {first} behind {self._revision}"
             assert last == revision, f"changes up to {last}, store at {revision}"
             self._pieces.append(changes)
             self._revision = revision

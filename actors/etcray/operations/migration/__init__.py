@@ -23,12 +23,11 @@ Both sides are used through the etcd API only, so the target needs no special co
 
 No state is kept between runs: a new run finds out by comparison where to continue.
 
-    plan       differences, ownership of the target's keys, and their division into transactions (pure)
-    store      one side: retries, paged reads, pipelined requests
-    spool      the temporary file that sorts changes by revision
     writer     transactions at the target, each applied once
     leases     the target's leases: granted, renewed and revoked as at the source
     migrator   the three steps
+
+Reading, comparing and sorting are in `etcray.mirror`.
 
 What it leaves out
 ------------------

@@ -10,7 +10,7 @@ from typing import Final
 from etcray.client import GrantedLease, PreconditionError
 from etcray.client.core import calls
 from etcray.errors import CommandFailedError
-from etcray.operations.migration.store import Store
+from etcray.mirror.store import Store
 from etcray_storage.limits import KEEP_ALIVE_LEASES_MAX, LEASE_TTL_SECONDS_MAX
 from etcray_storage.machine.leases import LEASE_TTL_SECONDS_MIN
 

@@ -17,11 +17,12 @@ from etcray.client.errors import (
     InvalidRequestError,
 )
 from etcray.errors import CommandFailedError
-from etcray.operations.migration import REVISION_GAP_MAX, plan
+from etcray.mirror import plan
+from etcray.mirror.plan import Change, Pair
+from etcray.mirror.spool import sorted_by_revision
+from etcray.mirror.store import Store, quoted
+from etcray.operations.migration import REVISION_GAP_MAX
 from etcray.operations.migration.leases import Leases
-from etcray.operations.migration.plan import Change, Pair
-from etcray.operations.migration.spool import sorted_by_revision
-from etcray.operations.migration.store import Store, quoted
 from etcray.operations.migration.writer import OPERATIONS_MAX, CopyNeededError, Writer, is_too_large
 from etcray_storage.limits import REQUEST_BYTES_MAX
 

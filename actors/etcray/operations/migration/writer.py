@@ -14,9 +14,9 @@ from etcray.client import CompactedError, Delete, ModRevision, Nested, NotFoundE
 from etcray.client.compare import Condition
 from etcray.client.core.requests import Operation, TxnParts, put_request
 from etcray.errors import CommandFailedError
+from etcray.mirror.plan import MARKER, TXN_BYTES_MAX, Change
+from etcray.mirror.store import ALL, Store, quoted
 from etcray.operations.migration.leases import Leases
-from etcray.operations.migration.plan import MARKER, TXN_BYTES_MAX, Change
-from etcray.operations.migration.store import ALL, Store, quoted
 from etcray_storage.limits import MIB, REQUEST_BYTES_MAX
 
 OPERATIONS_MAX: Final = 128

@@ -240,6 +240,16 @@ class Store:
         self._put(key, value, lease, self.revision + 1, self._sub, None)
         self._sub += 1
 
+    def put_copy(self, key: bytes, value: bytes, lease: i64, create: i64, version: i64) -> None:
+        """As `put`, with the create revision and the version that another cluster gave the pair."""
+        self.puts += 1
+        main, previous = self.revision + 1, self.index.pair(key)
+        pair = wire.write_key_value(self._writer, key, create, main, version, value, lease)
+        self.index.put(key, pair, main, lease, None)
+        self._pending.add(main, self._sub, key, value, create, version, lease, self._time_ms, self.author)
+        self._changed(main, self._sub, key, pair, previous)
+        self._sub += 1
+
     def put_plain(self, requests: list[bytes], position: i64, end: i64, time_ms: i64) -> i64:
         """Execute PutRequests from a position on, up to `end` or the first that is no `wire.plain_put`. Each
         is a change of its own, and nothing can fail. Returns how many there were.

@@ -97,7 +97,7 @@ async function tellTime(pair, place, signal) {
   const answer = await sql(query, [{ base64: pair.key }, pair.mod_revision], { signal }).catch(() => null);
   const [row] = answer?.rows ?? [];
   if (row) {
-    fill(place, ", ", time(row[0]), row[1] ? ` by ${row[1]}` : "");
+    fill(place, ", ", time(row[0]), row[1] === null ? " (observed)" : row[1] && ` by ${row[1]}`);
   }
 }
 

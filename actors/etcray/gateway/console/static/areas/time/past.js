@@ -118,7 +118,7 @@ export function levelsAt(revision, signal) {
  * @property {number} version
  * @property {"put" | "delete"} op
  * @property {string} time
- * @property {string} author
+ * @property {string | null} author Null in a copy of another cluster, whose times are those of arrival.
  * @property {number | null} size Null if the value was erased.
  * @property {string | null} begin Of the value, if that is text or a Kubernetes object.
  * @property {boolean | null} isExpiry

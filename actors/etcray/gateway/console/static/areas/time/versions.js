@@ -92,7 +92,7 @@ function row(key, version, earlier, later, isWritable, signal) {
     {},
     element("td", {}, choice("old", revision === earlier), choice("new", revision === later)),
     element("td", { class: "number" }, count(revision)),
-    element("td", {}, time(version.time)),
+    element("td", {}, time(version.time), version.author === null && " (observed)"),
     element("td", {}, what, version.author && ` by ${version.author}`),
     element(
       "td",

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 
 from etcray.errors import CommandFailedError
-from etcray.operations.migration.plan import Change
+from etcray.mirror.plan import Change
 
 
 @contextmanager
@@ -21,8 +21,8 @@ def sorted_by_revision(changes: Iterable[Change]) -> Iterator[Iterator[Change]]:
         # With an empty name, SQLite uses a private file that is unlinked as soon as it is opened.
         with closing(sqlite3.connect("")) as database:
             database.execute("PRAGMA journal_mode = OFF")
-            database.execute("CREATE TABLE changes (revision, key, value, lease, range_end)")
-            database.executemany("INSERT INTO changes VALUES (?, ?, ?, ?, ?)", changes)
+            database.execute("CREATE TABLE changes (revision, key, value, lease, until, created, version)")
+            database.executemany("INSERT INTO changes VALUES (?, ?, ?, ?, ?, ?, ?)", changes)
             database.execute("CREATE INDEX by_revision ON changes (revision)")
             yield map(Change._make, database.execute("SELECT * FROM changes ORDER BY revision, rowid"))
     except sqlite3.OperationalError as error:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Final, TypeVar
 
 from etcray.client import Client, GrantedLease, KeyValue, TimeToLiveResult
+from etcray.client.core import watching
 from etcray.client.errors import (
     CallError,
     CompactedError,
@@ -19,8 +22,10 @@ from etcray.client.errors import (
 from etcray.client.sync.channels import Stream
 from etcray.errors import CommandFailedError
 from etcray.support.quantities import show_key
-from etcray_storage.errors import Code
+from etcray_storage.errors import COMPACTED, Code
 from etcray_storage.limits import MIB
+from etcray_storage.proto.kv_pb2 import Event
+from etcray_storage.proto.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 
 Result = TypeVar("Result")
 
@@ -30,6 +35,7 @@ SECTION_KEYS: Final = 4_096
 PAGE_KEYS_MAX: Final = 128
 PAGE_BYTES: Final = 4 * MIB
 """Pages shrink towards this size. The API has no limit in bytes, so a single page can be larger."""
+WATCH_BYTES: Final = 4 * MIB
 KEY_SHOWN_BYTES_MAX: Final = 512
 ALL: Final = b"\0"
 """As a key and as a range end: all keys."""
@@ -48,10 +54,97 @@ def is_temporary(error: EtcrayError) -> bool:
     return stopping or isinstance(error, NotAnsweredError) or "too many requests" in error.message
 
 
+def next_page_limit(limit: int, page: Sequence[KeyValue]) -> int:
+    largest = max((len(pair.key) + len(pair.value) for pair in page), default=1)
+    return max(1, min(4 * limit, PAGE_KEYS_MAX, PAGE_BYTES // largest))
+
+
+class Events:
+    """One watch. A thread reads ahead up to `WATCH_BYTES`, and then flow control stops the server."""
+
+    def __init__(self, stream: Stream, option: str) -> None:
+        self._stream = stream
+        self._option = option
+        self._changed = threading.Condition()
+        self._messages: list[bytes] = []
+        self._bytes = 0
+        self._end = ""
+        self._reader = threading.Thread(target=self._read, name="etcray-source-watch", daemon=True)
+        self._early: list[Event] = []
+        self._refusal: Exception | None = None
+        self.cluster_id = 0
+
+    def start(self, revision: int, seconds: float) -> None:
+        create = WatchCreateRequest(key=ALL, range_end=ALL, start_revision=revision)
+        self._stream.send(WatchRequest(create_request=create).SerializeToString())
+        self._reader.start()
+        self._early = self.take(seconds)
+        if not self.cluster_id:
+            raise CommandFailedError(f"{self._option}: it does not answer a watch")
+
+    @property
+    def has_backlog(self) -> bool:
+        return self._bytes >= WATCH_BYTES
+
+    def take(self, seconds: float) -> list[Event]:
+        """The events that have arrived, in whole revisions; none after `seconds`. Once all are taken, raises
+        CompactedError or CommandFailedError if the watch has ended."""
+        events, self._early = self._early, []
+        with self._changed:
+            if not events and self._refusal is None:
+                self._changed.wait_for(lambda: self._messages or self._end, seconds)
+            messages, self._messages, self._bytes, end = self._messages, [], 0, self._end
+            self._changed.notify_all()
+        for response in map(WatchResponse.FromString, messages):
+            self.cluster_id = self.cluster_id or response.header.cluster_id
+            events += response.events
+            if response.compact_revision:
+                self._refusal = CompactedError(
+                    COMPACTED.code, COMPACTED.message, compact_revision=response.compact_revision
+                )
+            elif response.canceled:
+                self._refusal = CommandFailedError(f"{self._option}: no watch: {response.cancel_reason}")
+        if not events and (self._refusal or end):
+            raise self._refusal or CommandFailedError(f"{self._option}: {end}")
+        return events
+
+    def close(self) -> None:
+        self._finish("the watch was closed")
+        self._stream.cancel()
+        if self._reader.is_alive():
+            self._reader.join()
+
+    def _read(self) -> None:
+        try:
+            for message in self._stream:
+                with self._changed:
+                    self._messages.append(message)
+                    self._bytes += len(message)
+                    self._changed.notify_all()
+                    self._changed.wait_for(lambda: not self.has_backlog or self._end)
+        except CallError as error:
+            self._finish(error.message)
+        finally:
+            self._finish("the watch has ended")
+
+    def _finish(self, reason: str) -> None:
+        with self._changed:
+            self._end = self._end or reason
+            self._changed.notify_all()
+
+
 class Store:
     """`option`: the command-line option that names it, for errors."""
 
-    def __init__(self, client: Client, name: str, option: str, tell: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        client: Client,
+        name: str,
+        option: str,
+        tell: Callable[[str], None] = lambda _: None,
+        outage_seconds: float | None = None,
+    ) -> None:
+        self._outage_seconds = OUTAGE_SECONDS_MAX if outage_seconds is None else outage_seconds
         self.client = client
         self._name = name
         self._option = option
@@ -68,11 +161,11 @@ class Store:
             except EtcrayError as error:
                 if isinstance(error, (CompactedError, FutureRevisionError, *expected)):
                     raise
-                is_overdue = deadline is not None and time.monotonic() > deadline
+                is_overdue = not self._outage_seconds if deadline is None else time.monotonic() > deadline
                 if is_overdue or not self._was_reached or not is_temporary(error):
                     raise CommandFailedError(f"{self._option}: {error}") from error
                 if deadline is None:
-                    deadline = time.monotonic() + OUTAGE_SECONDS_MAX
+                    deadline = time.monotonic() + self._outage_seconds
                     self._tell(f"the {self._name} is unavailable, retrying: {error}")
                 time.sleep(RETRY_SECONDS)
             else:
@@ -91,6 +184,34 @@ class Store:
         except CompactedError:
             return True
         return False
+
+    def compact_revision(self) -> int:
+        """0 if it was never compacted. Only the refusal of a watch tells it."""
+        if self.has_compacted(1):
+            try:
+                with self.events(1) as events:
+                    events.take(self.client.timeout)
+            except CompactedError as error:
+                return error.compact_revision or 0
+            raise CommandFailedError(f"{self._option}: it does not tell its compact revision")
+        return 0
+
+    @contextmanager
+    def events(self, start_revision: int) -> Iterator[Events]:
+        """A watch of all keys that ends with its connection. The client's own watch would reconnect, possibly
+        to a server that was restored meanwhile."""
+        self.revision()  # chooses an endpoint that answers, and renews the token
+        endpoint = self.client._round.current
+        try:
+            stream = self.client._channels.stream(endpoint, watching.METHOD, watching.METADATA)
+        except CallError as error:
+            raise CommandFailedError(f"{self._option}: {error.message}") from error
+        events = Events(stream, self._option)
+        try:
+            events.start(start_revision, self.client.timeout)
+            yield events
+        finally:
+            events.close()
 
     def get(self, key: bytes, revision: int = 0) -> KeyValue | None:
         return self.call(lambda: self.client.get(key, revision=revision))
@@ -111,8 +232,7 @@ class Store:
                 page = self.call(partial(read, start, end, limit=limit))
                 yield from page
                 start = page.kvs[-1].key + b"\0" if page.more else end
-                largest = max((len(pair.key) + len(pair.value) for pair in page), default=1)
-                limit = max(1, min(4 * limit, PAGE_KEYS_MAX, PAGE_BYTES // largest))
+                limit = next_page_limit(limit, page.kvs)
             if not section.more:
                 return
 

@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain, groupby
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from etcray.client.results import KeyValue
@@ -11,7 +13,7 @@ from etcray_storage.limits import KIB, REQUEST_BYTES_MAX
 from etcray_storage.lineage import IMPORT_MARKER
 
 MARKER: Final = IMPORT_MARKER
-"""Exists at the target during a copy. Its value is the revision that wrote it."""
+"""Exists at the target during a copy. A migration stores in it the revision that wrote it."""
 
 TXN_CHANGES_MAX: Final = 64 * 64 - 1
 """With a limit of 128 operations, a transaction can hold 64 nested ones of 64 each. One is for the marker."""
@@ -33,6 +35,9 @@ class Change(NamedTuple):
     value: bytes | None = None
     lease: int = 0
     range_end: bytes = b""
+    create_revision: int = 0
+    version: int = 0
+    """Only a follower can set these two."""
 
     @property
     def size(self) -> int:
@@ -159,6 +164,68 @@ def transactions(changes: Iterable[Change], start: int, goal: int) -> Iterator[l
         revision += 1
     for _ in range(revision, goal + 1):
         yield []
+
+
+class DivergedError(Exception):
+    """The source's past differs from the copy's."""
+
+
+def exact(pair: KeyValue) -> Change:
+    return Change(
+        pair.mod_revision, pair.key, pair.value, pair.lease, b"", pair.create_revision, pair.version
+    )
+
+
+def exact_changes(pairs: Iterable[Pair], start: int, goal: int) -> Iterator[Change]:
+    """Like `changes_for`, for a target that takes revisions and versions as given. Raises DivergedError for a
+    difference that no revision after `start` explains."""
+    deletions = 0
+    for old, new in pairs:
+        if old == new or (old is not None and old.key == MARKER):
+            continue
+        if new is not None and new.mod_revision > start:
+            yield exact(new)
+        elif new is None and old is not None and goal > start:
+            yield Change(min(start + 1 + deletions // DELETIONS_PER_REVISION, goal), old.key)
+            deletions += 1
+        else:
+            key = next(pair.key for pair in (old, new) if pair is not None)
+            raise DivergedError(f"key {key[:128].decode(errors='replace')!r} differs at revision {start}")
+
+
+def commands(changes: Iterable[Change]) -> Iterator[list[Change]]:
+    """Whole revisions, in lists of about `TXN_BYTES_MAX`. `changes` are sorted by revision."""
+    command: list[Change] = []
+    size = 0
+    for _, of_revision in groupby(changes, attrgetter("revision")):
+        for change in of_revision:
+            command.append(change)
+            size += change.size
+        if size >= TXN_BYTES_MAX:
+            yield command
+            command, size = [], 0
+    if command:
+        yield command
+
+
+def marked_commands(
+    changes: Iterable[Change], start: int, goal: int, marker: KeyValue | None
+) -> Iterator[list[Change]]:
+    """The `commands` of a copy. The marker holds the goal, and exists at the revisions after `start` and
+    before `goal`. Each command rewrites it in its last revision, which extends the history's gap."""
+    created, version = (start + 1, 0) if marker is None else (marker.create_revision, marker.version)
+
+    def mark(revision: int) -> Change:
+        nonlocal version
+        version += 1
+        return Change(revision, MARKER, b"%d" % goal, 0, b"", created, version)
+
+    first = [mark(start + 1)] if marker is None and start + 1 < goal else []
+    last = [Change(goal, MARKER)] if first or marker is not None else []
+    for command in commands(chain(first, changes, last)):
+        revision = command[-1].revision
+        is_marked = revision == goal or (first and revision == start + 1)
+        yield command if is_marked else [*command, mark(revision)]
 
 
 class Comparison:
