@@ -15,7 +15,7 @@ from etcray.sql.frames import parquet_table
 from etcray.sql.values import exact_values, json_value, text_of, unique_names
 
 ROWS_AT_ONCE: Final = 10_000
-"""So many are Python's objects at a time."""
+"""Rows that are converted to Python objects at a time."""
 
 _FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")
 _NUMBER: Final = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?")
@@ -37,8 +37,8 @@ def write_json(table: pa.Table, file: IO[bytes]) -> None:
 
 
 class _Lines:
-    """Where `csv` writes its rows. It puts quotes round a carriage return only if rows end with one; they end
-    with a newline alone here."""
+    """A file for `csv` that ends rows with a newline alone. `csv` itself is given CRLF, because only then
+    does it quote a carriage return."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
@@ -54,8 +54,8 @@ def write_csv(table: pa.Table, file: IO[bytes]) -> None:
 
 
 def csv_cell(value: Any) -> str:
-    """A spreadsheet carries out what looks like a formula, so that gets a ' before it. A text that looks like
-    one with such a ' gets another: who takes one off has the exact text again."""
+    """Prefix a ' to text that a spreadsheet would run as a formula. Text that already has such a prefix gets
+    another, so removing one always restores the original."""
     text = "" if value is None else text_of(value)
     is_number = isinstance(value, int | float | Decimal) or _NUMBER.fullmatch(text)
     return f"'{text}" if _FORMULA.match(text) and not is_number else text

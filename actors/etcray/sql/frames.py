@@ -1,9 +1,8 @@
 """SQL results for pandas, polars and Parquet, which have fewer types than Arrow.
 
-A column that one of them cannot hold is given in another way, and all others as they are. Durations are
-`duration[us]`, with months of 30 days. What is left are columns with a value that the other side would refuse
-or change: a time that Python does not know, a union, a duration of more than 292,000 years. For pandas they
-hold Python's objects; for polars and Parquet they are text.
+Only columns that the target cannot hold are converted. Durations become `duration[us]`, with months of 30
+days. Other such columns have a time outside Python's range, a union, or a duration above 292,000 years. They
+become Python objects for pandas, and text for polars and Parquet.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from etcray.sql.values import (
 )
 
 Holds = Callable[[pa.Array, pa.Field], bool]
-"""Whether all values of an array, which is not nested, can be held as they are."""
+"""Whether the target can hold all values of a flat array unchanged."""
 
 _OBJECTS: Final = frozenset({"UHUGEINT", "TIME WITH TIME ZONE", "VARIANT"})
 _DIGITS_MAX: Final = 38
@@ -125,7 +124,8 @@ def _all_held(array: pa.Array, field: pa.Field, holds: Holds) -> bool:
 
 
 def _durations(column: pa.ChunkedArray, field: pa.Field) -> pa.ChunkedArray | None:
-    """None if there is none in it, one that is too long, or beside them a time that Python does not know."""
+    """None if the array has no duration, has one that is too long, or also has a time outside Python's
+    range."""
     kind = _with_durations(field.type)
     if kind == field.type or not _is_held(column, field, _is_plain):
         return None

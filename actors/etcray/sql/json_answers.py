@@ -54,7 +54,7 @@ def _column(column: pa.ChunkedArray, field: pa.Field) -> list[Any]:
 
 
 def plain(value: Any) -> Any:
-    """The value in what JSON has."""
+    """The value as a JSON type."""
     match value:
         case None | bool() | str():
             return value

@@ -1,15 +1,14 @@
-"""Values of SQL results: from Arrow, in which they travel, to Python.
+"""Converts the values of SQL results from Arrow to Python.
 
-Python has no value for some of them: a time after the year 9999 or before Christ, infinity, 24 o'clock. Each
-of those is the text that DuckDB writes for it, and its neighbours are what they are. A column can be read in
-two ways:
+Python cannot represent some values: years after 9999 or before 1, infinity, and the time 24:00. Each of these
+becomes DuckDB's text for it, without affecting the rest of its column. There are two conversions:
 
-- `python_values` gives what DuckDB's own client gives. Infinity is the last moment that Python knows, and a
-  duration is a `timedelta`, with months of 30 days.
-- `exact_values` gives what is to be written, as JSON, CSV or a table. Infinity and durations are text, and
-  nothing is rounded.
+- `python_values` matches DuckDB's own client. Infinity is Python's last datetime, and a duration is a
+  `timedelta` with months of 30 days.
+- `exact_values` is for output as JSON, CSV or a table. Infinity and durations are text, and nothing is
+  rounded.
 
-The fields are marked with DuckDB's types (`result_types`), which say what a text was.
+Fields are marked with DuckDB's types (`result_types`), which identify values that were sent as text.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ _CYCLE_DAYS: Final = 146_097
 """The calendar repeats after 400 years."""
 
 _PLAIN_BYTES: Final = frozenset(range(0x20, 0x7F)) - frozenset(b"\\'\"")
-"""That DuckDB writes as characters, where others have two digits."""
+"""The bytes that DuckDB writes as characters; the others become hex escapes."""
 
 
 def python_values(column: pa.ChunkedArray, field: pa.Field) -> list[Any]:
@@ -47,7 +46,7 @@ def python_values(column: pa.ChunkedArray, field: pa.Field) -> list[Any]:
 
 
 def exact_values(column: pa.ChunkedArray, field: pa.Field) -> list[Any]:
-    """The values as they are to be written."""
+    """The values for output, without rounding."""
     return [value for chunk in column.chunks for value in _values(chunk, field, exact=True)]
 
 
@@ -73,8 +72,8 @@ def text_of(value: Any) -> str:
 
 
 def json_value(value: Any) -> Any:
-    """An exact value as the command line writes it in JSON: bytes in base64, times in ISO 8601, and what JSON
-    has no number for as text."""
+    """An exact value for the command line's JSON: bytes in base64, times in ISO 8601, and numbers that JSON
+    cannot hold as text."""
     match value:
         case bytes():
             return base64.b64encode(value).decode()
@@ -92,7 +91,7 @@ def json_value(value: Any) -> Any:
 
 
 def unique_names(names: Iterable[str]) -> list[str]:
-    """For what cannot have two columns of one name: the second `a` is `a_1`, as in DuckDB."""
+    """Make column names unique as DuckDB does: the second `a` becomes `a_1`."""
     given = list(names)
     taken, used = set(given), set[str]()
     for place, name in enumerate(given):
@@ -105,7 +104,7 @@ def unique_names(names: Iterable[str]) -> list[str]:
 
 
 class Nanoseconds(datetime.datetime):
-    """A time that is finer than Python's."""
+    """A time with more precision than microseconds."""
 
     nanosecond = 0
     """Beyond the microseconds."""
@@ -154,7 +153,7 @@ def _values(array: pa.Array, field: pa.Field, *, exact: bool) -> list[Any]:
 
 
 def _sliced(array: pa.Array, items: list[Any]) -> list[list[Any] | None]:
-    """The lists, or maps, whose items lie one after the other."""
+    """Split consecutive items into lists or maps."""
     bounds = itertools.pairwise(array.offsets.to_pylist())
     valid = array.is_valid().to_pylist()
     return [
@@ -220,7 +219,7 @@ def _stored(array: pa.Array) -> pa.Array:
 
 
 def _inside(array: pa.Array, stored: pa.Array) -> pa.Array:
-    """For each value whether Python knows it."""
+    """For each value, whether Python can represent it."""
     first, last = _FIRST_DAY, _LAST_DAY
     if not pa.types.is_date(array.type):
         day = _DAY_SECONDS * _PER_SECOND[array.type.unit]
@@ -231,7 +230,7 @@ def _inside(array: pa.Array, stored: pa.Array) -> pa.Array:
 
 
 def _unknown(kind: pa.DataType, stored: int, exact: bool) -> Any:
-    """A value that Python does not know."""
+    """The text of a value that Python cannot represent."""
     if pa.types.is_time(kind):
         return _clock(stored, _PER_SECOND[kind.unit])
     if abs(stored) == 2 ** (kind.bit_width - 1) - 1:
@@ -263,7 +262,7 @@ def _clock(stored: int, per_second: int) -> str:
 
 
 def _fine_times(array: pa.Array, stored: pa.Array, exact: bool) -> list[Any]:
-    """Of nanoseconds, which Python does not count."""
+    """Convert nanosecond values, which are finer than Python's."""
     if not exact:
         with suppress(ValueError):
             return list(array.to_pylist())  # of timestamps pandas makes its own, where it is installed

@@ -1,20 +1,17 @@
-"""Beginning again at a revision that the members still have, when they have compacted what came next.
+"""Restarts the history at a revision that the members still have, after they compacted the next ones.
 
-What they have is the state at a revision at which they were compacted, C: every row that a compaction at C
-leaves. What the history has ends earlier, at its position, P. In between lies a gap: of the revisions from
-P + 1 to C - 1 some rows are still there, and others are not, so no state in there is known. Two things have
-to be right:
+The members have a *base*: the rows that a compaction at revision C leaves. The history ends earlier, at its
+position P. The revisions from P + 1 to C - 1 are a gap: some of their rows exist, but none of their states is
+known. Two invariants hold:
 
-- From C on every state is known again. A key that was there at P and was deleted in the gap has no row in
-  the base, and its old row must not shine through. So each such key gets a deletion at C, with the sub
-  revision -1, which no real change has. When it really was deleted, nobody knows any more.
-- What the history has up to P stays, untouched.
+- Every state from C on is known. A key that existed at P and was deleted in the gap has no row in the base,
+  so it gets a deletion at C. Its sub revision is -1, which no real change has.
+- The rows up to P are not changed.
 
-Which keys those are is known in the end, by merging the parts of the history with files of the base's keys
-(`merge`): memory holds neither.
+Those keys are found at the end, by merging the history's parts with files of the base's keys (`merge`), so
+neither is held in memory.
 
-All of it counts at once, with the manifest, or not at all: a builder that is dropped leaves files that
-nothing names.
+The base takes effect atomically, with the manifest. An abandoned builder leaves only unlisted files.
 """
 
 from __future__ import annotations
@@ -46,7 +43,7 @@ from etcray_storage.mvcc.rows import RevisionRow
 
 
 class Store(Protocol):
-    """What a base needs of `store.HistoryStore`, where these are described."""
+    """The part of `store.HistoryStore` that a builder uses."""
 
     changing: threading.RLock
 
@@ -65,8 +62,8 @@ class Store(Protocol):
 
 
 class BaseBuilder:
-    """Takes the rows of a base and makes parts of them. Used on the store's thread, and nothing else of the
-    store is used there meanwhile but reading."""
+    """Writes the rows of a base as parts. It runs on the store's appending thread; other threads may only
+    read meanwhile."""
 
     def __init__(self, store: Store, compact_revision: int) -> None:
         self._store = store
@@ -74,23 +71,23 @@ class BaseBuilder:
         self._compact_revision: Final = compact_revision
         self._parts: list[Part] = []
         self._staged: list[pa.Table] = []
-        """For the next part."""
+        """Rows for the next part."""
         self._rows = 0
         self._bytes = 0
-        """Of what is staged."""
+        """The size of the staged rows."""
         self._through = store.position
         """The newest revision that was staged."""
         self._time_ms = 0
         self._keys: list[pa.Table] = []
-        """Of the base, for the next file of keys."""
+        """Keys of the base, for the next key file."""
         self._keys_bytes = 0
         self._key_files: list[Path] = []
         self._unnamed: list[Part] = []
-        """Written, and named by no manifest yet."""
+        """Parts that are written but not yet in a manifest."""
 
     def add(self, rows: pa.Table) -> None:
-        """The next rows, ordered by (main, sub): all rows of revisions up to the compact revision that a
-        compaction at it leaves. Rows that the history has are told again: they say what is still there."""
+        """Add the next rows of the base, ordered by (main, sub). They include rows that the history already
+        has, which show that those keys still exist."""
         if not rows.num_rows:
             return
         last = compute.max(rows["main"]).as_py()
@@ -111,7 +108,7 @@ class BaseBuilder:
         self._through = max(self._through, last)
 
     def _add_keys(self, keys: pa.ChunkedArray) -> None:
-        """As rows that are newer than all that the history has."""
+        """Stage the keys as rows that are newer than all of the history's."""
         columns = [keys, pa.repeat(self._compact_revision, len(keys)), pa.repeat(False, len(keys))]
         self._keys.append(pa.table(columns, schema=KEYS_SCHEMA))
         self._keys_bytes += keys.nbytes
@@ -126,7 +123,7 @@ class BaseBuilder:
         return self._key_files[-1]
 
     def finish(self) -> None:
-        """Let the base count: the position becomes the compact revision."""
+        """Commit the base. The position becomes the compact revision."""
         store = self._store
         with store.changing:
             own = store.write_tail()
@@ -144,7 +141,7 @@ class BaseBuilder:
         self.abort()
 
     def abort(self) -> None:
-        """Forget it, and remove its files. Idempotent."""
+        """Abandon the base and remove its files. Idempotent."""
         self._staged, self._keys = [], []
         unnamed = [self._store.directory / PARTS / part.name for part in self._unnamed]
         with translated("remove what was written of a base"):
@@ -162,7 +159,7 @@ class BaseBuilder:
         self._rows = self._bytes = 0
 
     def _lost(self, before: Iterable[Part]) -> Iterator[pa.Table]:
-        """Deletions of the keys that are there at the end of these parts and not in the base, in order."""
+        """Deletions, in key order, of the keys that exist at the end of these parts but not in the base."""
         if self._keys:
             self._write_keys(in_groups_by_key(self._keys))
         files = [*(self._store.directory / PARTS / part.name for part in before), *self._key_files]
@@ -186,7 +183,7 @@ class BaseBuilder:
 
 
 def _interleaved(rows: pa.Table, others: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Rows in order, and others in order that have no key in common with them, as one sequence in order."""
+    """Merge two sorted inputs that have no key in common."""
     for other in others:
         count = bisect_left(rows["key"], other["key"][-1].as_py(), key=methodcaller("as_py"))
         yield from in_groups_by_key([rows.slice(0, count), other])

@@ -1,9 +1,5 @@
 # etcray: pure
-"""What one copy of the history takes from another: revisions that the members no longer have, and erasures.
-
-Copies follow the members independently, so they hold the same rows in different parts. They are compared by
-their ranges of revisions (`etcray_storage.extents`).
-"""
+"""Decides which revisions and erasures one copy of the history takes from another."""
 
 from __future__ import annotations
 

@@ -84,7 +84,7 @@ def adopt(store: HistoryStore, erasures: Sequence[Erasure]) -> None:
 
 
 def adopt_missed(store: HistoryStore, others: Sequence[Erasure]) -> bool:
-    """Record what another copy has removed and this one has not. True if there is any. Raises
+    """Record the erasures that another copy has and this one lacks. True if there are any. Raises
     StorageFullError."""
     with store.changing:
         merged = with_missed(store.manifest.erasures, others)
@@ -115,7 +115,8 @@ def revision_at(snapshot: Snapshot, time_ms: int) -> int:
 
 
 def due(store: HistoryStore) -> list[Erasure]:
-    """What is not done and can be done now. An erasure needs the rows that tell which values were current."""
+    """The pending erasures that can run now. An erasure needs the rows that show which values were
+    current."""
     return [
         one
         for one in store.manifest.erasures
@@ -124,8 +125,8 @@ def due(store: HistoryStore) -> list[Erasure]:
 
 
 def erase_due(store: HistoryStore, is_cancelled: Callable[[], bool] = lambda: False) -> None:
-    """On the thread that appends, and while no base is being built. Raises StorageFullError or
-    StorageCorruptError; what is left then stays due."""
+    """Run the due erasures. Call it on the appending thread, while no base is being built. After a
+    StorageFullError or StorageCorruptError the rest stay due."""
     with store.forgetting:
         for erasure in due(store):
             _erase(store, erasure, is_cancelled)

@@ -66,7 +66,7 @@ class Erasure(msgspec.Struct, frozen=True, kw_only=True):
         return self.kind == "redact" or self.is_cut
 
     def overlaps(self, start: bytes, end: bytes) -> bool:
-        """With the keys from `start` to `end`, which is exclusive, or empty for no end."""
+        """Whether it covers a key from `start` to `end`. `end` is exclusive; empty means unbounded."""
         return (not end or self.key < end) and (not self.range_end or start < self.range_end)
 
     def has_keys(self, rows: pa.Table) -> pa.ChunkedArray:
@@ -80,7 +80,7 @@ class Erasure(msgspec.Struct, frozen=True, kw_only=True):
         return compute.and_(self.has_keys(rows), compute.less(rows["main"], self.before))
 
     def cut_at(self, revision: int) -> Erasure:
-        """For a history that ends at this revision, and goes on with other writes."""
+        """The erasure for a history that is cut at this revision and continues with other writes."""
         before = self.before if self.is_in_force else min(self.before, revision + 1)
         is_cut = self.is_cut or self.revision > revision
         return msgspec.structs.replace(

@@ -32,18 +32,19 @@ class Part(msgspec.Struct, frozen=True):
     name: str
     first_revision: int
     last_revision: int
-    """Of what it covers, which may be more than what its rows hold."""
+    """The end of the range that the part covers. Its newest row may be older."""
     time_ms_max: int
     rows: int
     bytes: int
     checksum: int
     """CRC-32 of the file."""
     base: bool = False
-    """The state at `last_revision`, left of dropped parts: one row per key, at its own old revision."""
+    """The part replaces dropped ones: the state at `last_revision`, with each key's row at its original
+    revision."""
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """All that the history is, but for what its tail has gained since."""
+    """Describes the whole history, except for the contents of the tail."""
 
     format: int
     cluster_id: str
@@ -69,7 +70,7 @@ class Manifest(msgspec.Struct, frozen=True):
 
     @property
     def sealed_through(self) -> int:
-        """Up to here the parts have it all."""
+        """The last revision that the parts cover."""
         return self.parts[-1].last_revision if self.parts else 1
 
 
@@ -85,8 +86,7 @@ def write_manifest(directory: Path, manifest: Manifest) -> None:
 
 
 def write_checked(path: Path, content: msgspec.Struct) -> None:
-    """Write, or replace, a file of JSON whose last line is a checksum of the rest. Durable, and whole if it
-    has its name."""
+    """Atomically and durably write a JSON file whose last line is a checksum of the rest."""
     body = msgspec.json.format(msgspec.json.encode(content))
     temporary = path.with_name(f"{path.name}.new")
     with translated(f"write {temporary}"):

@@ -1,9 +1,7 @@
-"""The newest row of each key out of many parts, in the order of a part, whatever their size.
+"""Finds the newest row of each key in many parts, in key order and in bounded memory.
 
-Parts are ordered by key. So they are read side by side, a piece of each at a time, and what comes before the
-smallest key with which a piece ends is complete: no part has any more of it. Memory holds one piece of each
-part. DuckDB would find the same by a join, and hold one side of it: which one, and whether with all values,
-is its own choice.
+This is a k-way merge that holds one piece of each part. Keys below the smallest last key of all pieces are
+complete, and are emitted. A DuckDB join would hold one whole side in memory, possibly with all values.
 """
 
 from __future__ import annotations
@@ -25,11 +23,11 @@ from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.limits import HISTORY_MERGE_BYTES, HISTORY_MERGE_PARTS, HISTORY_ROW_GROUP_ROWS, KIB, MIB
 
 HISTORY_PIECE_BYTES: Final = 1 * MIB
-"""Rows of one part that are taken up at once, about."""
+"""The approximate size of one piece of a part."""
 
 
 KEYS_SCHEMA: Final = pa.schema([ROWS_SCHEMA.field(name) for name in ("key", "main", "tombstone")])
-"""What has to be known of a key to say whether it was there."""
+"""The columns that decide whether a key exists."""
 
 NARROW_BYTES_MAX: Final = 1024 * MIB
 """Larger tables are sorted with 64-bit offsets: an array of Arrow's plain binary type ends at 2 GiB."""
@@ -39,7 +37,7 @@ _BUFFER_BYTES: Final = 256 * KIB
 
 
 def side_by_side(paths: Sequence[Path]) -> int:
-    """How many of these parts, from the first on, `newest_rows` may be given: two at least."""
+    """How many of the first parts `newest_rows` can merge at once; at least two."""
     size = 0
     with _damage_is_told():
         for count, path in enumerate(paths[:HISTORY_MERGE_PARTS]):
@@ -68,7 +66,7 @@ def newest_rows(paths: Sequence[Path], schema: pa.Schema = ROWS_SCHEMA) -> Itera
 
 @contextmanager
 def _damage_is_told() -> Iterator[None]:
-    """Arrow says the same of a damaged file and of many other things."""
+    """Arrow raises the same errors for a damaged file as for other failures."""
     try:
         yield
     except (pa.ArrowException, OSError) as e:
@@ -76,8 +74,8 @@ def _damage_is_told() -> Iterator[None]:
 
 
 class _Reader:
-    """One part, with the piece of it that is in memory. Of each key only the newest row is kept, so a piece
-    has more than one key once it is read, unless the part ends."""
+    """A part and its current piece. Only each key's newest row is kept, and a piece has more than one key
+    unless the part has ended."""
 
     def __init__(self, path: Path, schema: pa.Schema, files: ExitStack) -> None:
         file = parquet.ParquetFile(path, buffer_size=_BUFFER_BYTES, pre_buffer=False)
@@ -104,7 +102,7 @@ class _Reader:
         return key
 
     def take_before(self, bound: bytes | None) -> pa.Table:
-        """The rows of smaller keys than this one; None: all."""
+        """Take the rows with keys below this one, or with None all."""
         count = self._rows.num_rows
         if bound is not None:
             count = bisect_left(self._rows["key"], bound, key=methodcaller("as_py"))
@@ -123,14 +121,14 @@ def _rows_in_a_piece(metadata: parquet.FileMetaData, schema: pa.Schema) -> int:
 
 
 def sorted_by_key(tables: Iterable[pa.Table]) -> pa.Table:
-    """All rows, in the order that a part has. For tables that may be huge, see `in_groups_by_key`."""
+    """Sort by key and revision. For huge tables, use `in_groups_by_key`."""
     rows = pa.concat_tables(tables).combine_chunks()
     return rows.take(compute.sort_indices(rows, [("key", "ascending"), ("main", "ascending")]))
 
 
 def in_groups_by_key(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """The same of rows that come in the order of their revisions, a row group at a time: so they are not in
-    memory once more."""
+    """Sort rows that are in revision order by key, yielding one row group at a time to avoid a second
+    copy."""
     rows = pa.concat_tables(tables)
     schema = rows.schema
     if rows.nbytes > NARROW_BYTES_MAX:
@@ -150,7 +148,7 @@ def row_sizes(rows: pa.Table | pa.RecordBatch) -> pa.Array | pa.ChunkedArray:
 
 
 def spans(sizes: pa.Array | pa.ChunkedArray, rows_max: int, bytes_max: int) -> Iterator[tuple[int, int]]:
-    """Start and length of consecutive groups of rows. A row that is larger has one for itself."""
+    """The start and length of consecutive groups of rows. An oversized row gets its own group."""
     ends = compute.cumulative_sum(sizes)
     start, before = 0, 0
     while start < len(ends):
@@ -161,7 +159,7 @@ def spans(sizes: pa.Array | pa.ChunkedArray, rows_max: int, bytes_max: int) -> I
 
 
 def newest_of_each(rows: pa.Table) -> pa.Table:
-    """The last row of each key in rows that are in order."""
+    """The last row of each key, from sorted rows."""
     if rows.num_rows < 2:
         return rows
     rows = rows.combine_chunks()
@@ -171,13 +169,13 @@ def newest_of_each(rows: pa.Table) -> pa.Table:
 
 
 def without_deletions(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Of newest rows, those of keys that are there."""
+    """Drop the tombstones."""
     for table in tables:
         yield table.filter(compute.invert(table["tombstone"]))
 
 
 def write_keys(path: Path, tables: Iterable[pa.Table]) -> None:
-    """A file for `newest_rows`, of rows in KEYS_SCHEMA that are in order. Not durable: it is soon removed."""
+    """Write sorted rows in KEYS_SCHEMA to a temporary file for `newest_rows`. It is not synced."""
     with translated(f"write {path}"), parquet.ParquetWriter(path, KEYS_SCHEMA, compression="zstd") as writer:
         for table in tables:
             writer.write_table(table, HISTORY_ROW_GROUP_ROWS)

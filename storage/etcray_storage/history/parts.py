@@ -37,7 +37,7 @@ from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.limits import HISTORY_ROW_GROUP_ROWS, MIB
 
 HISTORY_ROW_GROUP_BYTES: Final = 4 * MIB
-"""Or fewer, if they are large: a reader holds a group of each part in memory."""
+"""Large rows end a row group early, because a reader holds one group of each part in memory."""
 
 
 COLUMNS: Final = ", ".join(ROWS_SCHEMA.names)
@@ -55,9 +55,8 @@ _NUMBERS: Final = tuple(field.name for field in ROWS_SCHEMA if pa.types.is_integ
 def write_part(
     tables: Iterable[pa.Table], directory: Path, name: str, first: int, last: int, base: bool = False
 ) -> Part | None:
-    """Write rows, ordered by key and revision, as a part that covers the revisions from `first` to `last`.
-    None if there are none. Durable, but nothing counts before the manifest says so. After a failure there is
-    nothing."""
+    """Durably write rows, ordered by key and revision, as a part that covers `first` to `last`. None if there
+    are no rows. The part takes effect only when a manifest lists it. A failure leaves no file."""
     path = directory / PARTS / name
     temporary = path.with_suffix(".new")
     rows, newest = 0, 0
@@ -93,7 +92,7 @@ def write_part(
 
 
 def in_groups(tables: Iterable[pa.Table]) -> Iterator[pa.RecordBatch]:
-    """The same rows, each batch a row group: so many rows, or bytes; a larger row has one for itself."""
+    """Regroup the rows into row groups, limited in rows and bytes. An oversized row gets its own group."""
     waiting: list[pa.Table] = []
     rows, size = 0, 0
     for table in tables:
@@ -108,7 +107,7 @@ def in_groups(tables: Iterable[pa.Table]) -> Iterator[pa.RecordBatch]:
 
 
 def _groups_of(tables: list[pa.Table]) -> Iterator[pa.RecordBatch]:
-    """The last one may go on in rows that follow."""
+    """The last group may be incomplete."""
     if not sum(table.num_rows for table in tables):
         return
     (rows,) = pa.concat_tables(tables).combine_chunks().to_batches()
@@ -117,7 +116,7 @@ def _groups_of(tables: list[pa.Table]) -> Iterator[pa.RecordBatch]:
 
 
 def _writer(path: Path) -> parquet.ParquetWriter:
-    """Statistics of values would only be in the way: nobody asks for a range of them."""
+    """Values get no statistics, because queries do not select ranges of them."""
     return parquet.ParquetWriter(
         path,
         PART_SCHEMA,
@@ -129,7 +128,7 @@ def _writer(path: Path) -> parquet.ParquetWriter:
 
 
 def _text(keys: pa.Array) -> pa.Array:
-    """What KEY_TEXT computes."""
+    """The column `key_text`, as KEY_TEXT computes it."""
     try:
         return keys.cast(pa.string())
     except pa.ArrowInvalid:  # some key is not UTF-8, which is rare
@@ -152,7 +151,8 @@ def checksum(path: Path) -> int:
 
 
 def why_damaged(directory: Path, part: Part, thorough: bool) -> str:
-    """Empty for a part that is whole. Size and footer are looked at, and all of it if `thorough`."""
+    """Describe the damage; empty if there is none. Checks size and footer, and with `thorough` the
+    checksum."""
     path = directory / PARTS / part.name
     try:
         size = path.stat().st_size
@@ -177,7 +177,7 @@ class KeyRange(Protocol):
 
 
 def row_groups(path: Path, columns: list[str], within: KeyRange | None = None) -> Iterator[pa.Table]:
-    """Those that may have keys in the range of `within`, or all. Raises StorageCorruptError."""
+    """The row groups that may have keys in `within`, or all. Raises StorageCorruptError."""
     try:
         with parquet.ParquetFile(path, pre_buffer=False) as file:
             place = file.schema_arrow.get_field_index("key")

@@ -31,7 +31,7 @@ from etcray_storage.history.tail import above
 from etcray_storage.limits import MIB
 
 PIECE_BYTES: Final = 2 * MIB
-"""What either side holds in memory of a part."""
+"""The bytes of a part that either side holds in memory."""
 RECEIVED_NUMBER: Final = 50_000_000
 """The names of received parts count from here, far from those that the store gives its own."""
 
@@ -93,7 +93,8 @@ class Receiver:
         self.received_bytes = 0
 
     def take(self, offer: Offer, after: int) -> None:
-        """Begin, or go on with a newer offer. Parts that both offers have are not fetched again."""
+        """Start the transfer, or continue it with a newer offer. Parts in both offers are not fetched
+        again."""
         self._drop_temporary()
         parts = [part for part in offer.parts if part.last_revision > after]
         with translated("remove received parts"):

@@ -1,8 +1,8 @@
-"""Who asked the gateways for what: the newest requests, in so many bytes.
+"""The audit log: the newest client requests, up to a size limit.
 
-They are no part of the history, and nothing depends on them. Batches come from the gateways. They are in
-memory, and in a file for the next start, until there are enough for a file of Parquet. The oldest such file
-goes when all are larger than they may be. A power loss may take what is newest.
+It is independent of the history's revisions. Batches from the gateways are kept in memory and in an
+append-only file, until there are enough for a Parquet file. The oldest Parquet file is removed when the limit
+is exceeded. A power loss may lose the newest requests.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from etcray_storage.history.rows import REQUESTS_SCHEMA, Requests
 from etcray_storage.limits import MIB
 
 REQUESTS: Final = "requests"
-"""The directory, beside that of the parts."""
+"""The name of its directory, inside the history's."""
 HISTORY_REQUESTS_FILE_BYTES: Final = 16 * MIB
-"""In memory, before they become a file; or a quarter of all that is kept, if that is less."""
+"""Requests are sealed into a file at this size, or at a quarter of the limit if that is less."""
 TABLES_MAX: Final = 64
-"""More pieces of what is in memory are made one; a query pays for each."""
+"""More in-memory tables than this are concatenated, because each adds to a query's cost."""
 _TAIL: Final = "tail.arrow"
 _NUMBER: Final = "[0-9]" * 10
 """The name of a sealed file. Files with other names are the user's, and are neither read nor removed."""
@@ -38,15 +38,17 @@ class RequestLog:
     """Used by one process at a time, from any of its threads."""
 
     def __init__(self, directory: Path, bytes_max: int) -> None:
-        """In a history's directory. What an earlier process left is there again. Raises OperatingError."""
+        """Open the log in a history's directory, with the requests of earlier processes. Raises
+        OperatingError."""
         self._directory: Final = directory / REQUESTS
         self._bytes_max: Final = bytes_max
         self._file_bytes: Final = min(HISTORY_REQUESTS_FILE_BYTES, bytes_max // 4)
         self._lock: Final = threading.Lock()
         self._is_whole = False
-        """The file of what is in memory: not while something is written, and so not after a failure."""
+        """The append-only file. None during a write, and therefore after a failed one."""
         self._leaving: list[Path] = []
-        """Files that no new query sees. They go with the next ones, when those that read them have ended."""
+        """Dropped files that running queries may still read. They are removed when the next files are
+        dropped."""
         with translated(f"open {self._directory}"):
             self._directory.mkdir(mode=0o700, exist_ok=True)
             for unfinished in self._directory.glob(f"{_NUMBER}.new"):
@@ -56,7 +58,7 @@ class RequestLog:
             self._begin()
 
     def append(self, rows: pa.Table) -> None:
-        """Raises OperatingError if there is no room; then they are not kept."""
+        """Raises OperatingError if the disk is full; the rows are then lost."""
         with self._lock, translated(f"write to {self._directory}"):
             if not self._is_whole:
                 self._begin()
@@ -82,7 +84,7 @@ class RequestLog:
             self._file.close()
 
     def _begin(self) -> None:
-        """A new file for what is in memory, and what comes now."""
+        """Start a new append-only file with the rows that are in memory."""
         path = self._directory / _TAIL
         temporary = path.with_suffix(".new")
         with replacing(path, temporary, durable=False):
@@ -114,6 +116,6 @@ class RequestLog:
 
 
 def _batches(path: Path) -> Iterator[pa.RecordBatch]:
-    """What is whole in the file of a process that ended anyhow."""
+    """The complete batches in a file that may end with a torn write."""
     with suppress(OSError, pa.ArrowInvalid), pa.OSFile(str(path)) as file:
         yield from pa.ipc.open_stream(file)

@@ -1,8 +1,8 @@
 # etcray: pure
-"""What the history may forget, and when: whole parts, the oldest first, and never the newest.
+"""Decides which parts retention drops: whole parts, oldest first, and never the newest.
 
-Where parts are dropped, a base takes their place: the state at their last revision, one row for each key
-that was there. So every revision from that one on can be asked for as before; an older one is refused.
+A base replaces the dropped parts. It has one row for each key that existed at their last revision, so that
+revision and all later ones can still be queried.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from etcray_storage.history.rows import Gap
 
 
 class Retention(msgspec.Struct, frozen=True):
-    """Keep at least this; None of a kind keeps all. A part goes when any of the three says so."""
+    """Retention limits; None means no limit. A part is dropped when it exceeds any of them."""
 
     age_seconds: int | None = None
-    """Rows that are younger stay."""
+    """Younger rows are kept."""
     revisions: int | None = None
-    """So many of the newest revisions stay."""
+    """The number of newest revisions to keep."""
     bytes: int | None = None
-    """The parts together, the base among them; the newest part stays, and its base, whatever their size."""
+    """The total size of the parts. The newest part and its base are kept regardless."""
 
 
 def parts_to_drop(parts: Sequence[Part], retention: Retention, position: int, now_ms: int) -> int:
-    """How many of the oldest parts can go. A base alone is none: it stands for what is gone already."""
+    """How many of the oldest parts can be dropped. A base alone is never dropped."""
     droppable = 0
     remaining = sum(part.bytes for part in parts)
     for count, part in enumerate(parts[:-1], start=1):
@@ -45,6 +45,7 @@ def parts_to_drop(parts: Sequence[Part], retention: Retention, position: int, no
 
 
 def gaps_after_cut(gaps: Sequence[Gap], cut: int) -> tuple[Gap, ...]:
-    """The gaps once all before `cut` is dropped: the state at `cut` is known, unless it lies in a gap."""
+    """The gaps after dropping everything before `cut`. The state at `cut` stays known unless it is in a
+    gap."""
     lost = max([cut - 1, *(gap.last for gap in gaps if gap.first <= cut)])
     return (Gap(1, lost), *(gap for gap in gaps if gap.first > cut))

@@ -1,4 +1,4 @@
-"""What passes into the history and out of it, as Arrow tables."""
+"""The Arrow schemas and records that go into and out of the history."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ import pyarrow as pa
 from etcray_storage.mvcc.tables.schema import REVISIONS_ARROW
 
 ROWS_SCHEMA: Final = REVISIONS_ARROW
-"""One row per changed key of a revision, with the meaning of `mvcc.rows.RevisionRow`: the columns in which
-the members send them, so that they are stored as they come."""
+"""One row per changed key and revision; see `mvcc.rows.RevisionRow`. Members send these columns, and they are
+stored unchanged."""
 
 HIDDEN: Final = "sub"
-"""The column that is NULL for who may not read every key: it counts the changes of others."""
+"""This column counts changes of other keys, so it is NULL for a user who may not read all keys."""
 
 LEASES_SCHEMA: Final = pa.schema(
     [("id", pa.int64()), ("ttl_seconds", pa.int64()), ("remaining_ms", pa.int64())]
@@ -46,26 +46,26 @@ REQUESTS_SCHEMA: Final = pa.schema(
         ("code", pa.string()),
     ]
 )
-"""Who asked a gateway for what, and how it went."""
+"""One row per client request in the audit log."""
 
 COMPACTIONS_SCHEMA: Final = pa.schema([("revision", pa.int64()), ("time_ms", pa.int64())])
 
 LOST_DELETION_SUB: Final = -1
-"""The sub revision of a deletion that the history did not see: the key was there before a gap and is not
-there after it, and the row stands at the gap's end."""
+"""The sub revision of an inferred deletion: the key existed before a gap and not after it. The row is at the
+revision after the gap."""
 
 
 class Compaction(NamedTuple):
     revision: int
     time_ms: int
-    """When it was noticed, in the clock of the one who follows."""
+    """When the history noticed it, by its own clock."""
 
 
 class HistoryBatch(NamedTuple):
-    """Every change of the revisions above `after_revision`, up to and including `through_revision`.
+    """Every change after `after_revision`, up to and including `through_revision`.
 
-    Whole revisions only, ordered by (main, sub). That nothing is missing is the sender's word: a member
-    that compacted above `after_revision` before it read may not claim it.
+    It has whole revisions, ordered by (main, sub). The sender guarantees that none is missing, so a member
+    that has dropped any of them must not send a batch.
     """
 
     after_revision: int
@@ -73,18 +73,18 @@ class HistoryBatch(NamedTuple):
     rows: pa.Table
     """In ROWS_SCHEMA."""
     compactions: list[Compaction]
-    """Noticed since the last batch; a batch may bring nothing else."""
+    """Those noticed since the last batch. A batch may have only these."""
 
 
 class Gap(NamedTuple):
-    """Revisions whose state is not known any more. Single rows of them may be."""
+    """Revisions whose states are unknown. Some of their rows may exist."""
 
     first: int
     last: int
 
 
 def merged(gaps: Iterable[Gap]) -> list[Gap]:
-    """In order, with those joined that overlap or touch."""
+    """Sort the gaps, and join those that overlap or touch."""
     joined: list[Gap] = []
     for gap in sorted(gaps):
         if joined and gap.first <= joined[-1].last + 1:
@@ -95,7 +95,7 @@ def merged(gaps: Iterable[Gap]) -> list[Gap]:
 
 
 class Requests(NamedTuple):
-    """What a query sees of who asked for what."""
+    """The audit log as one query sees it."""
 
     files: list[str]
     rows: pa.Table
@@ -112,7 +112,7 @@ class MemberLogs(NamedTuple):
 
 
 class SideTables(NamedTuple):
-    """What has no history of its own: shipped with every query."""
+    """Tables without a history, which are sent with every query."""
 
     leases: pa.Table
     """In LEASES_SCHEMA."""
@@ -120,7 +120,7 @@ class SideTables(NamedTuple):
     """In MEMBERS_SCHEMA."""
     requests: Requests
     are_known: bool = True
-    """False: no member said which leases and members there are."""
+    """False if no member reported the leases and members."""
     logs: MemberLogs | None = None
 
 

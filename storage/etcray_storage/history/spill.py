@@ -1,7 +1,8 @@
-"""Where queries put what does not fit their memory: `spill/N/` in the history's directory, for worker N.
+"""The temporary files of queries that exceed their memory: `spill/N/` in the history's directory, for worker
+N.
 
-These files hold values, so they must not outlast their query. DuckDB removes them; after a worker was killed
-its parent does, and after a crash whoever opens the store next, as an erasure does.
+These files hold values, so they must not outlast their query. DuckDB removes them. After a worker was killed
+its parent does, and after a crash the next open of the store does.
 """
 
 from __future__ import annotations

@@ -37,11 +37,11 @@ from etcray_storage.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
 from etcray_storage.lineage import Ancestor, Lineage
 
 HISTORY_COMPACTIONS_MAX: Final = 10_000
-"""Compactions that the history remembers, newest first."""
+"""The history remembers this many of the newest compactions."""
 
 
 COPIED_TAIL_PART: Final = 1 / 8
-"""Of its limit: a larger tail is sealed before the history is copied."""
+"""A tail above this fraction of its limit is sealed before the history is copied."""
 
 LOCK: Final = "LOCK"
 _NUMBER: Final = "[0-9]" * 8
@@ -53,7 +53,7 @@ class StoreStatus(msgspec.Struct, frozen=True):
 
     position: int
     first_revision: int
-    """The oldest revision from which on every state is known, but for `gaps`."""
+    """The oldest revision whose state is known. Later ones are known except for `gaps`."""
     rows: int
     parts: int
     part_bytes: int
@@ -86,18 +86,18 @@ class Snapshot:
         """Its reader may copy values to temporary files."""
 
     def release(self) -> None:
-        """Let the files go. Idempotent."""
+        """Unpin the files. Idempotent."""
         store, self._store = self._store, None
         if store is not None:
             store.unpin(self)
 
 
 class HistoryStore:
-    """One directory. `append`, `seal`, `begin_base`, `verify`, `clear` and `close` belong to one thread;
-    `forget`, `snapshot`, `status` and `Snapshot.release` may be called from any.
+    """A history directory. `append`, `seal`, `begin_base`, `verify`, `clear` and `close` belong to one
+    thread; `forget`, `snapshot`, `status` and `Snapshot.release` may be called from any.
 
-    After a StorageFatalError the store has to be closed and opened again. After a StorageFullError all is as
-    it was, and may be tried again.
+    After a StorageFatalError the store must be closed and reopened. A StorageFullError changes nothing, and
+    the call may be retried.
     """
 
     def __init__(self, directory: Path, lock: int, manifest: Manifest, tail: Tail, damage: list[str]) -> None:
@@ -106,21 +106,21 @@ class HistoryStore:
         self.ancestors: tuple[Ancestor, ...] = ()
         """From the cluster's spec, which outlives the loss of this directory."""
         self.damage = damage
-        """What was found broken and thrown away, in words. The rows are fetched again from the members."""
+        """Descriptions of damaged files that were dropped. Their rows are fetched again from the members."""
         self._lock_file = lock
         self._manifest = manifest
         self._tail = tail
         self._marks = {part: marks_in_part(directory / PARTS / part.name, part) for part in manifest.parts}
         self._now_ms: Callable[[], int] = lambda: 0
         self.forgetting = threading.RLock()
-        """Held by whoever drops parts. Taken before `changing`."""
+        """Held while parts are dropped. Taken before `changing`."""
         self.changing = threading.RLock()
-        """Held by whoever writes the tail or the manifest, for as long as that takes."""
+        """Held while the tail or the manifest is written."""
         self._mutex = threading.Lock()
         """Held to publish a change of manifest or tail, to copy both, and for the three fields below."""
         self._snapshots: set[Snapshot] = set()
         self._pins: Counter[str] = Counter()
-        """Snapshots that use a part."""
+        """The number of snapshots that use each part."""
         self._doomed: set[str] = set()
         """Parts that no manifest names and a snapshot still uses."""
 
@@ -181,7 +181,7 @@ class HistoryStore:
 
     @classmethod
     def _begin_anew(cls, directory: Path, lock: int, manifest: Manifest, damage: list[str]) -> HistoryStore:
-        """Begin a new tail behind the parts of this manifest."""
+        """Start a new tail after the parts of this manifest."""
         manifest = msgspec.structs.replace(
             manifest,
             sequence=_free_sequence(directory, manifest),
@@ -195,14 +195,14 @@ class HistoryStore:
     # --- following ----------------------------------------------------------------------------
     @property
     def position(self) -> int:
-        """Complete through this revision, but for the gaps. A new store has 1: etcd's first revision, at
-        which there is nothing."""
+        """The store is complete through this revision, except for gaps. A new store is at 1, etcd's empty
+        first revision."""
         return self._tail.position
 
     def append(self, batch: HistoryBatch) -> int:
-        """Store a batch, behind a new part if the tail is large. Returns how many rows were new: what a batch
-        repeats is skipped, so it may be sent again after a doubt. The end of the process takes nothing of it
-        any more; a power loss may, for some seconds, what the members still have."""
+        """Store a batch, first sealing the tail if it is large. Returns the number of new rows; repeated
+        revisions are skipped, so a batch may be sent again. It survives a process crash. A power loss may
+        lose the last seconds of rows that the members still have."""
         with self.changing:
             if self._tail.rows >= HISTORY_TAIL_ROWS_MAX or self._tail.bytes >= HISTORY_TAIL_BYTES_MAX:
                 self.seal()
@@ -231,8 +231,8 @@ class HistoryStore:
         return int(rows.num_rows)
 
     def _append_as_part(self, rows: pa.Table, through: int, compactions: Sequence[Compaction]) -> None:
-        """One revision may delete all keys. The tail is held in memory by every query worker, so it must not
-        get that large."""
+        """Write a huge batch, such as the deletion of all keys, directly as a part, because every query
+        worker holds the tail in memory."""
         self.seal()
         manifest, first = self._manifest, self._manifest.sealed_through + 1
         name = f"{manifest.sequence:08}-{first}-{through}.parquet"
@@ -258,7 +258,7 @@ class HistoryStore:
                 raise
 
     def write_tail(self) -> Part | None:
-        """The tail's rows as a part that does not count yet; None if it has no rows."""
+        """Write the tail's rows as a part that is not yet in the manifest. None if there are no rows."""
         first, last = self._manifest.sealed_through + 1, self._tail.position
         if not self._tail.rows:
             return None
@@ -342,15 +342,15 @@ class HistoryStore:
         return compact_revision > self.position
 
     def begin_base(self, compact_revision: int) -> BaseBuilder:
-        """Begin again at a revision that a member still has, behind a gap."""
+        """Restart after a gap, at a revision that a member still has."""
         assert self.needs_base(compact_revision), f"a base at {compact_revision} for position {self.position}"
         return BaseBuilder(self, compact_revision)
 
     def forget(
         self, is_cancelled: Callable[[], bool] = lambda: False, retention: Retention | None = None
     ) -> bool:
-        """Drop what retention does not ask to keep, the oldest first, or some of it: True if there is more.
-        Following goes on meanwhile. Raises StorageCorruptError if a part is damaged: `verify` knows which."""
+        """Drop some of the oldest parts that exceed retention. Returns True if more remain to drop. Appends
+        continue meanwhile. Raises StorageCorruptError if a part is damaged; `verify` finds it."""
         with self.forgetting:
             return self._forget(is_cancelled, retention or self.retention)
 
@@ -378,7 +378,7 @@ class HistoryStore:
         return self._droppable(retention) > 0
 
     def _put_in_place(self, dropped: tuple[Part, ...], base: Part | None) -> None:
-        """Replace the oldest parts by what is kept of them; not if damage was found in them meanwhile."""
+        """Replace the oldest parts with their base, unless they were dropped as damaged meanwhile."""
         with self.changing:
             manifest = self._manifest
             if manifest.parts[: len(dropped)] != dropped:
@@ -409,7 +409,7 @@ class HistoryStore:
 
     # --- reading ------------------------------------------------------------------------------
     def snapshot(self) -> Snapshot:
-        """All of it, now. Costs no disk access. Call its `release` when done."""
+        """The current history, without disk access. Call its `release` when done."""
         with self._mutex:
             snapshot = Snapshot(self, self._manifest, self._tail, self._sealed_marks())
             self._pins.update(snapshot.names)
@@ -420,8 +420,8 @@ class HistoryStore:
         return [mark for of_part in self._marks.values() for mark in of_part]
 
     def snapshot_to_copy(self) -> Snapshot:
-        """As `snapshot`, for whoever copies it again and again. The tail is sealed first if it is worth a
-        part: so each row is copied once as a part, and few again and again with the tail."""
+        """As `snapshot`, for repeated copying. A large tail is sealed first, so most rows are copied only
+        once, in a part."""
         with self.changing:
             tail = self._tail
             if (
@@ -455,8 +455,8 @@ class HistoryStore:
             )
 
     def verify(self) -> list[str]:
-        """Read every part and compare its checksum. The first damaged one goes, with all that follows it:
-        the position goes back, and the rows are fetched again."""
+        """Check every part's checksum. The first damaged part and all later ones are dropped: the position
+        goes back, and the rows are fetched again."""
         damage: list[str] = []
         with self.changing:
             intact = _intact(self.directory, self._manifest, damage, thorough=True)
@@ -497,8 +497,8 @@ def _intact(directory: Path, manifest: Manifest, damage: list[str], thorough: bo
 
 
 def _cut(manifest: Manifest, intact: tuple[Part, ...]) -> Manifest:
-    """The manifest without what follows these parts. A gap that goes on behind them goes as a whole, with
-    the parts in it: the deletions at its end would be missing."""
+    """The manifest cut after these parts. A gap that extends past the cut is dropped whole, with its parts,
+    because the deletions at its end would be missing."""
     through = intact[-1].last_revision if intact else 1
     for gap in manifest.gaps:
         if gap.first <= through <= gap.last:

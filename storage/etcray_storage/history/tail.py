@@ -1,16 +1,14 @@
-"""The tail: the newest rows, in memory for queries, and in a file for the next start.
+"""The tail: the newest rows, in memory for queries and in a file for the next start.
 
-The file is a row of frames, one for each batch: a checksum of the rest, the position that the batch reaches
-with the compactions that it tells of, and its rows as an Arrow record batch, which is how the members send
-them. So a batch costs one write of what is there already; a transaction of DuckDB's would cost far
-more, for a file that queries never read.
+The file has one frame per batch: a checksum, a header with the new position and compactions, and the Arrow
+record batch as the member sent it. A batch therefore costs one write, far less than a DuckDB transaction.
 
-Nobody waits until it is on the disk: what a power loss takes from the end of the file is fetched again from
-the members. Only what they have compacted may not come again, so the file is synced when that is told. The
-end of the process takes nothing that was written.
+Appends are not synced, because rows lost in a power failure are fetched again from the members. Compacted
+rows may not be available again, so the file is synced when a compaction is recorded. A process crash loses
+nothing.
 
-The file is only ever appended to; sealing begins a new one under a new name, and the old one is removed once
-the manifest has left it.
+The file is append-only. Sealing starts a new file, and the old one is removed once the manifest no longer
+lists it.
 """
 
 from __future__ import annotations
@@ -34,25 +32,25 @@ from etcray_storage.history.imports import marks_in
 from etcray_storage.history.rows import ROWS_SCHEMA, Compaction
 
 _SIZES: Final = struct.Struct("<IIQ")
-"""Begins a frame: the checksum of what follows, the bytes of the head, and of the rows."""
+"""The prefix of a frame: the checksum of the rest, and the sizes of header and rows."""
 
 
 class _Head(msgspec.Struct, frozen=True, array_like=True):
-    """What a frame says beside its rows."""
+    """The header of a frame."""
 
     position: int
     compactions: Sequence[Compaction] = ()
 
 
 class Tail:
-    """One tail file, open to be appended to. Not thread-safe."""
+    """One tail file, open for appending. Not thread-safe."""
 
     def __init__(
         self, path: Path, position: int, tables: list[pa.Table], compactions: list[Compaction]
     ) -> None:
         self.path: Final = path
         self.position = position
-        """Never goes back. Always what the file's last frame says."""
+        """The position in the file's last frame. It never decreases."""
         self.tables = tables
         """All rows of the file, in the order of their revisions. A query pays for each table."""
         self.rows: int = sum(table.num_rows for table in tables)
@@ -73,8 +71,8 @@ class Tail:
 
     @classmethod
     def open(cls, path: Path, sealed_through: int) -> Tail:
-        """Read an existing file, and cut off what is not whole at its end: a crash left it. Raises
-        StorageCorruptError if nothing is whole, or if it does not continue the parts."""
+        """Read an existing file, and truncate a torn frame at its end. Raises StorageCorruptError if it has
+        no complete frame, or does not continue the parts."""
         if not path.exists():
             raise StorageCorruptError(f"{path.name} is missing")
         with translated(f"read {path}"):
@@ -102,8 +100,7 @@ class Tail:
         return cls(path, position, joined, compactions)
 
     def append(self, rows: pa.Table, position: int, compactions: Sequence[Compaction]) -> None:
-        """Survives the end of the process when this returns. Nothing is left of a batch for which there is no
-        room."""
+        """The batch survives a process crash once this returns. If the disk is full, none of it is stored."""
         length = self.path.stat().st_size
         try:
             with translated(f"append to {self.path}"):
@@ -124,16 +121,16 @@ class Tail:
             self.bytes += rows.nbytes
 
     def sync(self) -> None:
-        """Survives a power loss, too, when this returns."""
+        """Make the appended batches survive a power loss."""
         sync_file(self.path)
 
     def close(self) -> None:
-        """Idempotent. What a full disk did not take is not missed: its `append` has failed."""
+        """Idempotent. A full disk is ignored here, because the affected `append` has already failed."""
         with suppress(OSError):
             self._file.close()
 
     def remove(self) -> None:
-        """Close and remove the file: the manifest has left it."""
+        """Close and remove the file, once the manifest no longer lists it."""
         self.close()
         with translated(f"remove {self.path}"):
             self.path.unlink()
@@ -155,7 +152,7 @@ def _frame(head: _Head, rows: pa.Table) -> tuple[bytes, bytes, pa.Buffer]:
 
 
 def _frames(content: bytes) -> Iterator[tuple[_Head, pa.Table, int]]:
-    """Each frame's head and rows, and where it ends, up to the first that is not whole."""
+    """Yield each frame's header, rows and end offset, up to the first incomplete frame."""
     view, start = memoryview(content), 0
     while start + _SIZES.size <= len(content):
         checksum, head_bytes, body_bytes = _SIZES.unpack_from(content, start)

@@ -212,7 +212,7 @@ def _built_in(data: bytes, start: int, end: int, kind: int) -> Any:
 
 
 def _embedded_json(content: bytes) -> Any:
-    """It goes into the result as it is, so it must be checked."""
+    """The raw JSON is validated, because it is embedded in the result unchanged."""
     try:
         content.decode()
         return _checked_json(content)
@@ -245,7 +245,7 @@ def _read_unknown(data: bytes, at: int, end: int, tag: int, into: dict[str, Any]
 
 
 def _add_unknown(into: dict[str, Any], tag: int, value: Any) -> None:
-    """Kubernetes stores empty fields too, and as a rule does not show them. A repeated one becomes a list."""
+    """Kubernetes stores empty fields but usually does not show them. A repeated field becomes a list."""
     if not value:
         return
     name = str(tag >> 3)

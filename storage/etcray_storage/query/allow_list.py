@@ -1,12 +1,12 @@
 # etcray: pure
-"""Which statements may run: a check of the syntax tree, by what is allowed.
+"""Checks a statement's syntax tree against an allow list.
 
-In DuckDB a statement that is a SELECT to every client can delete, copy and write files, because a common
-table expression may hold any of them; and a table's name may be a file's. So the tree is walked to its
-last leaf, and whatever is not known here is refused: kinds of query, of table, of expression, and names of
-tables and functions. A new version of DuckDB brings new ones, and they are refused until they are looked at.
+In DuckDB a SELECT can delete, copy and write files, because a common table expression may hold any statement,
+and a table name may be a file name. So the whole tree is walked, and every unknown kind of query, table or
+expression, and every unknown table or function name, is refused. Additions in a new DuckDB are refused until
+they are reviewed.
 
-The tree is the JSON that DuckDB's `json_serialize_sql` makes. This module is pure: text in, verdict out.
+The tree is the JSON from DuckDB's `json_serialize_sql`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from etcray_storage.query.schema import TABLES
 QUERY_NODES: Final = frozenset({"SELECT_NODE", "SET_OPERATION_NODE", "RECURSIVE_CTE_NODE", "CTE_NODE"})
 
 TABLE_NODES: Final = frozenset({"EMPTY", "SUBQUERY", "JOIN", "EXPRESSION_LIST", "COLUMN_DATA", "PIVOT"})
-"""Beside BASE_TABLE, TABLE_FUNCTION and SHOW_REF, which name something."""
+"""Table types allowed besides BASE_TABLE, TABLE_FUNCTION and SHOW_REF, whose names are checked."""
 
 MODIFIERS: Final = frozenset({
     "LIMIT_MODIFIER", "LIMIT_PERCENT_MODIFIER", "DISTINCT_MODIFIER", "ORDER_MODIFIER",
@@ -34,7 +34,7 @@ EXPRESSIONS: Final = frozenset({
     "BETWEEN", "CASE", "CAST", "COLLATE", "COLUMN_REF", "COMPARISON", "CONJUNCTION", "CONSTANT",
     "LAMBDA", "LAMBDA_REF", "OPERATOR", "PARAMETER", "POSITIONAL_REFERENCE", "STAR", "SUBQUERY", "TYPE",
 })  # fmt: skip
-"""Beside FUNCTION and WINDOW, which name something."""
+"""Expression classes allowed besides FUNCTION and WINDOW, whose names are checked."""
 
 _CTE_NAME: Final = re.compile(r"[^\W\d]\w*")
 """A letter first, no dots or slashes: a name like this cannot be a file's."""
@@ -54,7 +54,7 @@ class Allowed(NamedTuple):
     lists_tables: bool
     """It is SHOW TABLES."""
     texts: frozenset[str] = frozenset()
-    """Its literals between quotes."""
+    """Its string literals."""
     log_calls: tuple[list[dict[str, Any]], ...] = ()
     """The arguments of each call of raft_log, as they are in the tree."""
 
@@ -78,7 +78,7 @@ def check(tree: str, catalog: Set[str] = frozenset()) -> Allowed:
 
 
 class _Walk:
-    """One walk over one tree, on a stack of its own: a deep tree must not be able to end the process."""
+    """One traversal of a tree. It uses an explicit stack, so that a deep tree cannot crash the process."""
 
     def __init__(self, catalog: Set[str]) -> None:
         self._catalog = catalog
@@ -86,7 +86,7 @@ class _Walk:
         self._texts: set[str] = set()
         self._log_calls: list[list[dict[str, Any]]] = []
         self._stack: list[tuple[Any, frozenset[str]]] = []
-        """What is still to be looked at, with the names of the common table expressions that it sees."""
+        """The nodes still to check, each with the names of the common table expressions in its scope."""
 
     def statement(self, node: dict[str, Any]) -> Allowed:
         listing = node.get("from_table", {})
@@ -129,7 +129,7 @@ class _Walk:
         self._stack += [(value, scope) for key, value in node.items() if key != "cte_map"]
 
     def _common_tables(self, entries: list[dict[str, Any]], scope: frozenset[str]) -> frozenset[str]:
-        """Each sees those before it, and the query sees all."""
+        """Each common table expression sees the earlier ones, and the query sees all."""
         for entry in entries:
             self._stack.append((entry["value"], scope))
             scope = scope | {_cte_name(entry["key"])}

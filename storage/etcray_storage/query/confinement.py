@@ -47,7 +47,7 @@ _READ_DIR: Final = 1 << 3
 _SPILL_RIGHTS: Final = 1 << 1 | _READ_FILE | _READ_DIR | 1 << 5 | 1 << 8 | 1 << 14
 """Also write, remove, create and truncate a plain file."""
 _FILE_RIGHTS_BY_VERSION: Final = {1: 13, 2: 14, 3: 15, 4: 15, 5: 16}
-"""How many rights there are; later versions have as many as the last."""
+"""The number of access rights by Landlock version; later versions have as many as the last."""
 _TCP_RIGHTS: Final = 0b11
 _SCOPES: Final = 0b11
 _KERNEL: Final = (Path("/proc"), Path("/sys"))
@@ -76,11 +76,11 @@ class _CapabilityData(ctypes.Structure):
 def confine(
     readable: Path, address_space_mib: int, *also: Path, spill: Path | None = None, spill_bytes: int = 0
 ) -> None:
-    """Give all of it up, for good. `readable` is the only directory whose files can still be opened, with
-    those of `also` that there are.
+    """Confine this process irreversibly. Only files in `readable` and in the existing paths of `also` can
+    still be opened.
 
-    Raises OSError where the system refuses something that it should grant. A kernel without Landlock is not
-    an error: the other layers remain.
+    Raises OSError if the system refuses a call that it should grant. A kernel without Landlock is not an
+    error: the other layers remain.
     """
     threads = len(os.listdir("/proc/self/task"))
     assert threads == 1, f"{threads} threads: what is given up here holds only for the one that gives it up"
@@ -95,7 +95,7 @@ def confine(
 
 
 def end_with_parent() -> None:
-    """Be killed when the thread ends that started this process."""
+    """Have the kernel kill this process when the thread that started it ends."""
     libc = ctypes.CDLL(None, use_errno=True)
     _check(libc.prctl(_PR_SET_PDEATHSIG, _SIGKILL, 0, 0, 0), "prctl(PR_SET_PDEATHSIG)")
 
@@ -114,7 +114,7 @@ def limit_resources(address_space_mib: int, file_bytes: int = 0) -> None:
 
 
 def restrict_files(libc: ctypes.CDLL, *readable: Path, spill: Path | None = None) -> bool:
-    """Landlock: False where the kernel has none."""
+    """Apply Landlock. False if the kernel lacks it."""
     syscall = libc.syscall
     syscall.restype = c_long
     version = syscall(
@@ -153,7 +153,7 @@ def _allow(libc: ctypes.CDLL, rules: int, path: Path, rights: int) -> None:
 
 
 def drop_capabilities(libc: ctypes.CDLL) -> None:
-    """Of root; anyone else has none."""
+    """Drop all capabilities. Only root has any."""
     header = _CapabilityHeader(_LINUX_CAPABILITY_VERSION_3, 0)
     nothing = (_CapabilityData * 2)()
     _check(libc.capset(byref(header), byref(nothing)), "capset")

@@ -36,7 +36,7 @@ PythonFunction = tuple[Callable[..., str | None], Sequence[str]]
 """A function that returns text, and the SQL types of its parameters."""
 
 SCHEMA: Final = "store"
-"""Where the relations are that users do not name."""
+"""The schema of the internal relations, which users cannot name."""
 
 _EXPLAIN: Final = re.compile(r"\s*EXPLAIN(\s+ANALYZE)?\s+", re.IGNORECASE)
 _PARAMETER_TYPE: Final = re.compile(
@@ -47,7 +47,7 @@ _PARAMETER_TYPE: Final = re.compile(
 
 
 class Resources(NamedTuple):
-    """What an instance may use beside its memory."""
+    """An instance's limits other than memory."""
 
     threads: int = 1
     spill_directory: str = ""
@@ -246,7 +246,8 @@ class QueryEngine:
         self._connection.execute(f"CREATE TYPE {name} AS ENUM (SELECT unnest($1::VARCHAR[]))", [list(values)])
 
     def moment(self, text: str) -> str | None:
-        """What a time without a zone means here, with its offset; None if it is no time."""
+        """A time without a zone, resolved in the query's zone and with its offset; None if it is not a
+        time."""
         query = "SELECT CAST(TRY_CAST($1 AS TIMESTAMPTZ) AS VARCHAR)"
         found: str | None = self._connection.execute(query, [text]).fetchall()[0][0]
         return found
@@ -276,7 +277,7 @@ def _numpy_or_placeholder() -> Iterator[None]:
 
 
 def failed(error: BaseException) -> QueryFailedError:
-    """Any error that came out of a query, as one of ours."""
+    """Convert any error of a query to a QueryFailedError."""
     if isinstance(error, QueryFailedError):
         return error
     text = str(error)

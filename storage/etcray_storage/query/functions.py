@@ -90,7 +90,7 @@ _WORDS: Final = """
 """
 
 _MADE_BY_THE_PARSER: Final = ("is distinct from", "is not distinct from", "unnest")
-"""Names that only an operator or a clause leads to."""
+"""Functions that are reached only through an operator or a clause."""
 
 MACROS: Final = frozenset(name.partition("(")[0] for name in SCALAR_FUNCTIONS)
 """etcray's own, which are created for a query that names them."""

@@ -52,7 +52,7 @@ class Query(msgspec.Struct, frozen=True):
     readable: list[tuple[bytes, bytes]] | None = None
     """The keys that the user may read, as `readable.Intervals`; None: every one."""
     readable_through: int = 0
-    """The revision at which he might read them; what is newer is not for him. Without `readable`: any."""
+    """The revision at which `readable` was checked. Newer rows are hidden. Ignored without `readable`."""
     only_columns: bool = False
     """Do not run it: the result has its columns, and no rows."""
     postgres: dict[str, str] | None = None
@@ -70,17 +70,17 @@ class LogRange(msgspec.Struct, frozen=True):
 
 
 class QueryAnswer(msgspec.Struct, frozen=True):
-    """What became of it. `error_code` is empty if it worked."""
+    """The result of a query. `error_code` is empty on success."""
 
     error_code: str
     error_message: str
     revision: int
-    """Everything up to here was seen, and nothing later."""
+    """The query saw all revisions up to this one, and no later ones."""
     rows: int = 0
     elapsed_ms: float = 0.0
-    """In the worker."""
+    """The time spent in the worker."""
     arrow: bytes = b""
-    """An Arrow IPC stream; `result_types` says what its schema tells."""
+    """An Arrow IPC stream; `result_types` describes its schema."""
     wanted_logs: list[LogRange] = []
     """If there are any, the query has to be run again with these entries: see `raft_log`."""
 
@@ -90,7 +90,7 @@ class Kind(IntEnum):
     RUN = 2
     CANCEL = 3
     BEGUN = 4
-    """The worker has the query. A worker that ends before did not end because of it."""
+    """The worker has received the query. If it ends earlier, the query was not the cause."""
     ANSWER = 5
 
 
@@ -103,11 +103,11 @@ class Run(msgspec.Struct, frozen=True):
     parts: list[str]
     gaps: list[Gap]
     tail_epoch: int
-    """A tail of another epoch than the one that the worker has replaces it; the same adds to it."""
+    """The rows sent extend the worker's tail if the epoch is the same, and replace it otherwise."""
     sizes: list[int]
     memory_mib: int
     forgets: bool = False
-    """Retention is in force: that the beginning is gone is no news."""
+    """Retention is configured, so a gap at the beginning needs no warning."""
     request_files: list[str] = []
     keeps_requests: bool = False
     knows_sides: bool = True

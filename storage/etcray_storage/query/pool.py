@@ -1,9 +1,9 @@
-"""The parent's side of the workers: who runs which query, for how long, and what becomes of a worker.
+"""The pool of worker processes: assigns queries, enforces their timeouts, and replaces workers.
 
-Each of a few slots is a thread with a worker process. A slot takes a query from the queue, sends it what it
-does not have yet, and waits for the answer. The caller's own thread is the watchdog: when the time is over,
-or the query is cancelled, it asks the worker to stop, and kills it if it does not. A worker that ended, or
-that its queries have worn out, is replaced by its slot; the other slots do not notice.
+Each slot is a thread with one worker. It takes a query from the queue, sends the worker the rows that it
+lacks, and waits for the answer. The caller's thread is the watchdog: on a timeout or cancellation it
+interrupts the worker, and kills it if necessary. A slot replaces a worker that has ended or grown too large,
+without affecting the other slots.
 """
 
 from __future__ import annotations
@@ -45,18 +45,18 @@ from etcray_storage.query_limits import QueryLimits
 _DEFAULT_LIMITS: Final = QueryLimits()
 
 HISTORY_CANCEL_SECONDS: Final = 1.0
-"""A cancelled query that has not ended by then loses its process."""
+"""The worker of a cancelled query is killed if the query has not ended after this long."""
 
 _RESTART_SECONDS: Final = 1.0
 """Between two attempts to start a worker that does not start."""
 
 
 _LOOK_SECONDS: Final = 5.0
-"""How often a slot looks whether its idle worker is still there."""
+"""How often a slot checks that its idle worker is alive."""
 
 
 class _Job:
-    """A query on its way."""
+    """A queued or running query."""
 
     def __init__(self, query: Query, snapshot: Snapshot, sides: SideTables) -> None:
         self.query = query
@@ -65,7 +65,8 @@ class _Job:
         self.changed = threading.Condition()
         """Held to read or change the fields below; notified at every change."""
         self.process: WorkerProcess | None = None
-        """Set while it runs, so whoever holds `changed` cannot kill the worker of another query."""
+        """Set only while the query runs, so a thread that holds `changed` cannot kill another query's
+        worker."""
         self.answer: QueryAnswer | None = None
         self.cancelled = False
         self.late = False
@@ -94,8 +95,8 @@ class QueryPool:
         workers: int = HISTORY_QUERY_WORKERS,
         limits: QueryLimits = _DEFAULT_LIMITS,
     ) -> None:
-        """Start one, and the others with the first query: each takes 0.1 GB, and many are never asked.
-        Queries may come at once, and wait until a worker is ready."""
+        """Starts one worker now and the others with the first query, because each takes 0.1 GB and many
+        clusters never run SQL. Queries wait until a worker is ready."""
         self._directory = directory
         self._limits = limits
         self._workers = workers
@@ -116,7 +117,7 @@ class QueryPool:
         """Why the last worker did not start; empty if it did."""
         self._stopped = threading.Event()
         self._asked = threading.Event()
-        """Somebody has a query, or the pool ends."""
+        """Set by the first query, or when the pool closes."""
         self._queue: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
         """Bounded by what `run` lets in."""
         self._jobs_max = workers + HISTORY_QUERIES_WAITING_MAX
@@ -160,7 +161,7 @@ class QueryPool:
         return True
 
     def process_ids(self) -> list[int]:
-        """Of the workers that there are now."""
+        """The process IDs of the current workers."""
         with self._mutex:
             return [process.process_id for process in self._processes.values()]
 
@@ -210,10 +211,10 @@ class QueryPool:
         return None
 
     def _watch(self, job: _Job) -> QueryAnswer:
-        """Wait for the answer; stop the query when its time is over, and kill it when it does not stop.
+        """Wait for the answer. Interrupt the query at its timeout, and kill the worker if it does not stop.
 
-        Its time begins when a worker takes it, and the worker looks at the clock itself. So a query that was
-        taken gets twice its time here, and one that was not is sent away after once.
+        The worker enforces the timeout itself, from when it takes the query. So a running query gets twice
+        the timeout here, and one that is still queued is refused after one timeout.
         """
         seconds = job.query.timeout_ms / 1000
         for _ in range(2):
@@ -226,7 +227,7 @@ class QueryPool:
         return job.answer
 
     def _send_away(self, job: _Job) -> None:
-        """Answer a query that nobody works on."""
+        """Refuse the query if no worker has taken it."""
         with self._mutex:
             ready = len(self._ready)
         with job.changed:
@@ -242,7 +243,7 @@ class QueryPool:
                 job.answer = job.failed(UNAVAILABLE, text)
 
     def _stop(self, job: _Job, seconds: float) -> None:
-        """Ask the worker to stop, kill it, and wait for what its slot makes of that."""
+        """Interrupt the worker, kill it after `seconds`, and wait for the slot's answer."""
         with job.changed:
             job.late = not job.cancelled
             if job.process is not None:
@@ -253,7 +254,7 @@ class QueryPool:
             job.changed.wait_for(lambda: job.answer is not None)
 
     def _serve(self, slot: int) -> None:
-        """One slot's thread: a worker after another, each until it ends."""
+        """The thread of one slot: runs a worker, and replaces it when it ends."""
         if slot:
             self._asked.wait()
         while not self._stopped.is_set():
@@ -272,7 +273,7 @@ class QueryPool:
         self._drain()
 
     def _run_worker(self, slot: int, process: WorkerProcess) -> str:
-        """Until it ends. Returns why it did not start, or nothing if it did."""
+        """Serve queries until the worker ends. Returns why it failed to start, or an empty string."""
         has_started = False
         with self._mutex:
             self._processes[slot] = process
@@ -295,7 +296,7 @@ class QueryPool:
         return "" if has_started else process.errors or f"its process ended with status {status}"
 
     def _drain(self) -> None:
-        """Answer what nobody will work on any more."""
+        """Fail the queued queries at shutdown."""
         with suppress(queue.Empty):
             while True:
                 job = self._queue.get_nowait()
@@ -303,7 +304,7 @@ class QueryPool:
                     job.finish(job.failed(UNAVAILABLE, "the history is shutting down: retry in a moment"))
 
     def _feed(self, process: WorkerProcess) -> None:
-        """Give a ready worker one query after the other, until it ends, is worn, or the pool ends."""
+        """Pass queries to a ready worker until it ends or grows too large, or the pool closes."""
         while not process.has_ended() and not process.is_worn():
             try:
                 job = self._queue.get(timeout=_LOOK_SECONDS)

@@ -1,16 +1,15 @@
-"""What a user may read of the history, taken out of it before DuckDB sees anything.
+"""Filters the history to the keys that a user may read, before DuckDB sees it.
 
-A condition in a view would not do. DuckDB moves conditions about, so that one of the user's may run first and
-raise an error that quotes a row; and its plans tell what Parquet files say of their rows. So for a user who
-may not read every key, DuckDB opens no file. Arrow reads them, and hands over the rows of his keys: whatever
-SQL finds out, it finds out about those.
+A condition in a view is not enough. DuckDB reorders conditions, so a user's condition may run first and raise
+an error that quotes a hidden row, and query plans reveal Parquet statistics. So for a restricted user DuckDB
+opens no file: Arrow reads the files and passes on only the permitted rows.
 
-What is wanted of them is left to DuckDB, which passes columns and comparisons on to Arrow. These raise no
-errors, and rule out row groups as they do elsewhere.
+DuckDB still pushes columns and comparisons down to Arrow. These cannot raise errors, and they skip row groups
+as usual.
 
-What this does not hide is how long an answer takes. His keys share row groups with their neighbours, so time
-may tell how much is written near them, not what. Without an ORDER BY, rows come part after part, and tell so
-how much was written in all. And the numbers and times of revisions count everybody's writes, as in etcd.
+Timing is not hidden. Permitted keys share row groups with their neighbours, so a query's duration may reveal
+how much is written nearby. Without ORDER BY, rows arrive part by part, which reveals the total volume.
+Revision numbers and times count all users' writes, as in etcd.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ from etcray_storage.history.parts import PART_SCHEMA
 from etcray_storage.history.rows import HIDDEN
 
 Intervals = Sequence[tuple[bytes, bytes]]
-"""Of keys: from the first of each up to the second, which does not belong to it; an empty one is the end."""
+"""Key ranges as (start, end). The end is exclusive; empty means unbounded."""
 
 _SCHEMA: Final = pa.schema([field for field in PART_SCHEMA if field.name != HIDDEN])
 _BOUNDS: Final = pa.list_(pa.binary())
 COMPARISONS_MAX: Final = 64
-"""So many intervals are compared with; of more, each key is looked up."""
+"""Up to this many intervals become comparisons. With more, each key is looked up."""
 _READ_AHEAD: Final = {"batch_readahead": 0, "fragment_readahead": 0}
-"""Arrow would hold some hundred MiB of rows that are not asked for yet."""
+"""Without this, Arrow would read hundreds of MiB ahead."""
 
 
 class _Parts(dataset.FileSystemDataset):  # type: ignore[misc]
@@ -56,13 +55,13 @@ def readable_parts(paths: Sequence[str], intervals: Intervals, through: int) -> 
 
 
 def readable_rows(rows: pa.Table, intervals: Intervals, through: int) -> dataset.Dataset:
-    """The same of a table."""
+    """As `readable_parts`, for an in-memory table."""
     return dataset.InMemoryDataset(rows.drop_columns(HIDDEN)).filter(_condition(intervals, through))
 
 
 def _condition(intervals: Intervals, through: int) -> compute.Expression:
-    """That a key is in one of them. Arrow rules out row groups by comparisons, but its time for them grows
-    with their number. So of many intervals neighbours are compared as one, and then each key looked up."""
+    """A filter for keys in the intervals. Comparisons let Arrow skip row groups, but each costs time. So with
+    many intervals, neighbours share one comparison, and each key is then looked up."""
     key = compute.field("key")
     ordered = sorted(intervals)
     size = -(-len(ordered) // COMPARISONS_MAX) or 1
@@ -78,7 +77,7 @@ def _condition(intervals: Intervals, through: int) -> compute.Expression:
 
 @cache
 def _is_between() -> str:
-    """The name by which Arrow knows what looks keys up, in intervals that are ordered and apart."""
+    """Register the Arrow function that looks keys up in sorted, disjoint intervals. Returns its name."""
 
     def look_up(_: object, keys: pa.Array, bounds: pa.ListScalar) -> pa.Array:
         ordered = bounds.values.to_pylist()

@@ -1,11 +1,10 @@
-"""The types of a result: DuckDB's at one end, Arrow's on the way, and the mark by which the other end knows.
+"""Maps the DuckDB types of a result to Arrow types, and records the original types in the schema.
 
-Arrow has no type for some of DuckDB's. DuckDB exports those as bytes that only it can read, or as something
-else: a time without its zone, a number that has lost its highest bit. So they leave DuckDB as text, which
-holds each of their values and which every reader of Arrow has. A VARIANT leaves as JSON.
+Arrow lacks some of DuckDB's types. DuckDB would export those as opaque bytes, or lossily: a time without its
+zone, a number without its highest bit. So they are exported as text, and VARIANT as JSON.
 
-Each field of the schema, also inside of lists, structs, maps and unions, is marked with the type that DuckDB
-had for it. Times with a zone are moments, and are named in UTC whatever the zone of the query was.
+Each field, also inside lists, structs, maps and unions, is marked with its DuckDB type. Timestamps with a
+zone are labelled UTC, whatever the query's zone.
 """
 
 from __future__ import annotations
@@ -18,38 +17,38 @@ import pyarrow as pa
 REVISION: Final = b"etcray.revision"
 """In the metadata of a result's schema: the revision at which it was answered."""
 TIME_ZONE: Final = b"etcray.time_zone"
-"""There, too: the zone in which the query understood times without one."""
+"""Schema metadata: the zone in which the query read times without one."""
 LOCAL_TIMES: Final = b"etcray.local_times"
-"""There, too: a JSON object of those times, each with the moment and the offset that it stood for."""
+"""Schema metadata: a JSON object of those times, each resolved with its offset."""
 WARNING: Final = b"etcray.warning"
-"""There, too: what is missing in the result, in words; empty if nothing is."""
+"""Schema metadata: a warning that the result may be incomplete, or empty."""
 LINEAGE: Final = b"etcray.lineage"
-"""There, too: the `lineage.Lineage` of the history, as JSON."""
+"""Schema metadata: the `lineage.Lineage` of the history, as JSON."""
 PERMISSIONS: Final = b"etcray.permissions"
-"""There, too: a digest of the keys that the user may read; empty for a user with the role root."""
+"""Schema metadata: a digest of the keys that the user may read; empty for the role root."""
 PARAMETER_TYPES: Final = b"etcray.parameter_types"
-"""There, too, for the PostgreSQL port: a JSON object of the inferred types, by the parameter's number."""
+"""Schema metadata for the PostgreSQL port: a JSON object of inferred types, by parameter number."""
 SQL_TYPE: Final = b"etcray.type"
-"""In the metadata of a field."""
+"""Field metadata: the DuckDB type."""
 POSTGRES_FUNCTION: Final = "postgres_"
-"""Begins the names of the functions that stand in for PostgreSQL's, and so those of their result columns."""
+"""The name prefix of the functions that replace PostgreSQL's, and so of their result columns."""
 
 _AS_TEXT: Final = frozenset({"uhugeint", "bignum", "bit", "time with time zone", "type"})
 _NESTED: Final = frozenset({"list", "array", "map", "struct", "tuple", "union"})
 
 
 class SqlType(Protocol):
-    """What is used here of DuckDB's `DuckDBPyType`. `str` of it is its name in SQL."""
+    """The part of `DuckDBPyType` that is used here. Its `str` is the SQL name."""
 
     @property
     def id(self) -> str: ...
     @property
     def children(self) -> list[tuple[str, Any]]:
-        """Of a type that has any: names and types, among others."""
+        """For a nested type: the names and types of its children, and other properties."""
 
 
 def projection(names: Sequence[str], kinds: Sequence[SqlType]) -> str | None:
-    """What to select of a result in place of all its columns; None if all can leave as they are."""
+    """A select list that converts the columns which Arrow cannot hold; None if there are none."""
     if not any(map(_is_foreign, kinds)):
         return None
     columns = enumerate(zip(names, kinds, strict=True), 1)
@@ -86,7 +85,7 @@ def relabelled(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
 
 
 class _Relabelled:
-    """Arrow's protocol for handing over memory: what is in it, and where it is."""
+    """Arrow's C data interface."""
 
     def __init__(self, batch: pa.RecordBatch, schema: pa.Schema) -> None:
         self._batch = batch
@@ -111,7 +110,7 @@ def _is_foreign(kind: SqlType) -> bool:
 
 
 def _sent(kind: SqlType) -> str:
-    """The type, with text and JSON in the places of what Arrow has not."""
+    """The type, with text or JSON in place of the types that Arrow lacks."""
     if kind.id in _AS_TEXT:
         return "VARCHAR"
     if kind.id == "variant":

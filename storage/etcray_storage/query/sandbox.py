@@ -1,6 +1,6 @@
-"""One query: checked, run on a locked instance over one snapshot, and turned into an answer.
+"""Checks one query, runs it on a locked instance over one snapshot, and builds the answer.
 
-What can go wrong is an answer too. Only an error of the sandbox itself is an exception; it ends the worker.
+A failed query is an answer too. Only a bug in the sandbox raises an exception, which ends the worker.
 """
 
 from __future__ import annotations
@@ -82,9 +82,9 @@ from etcray_storage.query.schema import (
 
 ROWS_PER_BATCH: Final = 8_192
 LOCAL_TIMES_MAX: Final = 16
-"""So many times without a zone are explained."""
+"""At most this many times without a zone are explained in a result."""
 TIME_BOUNDS_MAX: Final = 4
-"""So many bounds on each side of `committed_at` are evaluated, to decide on a warning."""
+"""At most this many bounds on each side of `committed_at` are evaluated, to decide on a warning."""
 CLOCK_SKEW_MS: Final = 5_000
 """A time that is further ahead of this machine's clock is in the future."""
 
@@ -96,15 +96,15 @@ _GAP_TIMES: Final = f"""SELECT first_revision AS first, last_revision AS last,
         ELSE coalesce(min(time_ms) FILTER (main >= first_revision - 1), {1 << 62}) END AS first_ms,
     coalesce(min(time_ms) FILTER (main > last_revision), {1 << 62}) AS end_ms
     FROM gaps LEFT JOIN store.rows ON true GROUP BY first_revision, last_revision"""
-"""Of the times for which the newest revision until then is one in the gap, or the last one before it."""
+"""For each gap, the times whose newest revision is in the gap or just before it."""
 
 
 class _TooMuchError(Exception):
-    """The result is larger than the query may have it."""
+    """The result exceeds the query's row or byte limit."""
 
 
 class Sandbox:
-    """Runs one query after the other; each on an instance of its own."""
+    """Runs queries one at a time, each on a new DuckDB instance."""
 
     def __init__(self) -> None:
         self._parser = Parser()
@@ -337,7 +337,7 @@ class Sandbox:
     def _readable(
         self, run: Run, relations: Mapping[str, pa.Table], names: Set[str]
     ) -> dict[str, pa.Table | Dataset]:
-        """The relations without what the user may not read. Of leases he sees those of his keys."""
+        """The relations without the rows that the user may not read. Only leases of readable keys remain."""
         assert run.query.readable is not None, "nothing to take away"
         narrowed = {
             **relations,
@@ -352,7 +352,7 @@ class Sandbox:
         return narrowed
 
     def _gap_times(self, run: Run, relations: Mapping[str, pa.Table]) -> list[GapTime]:
-        """From all rows: when a revision was is nobody's secret, as its number is none."""
+        """Computed from all rows, because the numbers and times of revisions are not secret."""
         if not run.unknown:
             return []
         made = statements({"gaps"}, run.parts, run.position, run.unknown)
@@ -367,7 +367,7 @@ class Sandbox:
         paths: Sequence[str],
         sql: str,
     ) -> pa.Table:
-        """A question of our own, in the time of the user's."""
+        """Run an internal query, within the timeout of the user's query."""
         engine = self._begin(run, relations, made, paths)
         try:
             return engine.run(sql, (), ROWS_PER_BATCH).read_all()
@@ -401,7 +401,7 @@ class Sandbox:
 def _needed(
     relations: Mapping[str, pa.Table | Dataset], made: Sequence[str]
 ) -> dict[str, pa.Table | Dataset]:
-    """Each takes a while to make known."""
+    """Only the relations that the statements use, because registering one takes time."""
     return {
         name: table for name, table in relations.items() if any(f"{SCHEMA}.{name}" in one for one in made)
     }
@@ -470,7 +470,7 @@ def _collect(
 
 
 def _listing(metadata: dict[bytes, bytes], *, sees_all: bool) -> tuple[bytes, int]:
-    """SHOW TABLES, from the contract; DuckDB's own would show what is behind the tables."""
+    """SHOW TABLES, from the documented tables. DuckDB's own would list internal ones."""
     entries = [
         *((name, "table", what) for name, what in TABLES.items()),
         *((name, "table function", what) for name, what in TABLE_FUNCTIONS.items()),

@@ -31,17 +31,17 @@ from etcray_storage.query.sandbox import Sandbox
 from etcray_storage.query_limits import THREAD_ADDRESS_SPACE_MIB
 
 HISTORY_QUERY_ADDRESS_SPACE_MIB: Final = 1_536
-"""What a worker may map on top of what it has mapped when it is ready. DuckDB does not count everything
-against its own limit; this is what stops the rest. With more memory it is three times that."""
+"""The address space that a worker may map beyond its size when ready. It bounds the allocations that DuckDB
+does not count. With a higher memory limit it is three times that limit."""
 
 
 RELATIONS: Final = ("tail", "lease_rows", "member_rows", "compaction_rows", "request_rows", "log_rows")
 TAIL_CHUNKS_MAX: Final = 64
-"""More pieces of the tail than this are made one; a scan pays for each."""
+"""More tail tables than this are concatenated, because each adds to a scan's cost."""
 
 
 class TailCache:
-    """The tail, as far as it was sent."""
+    """The tail rows received so far."""
 
     def __init__(self) -> None:
         self._epoch = -1
@@ -82,7 +82,7 @@ class Worker:
             write_frame(self._sink, Kind.ANSWER, head, answer.arrow)
 
     def _read(self) -> None:
-        """When this ends, by the end of the input or an error, nobody can stop a query: so all ends."""
+        """When the input ends or fails, no query could be cancelled any more, so the process exits."""
         try:
             self._read_frames()
         except EOFError:
@@ -118,7 +118,7 @@ def split(body: bytes, sizes: list[int]) -> list[pa.Table]:
 
 
 def warm_up(memory_mib: int) -> None:
-    """Load what is loaded on first use, while files can still be opened. Its threads end with it."""
+    """Trigger lazy loading while files can still be opened. Threads that it starts end before it returns."""
     kubernetes_table()
     sides = empty_sides()
     compactions = COMPACTIONS_SCHEMA.empty_table()

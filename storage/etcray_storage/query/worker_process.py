@@ -44,7 +44,7 @@ HISTORY_WORKER_START_SECONDS: Final = 30.0
 
 
 class NotBegunError(Exception):
-    """The worker ended before it saw the query, which is for another one then."""
+    """The worker ended before it received the query, so another worker can run it."""
 
 
 class WorkerProcess:
@@ -157,7 +157,7 @@ class WorkerProcess:
         return self._process.poll() is not None
 
     def is_worn(self) -> bool:
-        """Whether its queries left so little address space that the next ones would miss it."""
+        """Whether earlier queries have left it too little address space."""
         leftover = mapped_bytes(self.process_id) - self._mapped_bytes
         return (
             leftover
@@ -165,7 +165,7 @@ class WorkerProcess:
         )
 
     def end(self) -> int:
-        """Make sure that it is gone, and say how it went: an exit status, or a signal's number negated."""
+        """End the process. Returns its exit status, or the negated number of a signal."""
         self._process.kill()
         status = self._process.wait()
         with suppress(OSError):  # whoever opens the store next reports it
@@ -184,7 +184,7 @@ def mapped_bytes(process_id: int) -> int:
 
 
 def rows_above(tables: tuple[pa.Table, ...], revision: int) -> pa.Table:
-    """The rows of the tables, which are in order, that are newer than a revision."""
+    """The rows after a revision, from tables in revision order."""
     newer: list[pa.Table] = []
     for table in reversed(tables):
         if table["main"][-1].as_py() <= revision:

@@ -1,5 +1,4 @@
-"""The command line of the history: `sql`, `log`, `diff`, and `history ...`. As in `main`: names, options and
-help; what the commands do is imported when they run."""
+"""Declares `sql`, `log`, `diff` and `history ...`. Each imports its implementation when it runs."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ def follow(prefix: str, at: At, *, since: int | None, limit: int, full: bool, st
 
 
 def _start(client: Client, prefix: bytes, limit: int) -> int:
-    """After the last gap; with a limit, before the revision of the oldest of so many changes."""
+    """The starting revision: after the last gap, and with a limit just before that many newest changes."""
     ((after_gaps,),) = client.sql("SELECT coalesce(max(last_revision) + 1, 0) FROM gaps")
     since = 0
     if limit:

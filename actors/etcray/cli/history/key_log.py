@@ -98,7 +98,7 @@ def _rows(query: str, parameters: list[Any], at: At, stale: bool) -> tuple[list[
 
 
 def _kubernetes_notes(rows: list[dict[str, Any]], at: At, stale: bool) -> dict[int, str]:
-    """By revision, who changed what in one Kubernetes object: its versions all begin alike."""
+    """The field manager and changed paths of each revision of a Kubernetes object."""
     if not any("lease_expired" in row and _kubernetes_object(row["value"], 0) for row in rows):
         return {}
     notes = {}

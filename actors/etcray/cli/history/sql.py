@@ -21,7 +21,7 @@ Parameters = list[Any] | dict[str, Any]
 
 
 class Asked(NamedTuple):
-    """How queries are to be carried out."""
+    """The options of a query."""
 
     stale: bool
     rows_max: int
@@ -31,7 +31,7 @@ class Asked(NamedTuple):
 def run(
     text: str, parameters: list[str], output_format: str, output: str | None, at: At, asked: Asked
 ) -> None:
-    """Carry out one query and print it; what it took goes to standard error."""
+    """Run one query and print its result. Timing goes to standard error."""
     if not text.strip():
         raise OptionsError("no query was given")
     with until_interrupted(), at.client() as client:
@@ -52,7 +52,7 @@ def ask(client: Client, text: str, parameters: Parameters, asked: Asked) -> SqlR
 
 
 def summary(result: SqlResult) -> str:
-    """What every result says of itself."""
+    """The metadata of a result."""
     rows = result.arrow().num_rows
     age = " (stale)" if result.stale else ""
     told = (
@@ -62,13 +62,13 @@ def summary(result: SqlResult) -> str:
 
 
 def warn_of_gaps(result: SqlResult) -> None:
-    """On standard error, whatever the format: the answer alone does not show it."""
+    """Print the warning to standard error in every format, because the rows do not show it."""
     if result.warning:
         say(f"Warning: {result.warning}", sys.stderr)
 
 
 def understood(result: SqlResult) -> str:
-    """What times without a zone meant."""
+    """Explain how times without a zone were read."""
     return f"in {result.time_zone}: {', '.join(result.local_times.values())}"
 
 
@@ -84,7 +84,7 @@ def parse_parameters(texts: list[str]) -> Parameters:
 
 
 def parse_value(text: str) -> Any:
-    """As SQL would read the literal, without the need to quote what is plainly text."""
+    """Parse a value as a SQL literal; unquoted words are text."""
     if len(text) >= 2 and text[0] == text[-1] and text[0] in "'\"":
         return text[1:-1]
     match text.lower():

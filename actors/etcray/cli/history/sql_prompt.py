@@ -41,7 +41,7 @@ compactions gaps requests raft_log("""
 
 
 class _Settings:
-    """What the dot commands change."""
+    """The settings that dot commands change."""
 
     def __init__(self, asked: Asked) -> None:
         self.asked = asked
@@ -49,7 +49,7 @@ class _Settings:
 
 
 def run(at: At, asked: Asked) -> None:
-    """Until Ctrl-D."""
+    """Run the prompt until Ctrl-D."""
     settings = _Settings(asked)
     with at.client() as client:
         session: PromptSession[str] = PromptSession(
@@ -77,7 +77,7 @@ def run(at: At, asked: Asked) -> None:
 
 
 def _obey(client: Client, text: str, settings: _Settings) -> None:
-    """One line or query; whatever is wrong with it is said, and the prompt comes back."""
+    """Run one line or query. Errors are printed, and the prompt continues."""
     try:
         if text.startswith("."):
             query = _command(text.rstrip(";"), settings)
@@ -100,7 +100,7 @@ def _obey(client: Client, text: str, settings: _Settings) -> None:
 
 
 def _command(text: str, settings: _Settings) -> str | None:
-    """Carry out a dot command; the query that it stands for, if it does. Raises OptionsError."""
+    """Run a dot command. Returns the query that it stands for, if any. Raises OptionsError."""
     match text.split():
         case [".help"]:
             print(HELP)
@@ -138,7 +138,7 @@ def _keys() -> KeyBindings:
 
 
 def _columns(client: Client, asked: Asked) -> list[str]:
-    """For completion; the prompt comes also when the history is away just now."""
+    """Names for completion. The prompt also starts while the history is unavailable."""
     try:
         described = ask(client, "DESCRIBE history", [], asked._replace(stale=True)).arrow()
     except EtcrayError as error:
@@ -148,7 +148,7 @@ def _columns(client: Client, asked: Asked) -> list[str]:
 
 
 def _history() -> History:
-    """Kept where programs keep such things; in memory if that cannot be written."""
+    """The prompt's history, in the user's state directory, or in memory if that is not writable."""
     state = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state") / "etcray"
     try:
         state.mkdir(mode=0o700, parents=True, exist_ok=True)

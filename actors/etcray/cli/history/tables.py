@@ -1,4 +1,4 @@
-"""Results of SQL as people and programs want them: a table, JSON, CSV, Parquet or Arrow."""
+"""Prints or saves SQL results as a table, JSON, CSV, Parquet or Arrow."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from etcray.support.terminal import harmless, harmless_json
 from etcray_storage.files.atomic import replacing
 
 TABLE_ROWS_MAX: Final = 500
-"""A table on the screen shows so many; the other formats give all."""
+"""The row limit of a table on the screen. Other formats have all rows."""
 
 CELL_CHARACTERS_MAX: Final = 200
-"""Of a value in a table. Without a terminal nothing else bounds the width of a column."""
+"""The width limit of a value in a table, which also applies without a terminal."""
 
 CELL_CHARACTERS_MIN: Final = 14
-"""Where a terminal is narrow, rather fewer columns than ones that say less."""
+"""On a narrow terminal, columns are dropped rather than made narrower than this."""
 
 
 def format_of(output: str | None) -> str:
-    """What the name of a file asks for."""
+    """The format that a file's extension implies."""
     ending = Path(output or "").suffix.lower().removeprefix(".")
     return ending if ending in WRITERS else "table"
 
@@ -80,7 +80,7 @@ def _write_table(table: pa.Table, file: IO[bytes]) -> None:
 
 
 def render(table: pa.Table, width: int) -> str:
-    """A table for the eye; `width` 0 stands for no limit."""
+    """Render a table. A `width` of 0 means no limit."""
     from rich.box import ROUNDED
     from rich.cells import cell_len
     from rich.console import Console
@@ -132,12 +132,12 @@ def render(table: pa.Table, width: int) -> str:
 
 
 def fitting(whole: Sequence[int], least: Sequence[int], width: int) -> dict[int, int]:
-    """Which columns are shown on a screen of this width, and how wide: each wants to be `whole`, and is of no
-    use below `least`. As in DuckDB's own tables, those in the middle give way first."""
+    """Choose the columns that fit this width, and their widths between `least` and `whole`. As in DuckDB, the
+    middle columns are dropped first."""
     shown = list(range(len(whole)))
 
     def spare() -> int:
-        """Beside each cell are two spaces and a line. The column that stands for others is one wide."""
+        """Each cell needs two spaces and a border. The ellipsis column has width one."""
         gap = 0 if len(shown) == len(whole) else 1 + 3
         return width - 1 - gap - sum(least[column] + 3 for column in shown)
 
@@ -153,7 +153,7 @@ def fitting(whole: Sequence[int], least: Sequence[int], width: int) -> dict[int,
 
 
 def _least(kind: pa.DataType, cells: Sequence[int]) -> int:
-    """Half a number is another number, and of a time the seconds count."""
+    """Numbers are never truncated, and times keep their seconds."""
     if _is_number(kind):
         return max([CELL_CHARACTERS_MIN, *cells])
     return len("2026-12-23 06:15:51…") if pa.types.is_timestamp(kind) else CELL_CHARACTERS_MIN

@@ -25,7 +25,7 @@ from etcray_storage.query.postgres_types import TEXT
 HELD_BYTES_MAX: Final = 1_024 * MIB
 """Results, parameters and prepared statements of all sessions of a gateway."""
 OWN_BYTES: Final = 1 * MIB
-"""A session may hold so much even when that limit is reached, so others' open cursors do not stop it."""
+"""Each session may hold this much even at that limit, so other sessions' open cursors cannot block it."""
 RETRY_SECONDS: Final = 0.2
 
 _FAILURES: Final = {
@@ -91,7 +91,7 @@ def text_columns(*names: str) -> list[Column]:
 
 @dataclass
 class Shared:
-    """What the sessions of a gateway have in common."""
+    """State shared by the sessions of a gateway."""
 
     sql: SqlApi
     listener: Listener | None

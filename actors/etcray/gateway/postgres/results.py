@@ -250,7 +250,7 @@ def _binary_numeric(value: Decimal | int | str) -> bytes:
 
 
 def _since_2000(count: int, size: int, per_day: int) -> bytes:
-    """Infinity is the highest or the lowest number, and so is what lies beyond them."""
+    """Infinity and out-of-range values become the highest or the lowest number."""
     highest = 2 ** (8 * size - 1) - 1
     count = highest if count >= highest else max(count - _DAYS_TO_2000 * per_day, -highest - 1)
     return count.to_bytes(size, signed=True)

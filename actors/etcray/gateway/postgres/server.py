@@ -70,7 +70,7 @@ class PostgresServer:
         self._listeners: list[asyncio.Server] = []
         self._process_ids = itertools.count(1)
         self.connections: dict[int, _Connection] = {}
-        """By the process id that their clients are told, the oldest first."""
+        """Sessions by the process ID given to their clients, oldest first."""
 
     async def listen(self, address: ListenAddress) -> int:
         """Returns the port; raises `ListenError`."""
@@ -232,7 +232,8 @@ class PostgresServer:
 
 
 def _startup_parameters(stream: Stream, version: int, fields: Fields) -> dict[str, str]:
-    """With those in `options`. A client that asks for a later minor version is told to use 3.0."""
+    """The startup parameters, including those in `options`. A later minor version is negotiated down to
+    3.0."""
     major, minor = divmod(version, 1 << 16)
     if major != 3:
         text = f"unsupported frontend protocol {major}.{minor}: this is a PostgreSQL port, with protocol 3.0"

@@ -62,7 +62,7 @@ class Statement:
     declared: list[int] = field(default_factory=list)
     """The oids that the client gave."""
     columns: list[Column] | None = None
-    """As the client was last told. It may execute the statement again without asking."""
+    """The description last sent to the client, which may execute the statement again without asking."""
 
 
 @dataclass

@@ -76,9 +76,9 @@ class Setting(NamedTuple):
     name: str
     default: str
     check: Callable[[str], str] | None = None
-    """Gives the value to store, or raises ValueError. None: it can only be set to what it is."""
+    """Returns the value to store, or raises ValueError. None: the setting is read-only."""
     is_reported: bool = False
-    """The client is told its value, and every change."""
+    """The server reports its value and every change to the client."""
 
 
 _ENCODINGS: Final = {
@@ -174,7 +174,7 @@ class Settings:
             self._session = dict(self._before)
 
     def changes(self) -> list[tuple[str, str]]:
-        """What the client has not been told yet."""
+        """The changed settings that have not been reported yet."""
         now = {
             SETTINGS[name].name: value for name, value in self.values.items() if SETTINGS[name].is_reported
         }

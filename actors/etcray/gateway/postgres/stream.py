@@ -16,7 +16,7 @@ from etcray_storage.limits import KIB
 BUFFER_BYTES: Final = 64 * KIB
 """Reading pauses above this, unless a longer message is awaited. Output is flushed at this size."""
 TURN_SECONDS: Final = 0.002
-"""A client that sends many messages at once lets others use the event loop after this time."""
+"""A session with many pipelined messages yields the event loop after this time."""
 
 
 class Stream(asyncio.Protocol):
@@ -80,7 +80,7 @@ class Stream(asyncio.Protocol):
         return data
 
     async def read_body(self, bytes_max: int) -> bytes:
-        """What follows its length. Raises a fatal PostgresError."""
+        """The message body after its length. Raises a fatal PostgresError."""
         size = INT32.unpack(await self.read(4))[0] - 4
         if not 0 <= size <= bytes_max:
             text = f"invalid message length: at most {bytes_max} bytes are allowed"
