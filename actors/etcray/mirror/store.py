@@ -201,7 +201,7 @@ class Store:
         """A watch of all keys that ends with its connection. The client's own watch would reconnect, possibly
         to a server that was restored meanwhile."""
         self.revision()  # chooses an endpoint that answers, and renews the token
-        endpoint = self.client._round.current
+        endpoint = self.client._rotation.current
         try:
             stream = self.client._channels.stream(endpoint, watching.METHOD, watching.METADATA)
         except CallError as error:
