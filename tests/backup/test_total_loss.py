@@ -135,23 +135,24 @@ from etcray import Cluster
 
 data, url, calls, pause = sys.argv[1:]
 
-def square(number):
+def square(batch):
+    (number,) = batch
     while number >= 10 and Path(pause).exists():
         time.sleep(0.1)
     with open(calls, "a") as file:
         print(number, file=file)
-    return number * number
+    return [number * number]
 
 options = {"backup_dir": url, "backup_continuous": True, "auto_restore": True}
 with Cluster.launch(1, name="job", data_dir=data, listen="127.0.0.1:0", **options) as cluster:
-    def back_up_half():
-        while not Path(calls).exists() or len(list(cluster.map_results("squares"))) < 10:
+    def back_up_some():
+        while not Path(calls).exists() or not (stored := dict(cluster.map_results("squares"))):
             time.sleep(0.5)
         cluster.backup(url)
-        print("half is backed up", flush=True)
+        print("backed up: " + " ".join(map(str, stored)), flush=True)
 
     if Path(pause).exists():
-        threading.Thread(target=back_up_half).start()
+        threading.Thread(target=back_up_some, daemon=True).start()
     print("sum", sum(cluster.map(square, range(20), name="squares", batch_size=1, max_tasks=1)), flush=True)
 """
 
@@ -163,14 +164,17 @@ def test_a_map_goes_on_in_a_new_ray_cluster(s3: S3, tmp_path: Path) -> None:
     (tmp_path / "job.py").write_text(JOB)
     command = [sys.executable, *map(str, (tmp_path / "job.py", data, s3.url(s3.new_path()), calls, pause))]
     pause.touch()
-    with started(command, log, "half is backed up"):
+    with started(command, log, "backed up:"):
         pass
+    stored = log.read_text().partition("backed up:")[2].splitlines()[0].split()
+    calls.unlink()
     shutil.rmtree(data)
     pause.unlink()
     with started(command, log, "sum 2470") as process:
         assert process.wait(120) == 0
     assert "auto-restore: restored" in log.read_text()
-    assert sorted(map(int, calls.read_text().split())) == list(range(20))
+    assert stored
+    assert set(stored).isdisjoint(calls.read_text().split())
 
 
 @pytest.mark.long("starts Ray on two hosts, twice")
