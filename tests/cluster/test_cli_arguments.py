@@ -31,7 +31,7 @@ def run_cli(*arguments: str, run_directory: Path, text: str = "") -> subprocess.
     "arguments",
     [["get"], ["put"], ["nonsense"], ["get", "k", "--order", "UP"]],
 )
-def test_a_command_line_that_makes_no_sense_ends_with_2(arguments: list[str]) -> None:
+def test_invalid_arguments_exit_with_2(arguments: list[str]) -> None:
     assert CliRunner().invoke(app, arguments).exit_code == 2
 
 
@@ -100,7 +100,7 @@ def test_comparisons_are_read_as_etcdctl_reads_them(line: str, text: str) -> Non
 
 
 @pytest.mark.parametrize("line", ["mod(k)", 'size("k") = "1"', 'mod("k") > "x"', 'mod("k") >= "1"'])
-def test_comparisons_that_make_no_sense_are_refused(line: str) -> None:
+def test_invalid_comparisons_are_refused(line: str) -> None:
     with pytest.raises(ValueError, match=r"comparison|not one of|number"):
         parse_condition(line)
 
@@ -142,7 +142,7 @@ def test_arguments_that_are_not_utf8_pass_unchanged() -> None:
 
 
 @pytest.mark.slow
-def test_a_cluster_that_does_not_run_is_told_with_what_to_do() -> None:
+def test_the_error_for_a_stopped_cluster_says_what_to_do() -> None:
     done = subprocess.run(
         [
             sys.executable,

@@ -97,7 +97,7 @@ def test_log_shows_the_newest_change_first(endpoint: str, revisions: list[int]) 
     assert (changes[1]["value"], changes[1]["value_base64"]) == (None, "/wA=")
 
 
-def test_diff_shows_what_came_changed_and_went(endpoint: str, revisions: list[int]) -> None:
+def test_diff_shows_added_changed_and_removed_keys(endpoint: str, revisions: list[int]) -> None:
     before, changed, added, removed = revisions
     code, out, _ = run(endpoint, "diff", str(before), str(changed), "--prefix", PREFIX)
     assert (code, out.splitlines()) == (0, [f"~ {PREFIX}text", "    - two", "    + three"])
@@ -109,7 +109,7 @@ def test_diff_shows_what_came_changed_and_went(endpoint: str, revisions: list[in
     assert run(endpoint, "diff", str(removed), str(before))[0] == 2
 
 
-def test_restore_brings_a_value_back_only_over_what_was_seen(endpoint: str, revisions: list[int]) -> None:
+def test_restore_writes_an_old_value_again_or_deletes_the_key(endpoint: str, revisions: list[int]) -> None:
     at = f"{PREFIX}text@{revisions[0]}"
     assert run(endpoint, "history", "restore", at, "--dry-run")[0] == 0
     with Client(endpoint) as kv:
@@ -206,7 +206,7 @@ def terminal(endpoint: str, tmp_path: Path) -> Iterator[Terminal]:
     started.kill()
 
 
-def test_the_prompt_answers_stops_and_remembers(
+def test_the_prompt_runs_and_cancels_queries_and_keeps_their_history(
     terminal: Terminal, endpoint: str, revisions: list[int], tmp_path: Path
 ) -> None:
     terminal.shows("etcray>")

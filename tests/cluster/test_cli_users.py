@@ -1,4 +1,4 @@
-"""`etcray user`, `role` and `auth`, beside etcdctl; and how commands say who asks."""
+"""`etcray user`, `role` and `auth`, compared with etcdctl; and how commands take credentials."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_everything_is_printed_as_etcdctl_prints_it(twins: tuple[str, str]) -> N
             assert error.startswith(f"{reason} ("), command
 
 
-def test_users_speak_json(guarded: str) -> None:
+def test_user_commands_print_json(guarded: str) -> None:
     def answer(*words: str) -> object:
         return json.loads(run(guarded, *words, "--json", **ROOT)[1])
 
@@ -105,7 +105,7 @@ def test_users_speak_json(guarded: str) -> None:
     assert answer("auth", "status") == {"enabled": True, "auth_revision": ANY}
 
 
-def test_commands_take_a_token_from_elsewhere(guarded: str) -> None:
+def test_commands_accept_an_externally_issued_token(guarded: str) -> None:
     with Client(guarded, user="root", password=PASSWORD) as root:
         token = root.auth.token()
     assert run(guarded, "put", "a", "1", f"--auth-jwt-token={token}")[:2] == (0, "OK\n")
@@ -124,7 +124,7 @@ def test_commands_take_a_token_from_elsewhere(guarded: str) -> None:
         ([], {"ETCRAY_USER": "root", "ETCRAY_PASSWORD": PASSWORD}),
     ],
 )
-def test_commands_say_who_asks(guarded: str, said: tuple[list[str], dict[str, str]]) -> None:
+def test_commands_send_their_credentials(guarded: str, said: tuple[list[str], dict[str, str]]) -> None:
     options, environment = said
     assert run(guarded, "put", "a", "1", *options, **environment)[:2] == (0, "OK\n")
     code, _, error = run(guarded, "get", "a")
@@ -164,7 +164,7 @@ def on_terminal(endpoint: str, arguments: list[str], typed: list[str]) -> list[s
     return seen.decode().rstrip().split("\r\n")
 
 
-def test_without_a_terminal_there_is_advice_in_place_of_a_question(guarded: str) -> None:
+def test_without_a_terminal_the_password_prompt_becomes_an_error(guarded: str) -> None:
     process = subprocess.run(
         [sys.executable, "-m", "etcray.cli", "get", "a", "--user", "root", "--endpoints", guarded],
         env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},

@@ -113,7 +113,7 @@ def test_json_has_one_object_for_each_batch(store: Client) -> None:
     assert interrupt(process, signal.SIGTERM)[0] == 0
 
 
-def test_command_gets_what_etcdctl_gives_its_commands(store: Client) -> None:
+def test_command_gets_the_same_variables_as_from_etcdctl(store: Client) -> None:
     first = store.put("a", 'new\nline "quoted" grün').revision
     names = ("REVISION", "EVENT_TYPE", "KEY", "VALUE")
     command = ["printenv", *(f"ETCD_WATCH_{name}" for name in names)]
@@ -168,7 +168,7 @@ def test_compacted_revision_is_an_error(store: Client) -> None:
     assert f"the oldest one left is {newest}" in error
 
 
-def test_reader_that_goes_away_ends_the_watch_quietly(store: Client) -> None:
+def test_a_closed_pipe_ends_the_watch_quietly(store: Client) -> None:
     process = start(store.endpoints[0], "watch", "a")
     assert process.stdout is not None
     process.stdout.close()
@@ -191,7 +191,7 @@ def test_reader_that_goes_away_ends_the_watch_quietly(store: Client) -> None:
         ["elect", "name", "proposal", "--listen"],
     ],
 )
-def test_senseless_arguments_are_usage_errors(arguments: list[str]) -> None:
+def test_invalid_arguments_are_usage_errors(arguments: list[str]) -> None:
     error = CliRunner().invoke(app, arguments).exception
     assert isinstance(error, OptionsError)
     assert exit_code_of(error) == 2

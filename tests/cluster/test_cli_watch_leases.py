@@ -70,7 +70,7 @@ def test_lease_commands_print_what_etcdctl_prints(store: Client) -> None:
     assert (code, error) == (1, "Error: etcdserver: requested lease not found (NOT_FOUND)\n")
 
 
-def test_lease_commands_speak_json(store: Client) -> None:
+def test_lease_commands_print_json(store: Client) -> None:
     granted = json.loads(run(store, "lease", "grant", "100", "--id", "abc", "--json")[1])
     assert granted == {"id": "abc", "ttl": 100}
     store.put("a", "1", lease=0xABC)
@@ -131,7 +131,7 @@ def test_lost_lock_stops_its_command(store: Client) -> None:
     assert "was lost with its lease" in error
 
 
-def test_elect_leads_until_it_is_interrupted_and_is_listened_to(store: Client) -> None:
+def test_elect_leads_until_it_is_interrupted_and_can_be_observed(store: Client) -> None:
     process = start(store.endpoints[0], "elect", "top", "me")
     shown = lines(process, 2)
     assert (shown[0].startswith("top/"), shown[1]) == (True, "me")

@@ -1,8 +1,8 @@
-"""Published client libraries, unchanged: with a cluster, and as a user over TLS who may use keys of its own.
+"""Published client libraries work unchanged: on a plain cluster, and over TLS as a user with limited
+permissions.
 
-Those of Go, Java and Node are not something that pip can install. Their tests run where the language is on
-the `PATH` and finds the library; where they are skipped they say how to have it.
-"""
+pip cannot install those for Go, Java and Node. Their tests run if the language is on the `PATH` and finds the
+library; the reason of a skip says how to install it."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ LIBRARIES: Final = {
 
 @pytest.mark.cluster
 def test_aetcd_works(cluster: Cluster) -> None:
-    """In a process of its own: it brings etcd's messages under the names that ours have."""
+    """Runs in its own process, because aetcd registers protobuf messages with the same names as etcray's."""
     host, _, port = cluster.endpoints[0].rpartition(":")
     done = subprocess.run(
         [sys.executable, str(HERE / "aetcd_client.py"), host, port],

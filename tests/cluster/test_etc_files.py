@@ -1,4 +1,4 @@
-"""/etc, distributed: every readable file of this machine's /etc goes in, and every byte comes out."""
+"""Every readable file of this machine's /etc is stored, and read back byte for byte."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def check(cluster: Cluster, files: dict[bytes, bytes]) -> None:
 
 
 def test_every_file_below_etc_survives_a_leader_kill_and_a_restart(tmp_path: Path) -> None:
-    """And the cluster ends with all its processes, and is the same one later."""
+    """Stopping leaves no process behind, and the restart yields the same cluster."""
     files = readable_files()
     assert len(files) > 20
     data = str(tmp_path)

@@ -217,8 +217,8 @@ def test_endpoint_health_of_the_cluster_asks_every_client_url_of_the_members(tar
 @pytest.mark.cluster
 @pytest.mark.long("etcdctl fixes the load at one minute")
 def test_check_perf_runs_to_its_end_and_cleans_up(cluster: Cluster) -> None:
-    """50 clients, 150 puts a second, one minute. Its verdict depends on the machine, so it is printed
-    and not asserted; that no put failed and that every one was made is not a matter of speed."""
+    """50 clients, 150 puts a second, one minute. The verdict depends on the machine, so it is only printed.
+    The test asserts that every put was made and none failed."""
     found = require_release("etcdctl")
     ctl = Etcdctl(found.etcdctl, found.version, cluster.endpoints[0])
     with cluster.client() as client:

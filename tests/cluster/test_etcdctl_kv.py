@@ -151,7 +151,7 @@ def test_get_selects_keys(ctl: Etcdctl) -> None:
     assert ctl.ok("get", "", "--from-key", "--limit=3") == "a\n1\nab\n2\nb\n3\n"
 
 
-def test_get_shows_parts(ctl: Etcdctl) -> None:
+def test_get_prints_only_keys_or_only_values(ctl: Etcdctl) -> None:
     fill(ctl, a="1", b="2")
     assert ctl.ok("get", "a", "--print-value-only") == "1\n"
     assert ctl.ok("get", "", "--prefix", "--keys-only") == "a\n\nb\n\n"
@@ -245,7 +245,7 @@ def test_get_counts(ctl: Etcdctl, facts: Facts) -> None:
 # --- del --------------------------------------------------------------------------------------
 
 
-def test_del_says_how_many(ctl: Etcdctl) -> None:
+def test_del_prints_the_number_of_deleted_keys(ctl: Etcdctl) -> None:
     fill(ctl, a="1", ab="2", b="3", c="4", d="5", e="6")
     assert ctl.ok("del", "nothing") == "0\n"
     assert ctl.ok("del", "a") == "1\n"

@@ -32,7 +32,7 @@ def grant(ctl: Etcdctl, ttl: int, granted: int | None = None) -> str:
     return matched[1]
 
 
-def test_lease_carries_keys_until_it_is_revoked(ctl: Etcdctl) -> None:
+def test_revoking_a_lease_deletes_its_keys(ctl: Etcdctl) -> None:
     lease = grant(ctl, 100)
     ctl.ok("put", "a", "1", f"--lease={lease}")
     ctl.ok("put", "b", "2", f"--lease={lease}")
@@ -69,7 +69,7 @@ def test_keep_alive_goes_on_until_the_lease_is_revoked(ctl: Etcdctl, tmp_path: P
         keeping.wait_for(lambda output: output.endswith(f"lease {lease} expired or revoked.\n"))
 
 
-def test_lease_commands_refuse_what_is_wrong(ctl: Etcdctl) -> None:
+def test_lease_commands_refuse_bad_arguments(ctl: Etcdctl) -> None:
     not_found = "etcdserver: requested lease not found"
     assert ctl.refused("lease", "revoke", "1") == (1, f"Error: failed to revoke lease ({not_found})")
     assert ctl.refused("lease", "keep-alive", "--once", "1")[1] == f"Error: {not_found}"

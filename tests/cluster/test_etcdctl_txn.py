@@ -1,7 +1,6 @@
 """etcdctl txn: both branches, every kind of compare, every output format, exact output.
 
-All but compares of leases: `lease("k") = "0"` makes etcdctl itself panic, up to 3.5 at least.
-"""
+Lease compares are left out: `lease("k") = "0"` makes etcdctl itself panic, up to 3.5 at least."""
 
 from __future__ import annotations
 

@@ -176,7 +176,7 @@ def test_interactive_watch_takes_several_watches(ctl: Etcdctl, facts: Facts, tmp
         watch.wait_for(lambda output: sorted(output.splitlines()) == expected)
 
 
-def test_interactive_watch_refuses_what_it_does_not_know(ctl: Etcdctl, tmp_path: Path) -> None:
+def test_interactive_watch_refuses_unknown_commands(ctl: Etcdctl, tmp_path: Path) -> None:
     with running(ctl, tmp_path, "watch", "-i") as watch:
         watch.say("look k")
         wait_for(lambda: "Invalid command look k" in watch.complaints(), watch.complaints)

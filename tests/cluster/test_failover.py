@@ -31,7 +31,7 @@ def victim(request, tmp_path):
 
 @on_both_transports
 def test_the_leader_is_killed_and_no_client_sees_an_error(victim: Cluster) -> None:
-    """Twice; before the second time, the supervisor."""
+    """The leader is killed twice, and the supervisor in between."""
     with Writers(victim.endpoints[0]) as writers:
         for is_last in (False, True):
             writers.progress()
@@ -65,7 +65,7 @@ def kill_supervisor(cluster: Cluster) -> None:
 
 
 @on_both_transports
-def test_the_leader_stands_still_and_no_client_sees_an_error(victim: Cluster) -> None:
+def test_the_leader_is_paused_and_no_client_sees_an_error(victim: Cluster) -> None:
     with Writers(victim.endpoints[0]) as writers:
         leader = leader_of(victim)
         os.kill(leader.process_id, signal.SIGSTOP)
@@ -77,9 +77,9 @@ def test_the_leader_stands_still_and_no_client_sees_an_error(victim: Cluster) ->
     wait_until_healed(victim, victim.status())
 
 
-def test_the_machine_stands_still_and_the_leader_stays(victim: Cluster) -> None:
-    """Every process of the cluster and of Ray stops for longer than an election takes, and all go on. A busy
-    machine may cost a leader by itself, so one such pause of several is enough."""
+def test_a_pause_of_the_whole_machine_causes_no_election(victim: Cluster) -> None:
+    """Every process of the cluster and of Ray is paused for longer than the election timeout. Load alone can
+    cause an election, so one pause of several without an election is enough."""
     wait_until_healed(victim, victim.status())
 
     def keeps_leader() -> bool:

@@ -1,4 +1,4 @@
-"""Where gateways listen, and what clients are told of that."""
+"""Where gateways listen, and which addresses they advertise."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_in_a_joined_ray_each_machine_has_one_on_the_same_port() -> None:
     assert len({gateway.index for gateway in later}) == 2
 
 
-def test_a_limit_holds_and_whose_machine_is_gone_is_made_up_for() -> None:
+def test_the_gateway_limit_holds_and_a_lost_gateway_is_replaced_elsewhere() -> None:
     gateways, plan = plan_gateways(2, "", 2379, (), A, [A, B, C])
     assert [gateway.name for gateway in gateways] == ["gateway-10.0.0.1", "gateway-10.0.0.2"]
     assert plan is not None
@@ -59,14 +59,14 @@ def test_a_limit_holds_and_whose_machine_is_gone_is_made_up_for() -> None:
     ]
 
 
-def test_very_many_machines_do_not_all_have_one() -> None:
+def test_the_number_of_gateways_is_capped() -> None:
     machines = [NodePin(hostname=str(n), address=f"10.0.{n // 250}.{n % 250}") for n in range(500)]
     gateways, _ = plan_gateways(None, "", 2379, (), machines[0], machines)
     assert [gateway.index for gateway in gateways] == list(range(GATEWAYS_MAX))
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "0", "::", "0:0::0"])
-def test_nobody_is_told_an_address_that_means_all(host: str) -> None:
+def test_a_wildcard_address_is_never_advertised(host: str) -> None:
     joined, _ = plan_gateways(None, host, 2379, (), A, [A, B])
     assert [(one.host, one.endpoint) for one in joined] == [(host, "10.0.0.1:2379"), (host, "10.0.0.2:2379")]
     (own,), _ = plan_gateways(1, host, 2379, (), None, ())
@@ -78,13 +78,13 @@ def test_nobody_is_told_an_address_that_means_all(host: str) -> None:
     assert (own.also == "0.0.0.0") == (":" in host)
 
 
-def test_a_named_address_has_all_gateways_and_its_machine_has_them() -> None:
+def test_with_an_explicit_address_all_gateways_run_on_its_machine() -> None:
     gateways, plan = plan_gateways(2, "192.168.7.7", 2379, (), A, [A, B])
     assert plan is None
     assert [(one.endpoint, one.pin) for one in gateways] == [("192.168.7.7:2379", A), ("192.168.7.7:2380", A)]
 
 
-def test_clients_are_told_what_a_person_chose() -> None:
+def test_configured_client_urls_are_advertised() -> None:
     urls = parse_client_urls("http://one.example:2379,http://[fd00::7]:2379")
     gateways, _ = plan_gateways(None, "", 2379, urls, A, [A, B, C])
     told = ["one.example:2379", "[fd00::7]:2379", "one.example:2379"]
@@ -94,8 +94,8 @@ def test_clients_are_told_what_a_person_chose() -> None:
     assert parse_client_urls("https://proxy.example:443") == ("https://proxy.example:443",)
 
 
-def test_to_advertise_its_own_address_is_no_other_way_to_a_gateway() -> None:
-    """Then members that share it may have ports of their own; see `gateway.member_ports`."""
+def test_advertising_the_listen_address_equals_the_default() -> None:
+    """So members that share the gateway may still get ports of their own."""
     (own,), _ = plan_gateways(1, "localhost", 2379, parse_client_urls("http://localhost:2379"), None, ())
     assert (own.advertised, own.endpoint) == ("", "localhost:2379")
     (forwarded,), _ = plan_gateways(1, "localhost", 2379, parse_client_urls("http://localhost:80"), None, ())
@@ -117,7 +117,7 @@ def reported(address: str, phase: str = "serving") -> GatewayReport:
     )
 
 
-def test_who_runs_in_the_same_ray_begins_at_the_own_host() -> None:
+def test_clients_in_the_same_ray_try_the_local_gateway_first() -> None:
     gateways = (
         reported("10.0.0.1:2379", "refused"),
         reported("10.0.0.2:2379", "opening"),
@@ -144,7 +144,7 @@ def cluster_with(gateways: tuple[GatewayReport, ...]) -> ClusterStatus:
     )
 
 
-def test_a_gateway_is_made_nowhere_but_at_its_address() -> None:
+def test_a_gateway_is_created_only_on_the_node_with_its_address() -> None:
     (gateway,), _ = plan_gateways(1, "", 2379, (), A, [A])
     assert gateway.pin is not None
     moved = {"NodeID": "x", "NodeManagerHostname": "a", "NodeManagerAddress": "10.0.0.9", "Alive": True}

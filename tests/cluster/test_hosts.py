@@ -45,7 +45,7 @@ def keys_written(writer: subprocess.Popen[str]) -> int:
 
 
 def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts) -> None:
-    """By certificates that nobody had to make, and on Ray as users start it."""
+    """With generated certificates, on an unpatched `ray start`."""
     ray = hosts.start_ray(1, 2, stock=True)
     for number in (1, 2):
         commands = hosts.run(number, "sh", "-c", "cat /proc/[0-9]*/cmdline")

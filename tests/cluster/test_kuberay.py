@@ -56,7 +56,7 @@ def head_container(documents: list[dict[str, Any]]) -> dict[str, Any]:
     return head
 
 
-def test_the_ray_cluster_is_one_for_kuberay(documents: list[dict[str, Any]]) -> None:
+def test_the_manifest_matches_kuberays_schema(documents: list[dict[str, Any]]) -> None:
     schema = strict(json.loads(gzip.decompress(SCHEMA.read_bytes())))
     schema["properties"]["metadata"] = {"type": "object"}
     (cluster,) = [one for one in documents if one["kind"] == "RayCluster"]

@@ -68,7 +68,7 @@ def check_revisions(cluster: Cluster) -> None:
 # --- what clients see -------------------------------------------------------------------------
 
 
-def test_members_are_listed_as_started_with_where_they_serve(whole: Cluster, ctl: Etcdctl) -> None:
+def test_members_are_listed_as_started_with_their_client_urls(whole: Cluster, ctl: Etcdctl) -> None:
     members = listed(ctl)
     status = whole.status()
     for member in status.members:
@@ -84,7 +84,7 @@ def test_members_are_listed_as_started_with_where_they_serve(whole: Cluster, ctl
 # --- by etcdctl alone -------------------------------------------------------------------------
 
 
-def test_a_member_that_etcdctl_adds_is_started_by_itself(whole: Cluster, ctl: Etcdctl) -> None:
+def test_a_member_that_etcdctl_adds_is_started_automatically(whole: Cluster, ctl: Etcdctl) -> None:
     before = set(listed(ctl))
     ctl.ok("member", "add", "guest", "--peer-urls=http://guest:2380")
     (added,) = set(listed(ctl)) - before
@@ -111,7 +111,7 @@ def test_etcdctl_moves_the_leader(whole: Cluster, ctl: Etcdctl) -> None:
 # --- in one step ------------------------------------------------------------------------------
 
 
-def test_clients_do_not_notice_that_the_leader_goes_and_members_come_and_go(
+def test_membership_changes_and_the_leaders_removal_cause_no_client_error(
     whole: Cluster, is_long: bool
 ) -> None:
     """The last of these changes goes on after the supervisor was killed."""
@@ -150,9 +150,7 @@ def grow_while_the_supervisor_is_killed(cluster: Cluster) -> ClusterStatus:
     return status[0]
 
 
-def test_members_have_their_own_client_urls_in_the_list_also_where_users_count(
-    whole: Cluster, ctl: Etcdctl
-) -> None:
+def test_members_have_their_own_client_urls_also_with_authentication(whole: Cluster, ctl: Etcdctl) -> None:
     expected = {member: fields[3] for member, fields in listed(ctl).items()}
     assert len(set(expected.values())) == 3
     with whole.client() as anybody:
@@ -170,7 +168,7 @@ def test_members_have_their_own_client_urls_in_the_list_also_where_users_count(
     assert {one["id"]: ",".join(one["client_urls"]) for one in shown["members"]} == expected
 
 
-def test_a_learner_is_added_promoted_and_leads_and_what_makes_no_sense_is_refused(
+def test_a_learner_is_added_promoted_and_leads_and_invalid_changes_are_refused(
     whole: Cluster, ctl: Etcdctl
 ) -> None:
     def etcray(*arguments: str) -> tuple[int, str, str]:
@@ -239,7 +237,7 @@ def wipe_directory(member: MemberReport) -> None:
 
 
 @pytest.mark.parametrize("lose", [damage_log, wipe_directory])
-def test_a_member_whose_disk_is_lost_is_replaced_by_itself(
+def test_a_member_whose_disk_is_lost_is_replaced_automatically(
     whole: Cluster, lose: Callable[[MemberReport], None]
 ) -> None:
     with whole.client() as client:

@@ -1,4 +1,4 @@
-"""On Ray, too, all that is listed for Prometheus can be scraped: members, gateways and the history."""
+"""Every Prometheus target of a real cluster can be scraped: members, gateways and the history."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""On a Ray cluster that is there already: members spread over its nodes; tasks find the cluster.
+"""On a joined Ray cluster, members are spread over its nodes and tasks find the cluster.
 
-In a process of its own, because a process is connected to one Ray only, and this one may be."""
+Runs in its own process, because a process can connect to only one Ray, and pytest's may be connected
+already."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What /cluster says and does where the supervisor, the logs and the gateway are actors."""
+"""The routes under /cluster, with the supervisor and the gateway as real actors."""
 
 from __future__ import annotations
 

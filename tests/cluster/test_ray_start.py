@@ -49,7 +49,7 @@ def temporary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_what_was_too_slow_is_ended_and_started_once_more(
+def test_a_ray_that_starts_too_slowly_is_ended_and_started_once_more(
     temporary: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slow = SlowRay(1, "The current node timed out during startup.")
@@ -73,7 +73,7 @@ def test_a_dashboard_without_its_packages_says_what_to_install(
 
 
 @pytest.mark.parametrize(("failures", "text"), [(2, "it timed out during startup"), (1, "no such option")])
-def test_the_second_failure_and_any_other_one_are_final(
+def test_a_second_timeout_and_other_errors_are_not_retried(
     temporary: Path, monkeypatch: pytest.MonkeyPatch, failures: int, text: str
 ) -> None:
     slow = SlowRay(failures, text)
@@ -143,6 +143,6 @@ def test_our_own_ray_has_only_the_processes_that_a_cluster_needs() -> None:
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.filterwarnings("default")
 def test_tasks_have_runtime_environments_in_our_own_ray() -> None:
-    """Their agent begins with the first of them."""
+    """The runtime environment agent starts when it is first needed."""
     task = ray.remote(num_cpus=0, runtime_env={"env_vars": {"WORD": "said"}})(lambda: os.environ["WORD"])
     assert ray.get(task.remote()) == "said"

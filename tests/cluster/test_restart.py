@@ -19,7 +19,7 @@ def processes(status: ClusterStatus) -> set[int]:
 
 
 def test_clients_go_on_while_every_process_is_replaced(tmp_path: Path) -> None:
-    """What was answered is there, once."""
+    """Every acknowledged write is applied exactly once."""
     with Cluster.launch(
         name="restarted", data_dir=str(tmp_path), listen="127.0.0.1:0", gateways=2, history=False
     ) as cluster:

@@ -1,4 +1,4 @@
-"""What a launch may tune: which names and values are taken, where they are stored, and who is told."""
+"""Tuning parameters and timers: which values are accepted, how they are stored, and what is printed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from etcray.runtime import state_file
 from etcray_storage.errors import DataDirectoryError
 
 
-def test_what_is_left_out_stays_as_stored() -> None:
+def test_an_omitted_parameter_keeps_its_stored_value() -> None:
     stored = Tuning(appends_in_flight=3)
     assert tuned(stored, None, {}) == stored
     chosen = tuned(stored, "written", {"append_bytes": 4_096})
@@ -30,7 +30,7 @@ def test_what_is_left_out_stays_as_stored() -> None:
     )
 
 
-def test_what_was_offered_is_taken_and_says_what_it_means_now() -> None:
+def test_parameters_of_earlier_releases_are_accepted_with_a_notice() -> None:
     assert tuned(DEFAULT_TUNING, None, {"connections_lent": 0}) == DEFAULT_TUNING
     told = unused_choices("members", {"connections_lent": 0, "append_bytes": 9})
     assert [line.partition(" has no effect: ")[0] for line in told] == [
@@ -55,7 +55,7 @@ def test_what_was_offered_is_taken_and_says_what_it_means_now() -> None:
         (LaunchOptions(tune={"gateway_batches_in_flight": 64}), "from 1 to 63, not 64"),
     ],
 )
-def test_what_makes_no_sense_is_refused_before_anything_runs(options: LaunchOptions, words: str) -> None:
+def test_invalid_parameters_are_refused_before_anything_runs(options: LaunchOptions, words: str) -> None:
     with pytest.raises(OptionsError, match=words):
         check_options(options)
 
@@ -82,7 +82,7 @@ def test_a_timer_that_is_left_out_stays_as_stored() -> None:
         (LaunchOptions(election_timeout=60_000), "--election-timeout must be at most 50000 ms, not 60000"),
     ],
 )
-def test_timers_that_make_no_sense_together_are_refused(options: LaunchOptions, words: str) -> None:
+def test_inconsistent_timers_are_refused(options: LaunchOptions, words: str) -> None:
     with pytest.raises(OptionsError, match=words):
         timed(options, Timing(heartbeat_ms=100, election_ms=1_000))
 
@@ -119,7 +119,7 @@ def make_spec(directory: Path, tuning: Tuning) -> ClusterSpec:
     )
 
 
-def test_it_is_stored_and_a_file_without_it_means_the_defaults(tmp_path: Path) -> None:
+def test_tuning_is_stored_and_a_file_without_it_means_the_defaults(tmp_path: Path) -> None:
     spec = make_spec(tmp_path, Tuning(append_bytes=8_192))
     state_file.save(tmp_path, spec)
     assert state_file.load(tmp_path, "tuned") == spec
@@ -132,7 +132,7 @@ def test_it_is_stored_and_a_file_without_it_means_the_defaults(tmp_path: Path) -
     assert loaded.tuning == DEFAULT_TUNING
 
 
-def test_an_older_file_that_names_what_is_gone_opens(tmp_path: Path) -> None:
+def test_an_older_file_with_removed_parameters_opens(tmp_path: Path) -> None:
     state_file.save(tmp_path, make_spec(tmp_path, Tuning(append_bytes=8_192)))
     path = tmp_path / state_file.FILE_NAME
     stored = json.loads(path.read_text())
@@ -153,7 +153,7 @@ def test_a_stored_number_out_of_its_bounds_is_refused_like_any_damage(tmp_path: 
         state_file.load(tmp_path, "tuned")
 
 
-def test_people_are_told_what_differs_and_loudly_that_writes_may_be_lost() -> None:
+def test_changed_parameters_are_printed_and_unsynced_writes_get_a_warning() -> None:
     assert deviations(DEFAULT_TUNING) == []
     lines = deviations(Tuning(durability=Durability.WRITTEN, append_bytes=1))
     assert lines == ["tuned: durability written, append_bytes 1", WRITTEN_WARNING]

@@ -1,5 +1,5 @@
-"""What a watch promises, checked on everything that some dozens of watchers received while processes were
-killed, history was compacted and readers were slow."""
+"""The watch guarantees, checked on all that dozens of watchers receive under kills, compactions and slow
+readers."""
 
 from __future__ import annotations
 
@@ -362,7 +362,7 @@ def report(audience: Audience, workload: Workload, truth: Sequence[Event]) -> st
     )
 
 
-def test_watchers_get_what_was_promised_whatever_happens(watched: Cluster, is_long: bool) -> None:
+def test_watch_guarantees_hold_under_faults(watched: Cluster, is_long: bool) -> None:
     logging.getLogger(__name__).info(asyncio.run(act(watched, is_long)))
     wait_until_healed(watched, watched.status())
 

@@ -1,5 +1,5 @@
-"""A cluster that does not sync what it writes: members come and go, and watchers and the history miss
-nothing; all processes are killed at once, and nothing is lost, because the machine lives."""
+"""With `--durability written`, watchers and the history miss nothing during membership changes, and killing
+all processes loses nothing, because the page cache survives."""
 
 from __future__ import annotations
 

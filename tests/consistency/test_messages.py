@@ -1,4 +1,5 @@
-"""From records to etcd's messages and back; and what an error tells about the request."""
+"""Conversion between the campaign's records and etcd's messages, and what an error says about a request's
+outcome."""
 
 from __future__ import annotations
 
@@ -104,7 +105,7 @@ def test_events_are_read() -> None:
     ],
     ids=lambda value: value.message if isinstance(value, EtcdError) else "",
 )
-def test_only_who_looked_at_a_request_can_say_that_it_was_not_done(
+def test_only_a_rejection_by_the_server_proves_that_a_request_was_not_applied(
     error: EtcdError, outcome: Outcome, refusal: Refusal | None
 ) -> None:
     assert outcome_of_error(error.code, error.message) == (outcome, refusal)

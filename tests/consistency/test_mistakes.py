@@ -1,8 +1,7 @@
-"""The campaigns are tested: real clusters whose members make a mistake, which has to be found.
+"""The campaigns find bugs that are planted in the members of a real cluster.
 
-Both mistakes show only while something is wrong, and only to clients of some gateway. A campaign that does
-not bring that about would find real clusters right for ever.
-"""
+Both bugs show only during a fault, and only to the clients of some gateways. A campaign that never creates
+that situation would pass on any cluster."""
 
 from __future__ import annotations
 

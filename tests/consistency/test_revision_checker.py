@@ -1,4 +1,5 @@
-"""The exact check: each kind of violation by name, right histories pass, and brute force agrees."""
+"""The checker that uses revisions names each kind of violation, passes valid histories, and agrees with brute
+force."""
 
 from __future__ import annotations
 
@@ -102,7 +103,7 @@ def test_a_read_must_not_show_what_was_written_after_it_returned() -> None:
     assert kinds([FIRST, SECOND, did(1.2, 1.5, Range(b"a"), 3, seen(A2))], TWO_PUTS) == {Kind.FUTURE_READ}
 
 
-def test_a_read_must_not_show_what_never_was() -> None:
+def test_a_read_must_not_show_a_value_that_was_never_written() -> None:
     ghost: Pair = (b"a", b"9", 2, 3, 2)
     assert kinds([FIRST, SECOND, did(4, 5, Range(b"a"), 3, seen(ghost))], TWO_PUTS) == {Kind.PHANTOM_READ}
 
@@ -177,7 +178,7 @@ def test_writes_must_not_be_in_another_order_than_real_time() -> None:
     assert kinds([late, early], TWO_PUTS) == {Kind.REORDERED_WRITES}
 
 
-def test_a_write_in_another_revision_than_told_is_reordered() -> None:
+def test_a_write_at_another_revision_than_acknowledged_is_reordered() -> None:
     events = [put_event(2, b"b", b"7"), put_event(3, b"a", b"1")]
     told_too_early = did(0, 1, Put(b"a", b"1"), 2)
     assert Kind.REORDERED_WRITES in kinds([told_too_early, lost(0, Put(b"b", b"7"))], events)
@@ -224,9 +225,9 @@ def test_unanswered_deletes_are_found_without_a_value() -> None:
     assert kinds([FIRST, again, one], events) == {Kind.PHANTOM_WRITE}
 
 
-def test_unanswered_deletes_are_given_to_those_who_were_called_in_time() -> None:
-    """Of two, only the first may have done what a read saw before the second was called; the search for
-    who did what must not give it away to the later revision."""
+def test_a_deletion_is_matched_to_an_unanswered_delete_called_before_it() -> None:
+    """A read saw a delete before the second one was called, so only the first can explain it. The checker
+    must not use up the first one for the later revision."""
     events = [put_event(2, b"a", b"1"), Event(3, b"a", None), put_event(4, b"a", b"2"), Event(5, b"a", None)]
     again, saw_none = did(5, 6, Put(b"a", b"2"), 4), did(3, 4, Range(b"a"), 3, seen())
     early, late = lost(2, Delete(b"a")), lost(7, Delete(b"a"))
@@ -261,7 +262,7 @@ def test_one_member_never_goes_back_in_time() -> None:
     assert_right([FIRST, SECOND, *others], TWO_PUTS)
 
 
-def test_what_is_compacted_is_refused_and_nothing_else() -> None:
+def test_only_compacted_revisions_may_be_refused_as_compacted() -> None:
     compacted = did(4, 5, Compact(3), 3, CompactAnswer())
     past = Range(b"a", revision=2)
     assert_right([FIRST, SECOND, compacted, refused(6, 7, past, Refusal.COMPACTED)], TWO_PUTS)
@@ -291,7 +292,7 @@ def test_deletes_and_their_counts_are_checked() -> None:
 
 @pytest.mark.parametrize("defect", list(Defect), ids=lambda defect: defect.name.lower())
 def test_brute_force_agrees_on_every_random_history(defect: Defect) -> None:
-    """The search with a model that knows revisions decides by the definition."""
+    """The oracle is an exhaustive search over a model with revisions."""
     wrong = 0
     for seed in range(SEEDS):
         recorded = Simulation(seed, defect).run(10)

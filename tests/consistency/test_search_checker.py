@@ -104,7 +104,7 @@ def test_a_search_that_takes_too_long_says_so() -> None:
 
 
 @pytest.mark.parametrize("defect", list(Defect), ids=lambda defect: defect.name.lower())
-def test_what_the_search_refuses_the_exact_check_refuses_too(defect: Defect) -> None:
+def test_the_exact_check_rejects_every_history_that_the_search_rejects(defect: Defect) -> None:
     """The other way round need not hold: the search does not see what only revisions show."""
     illegal = 0
     for seed in range(SEEDS):
@@ -122,7 +122,7 @@ def test_what_the_search_refuses_the_exact_check_refuses_too(defect: Defect) -> 
         assert illegal > 0
 
 
-def test_a_window_begins_where_one_read_of_everything_was_alone() -> None:
+def test_a_window_begins_at_a_full_read_that_overlaps_nothing() -> None:
     pair: Pair = (b"a", b"1", 2, 2, 1)
     shown = RangeAnswer((pair,), 1)
     operations = [
@@ -138,7 +138,7 @@ def test_a_window_begins_where_one_read_of_everything_was_alone() -> None:
     assert [operation.outcome for operation in found[0].operations] == [Outcome.UNKNOWN, Outcome.UNKNOWN]
 
 
-def test_a_violation_in_a_window_is_found_and_in_its_right_twin_is_not() -> None:
+def test_a_violation_in_a_window_is_found_and_the_valid_history_passes() -> None:
     operations = [PUT, did(2, 3, EVERYTHING, seen((b"a", b"1"))), did(4, 5, Range(b"a"), seen((b"a", b"1")))]
     operations.append(did(6, 7, Range(b"b"), NOTHING))
     assert check_windows(operations, [], {}, EVERYTHING).ok
@@ -147,7 +147,7 @@ def test_a_violation_in_a_window_is_found_and_in_its_right_twin_is_not() -> None
     assert [window.start for window in report.illegal] == [3]
 
 
-def test_an_unanswered_write_ends_when_its_event_comes_and_is_nothing_without_one() -> None:
+def test_an_unanswered_write_ends_at_its_event_and_is_dropped_without_one() -> None:
     done, never = (Operation(1, 0, 1, Outcome.UNKNOWN, Put(b"a", value)) for value in (b"1", b"2"))
     settled = settle([done, never], [Event(2, b"a", b"1", 2, 1, 0.7)], {})
     assert [(operation.request, operation.returned) for operation in settled] == [(Put(b"a", b"1"), 0.7)]

@@ -1,4 +1,4 @@
-"""What the tests of the console rely on when they wait."""
+"""The waiting that the tests of the console rely on."""
 
 from __future__ import annotations
 

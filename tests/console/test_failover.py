@@ -1,4 +1,4 @@
-"""The leader dies while somebody works in the console: he sees a pause, and no error."""
+"""When the leader dies, the console pauses and shows no error."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.operations.planning_supervisor import PlanningSupervisor
 pytestmark = pytest.mark.slow
 
 
-def test_a_reader_goes_on_when_the_leader_dies(browser: Browser, tmp_path: Path) -> None:
+def test_the_console_keeps_working_when_the_leader_dies(browser: Browser, tmp_path: Path) -> None:
     with served_console(tmp_path, nodes=3) as cluster, Client(cluster.address) as client:
         client.put("/jobs/17/state", "queued")
         keys = browser.open(f"http://{cluster.address}/#/keys?key=/jobs/17/state")

@@ -1,4 +1,4 @@
-"""Keys: what a reader finds, sees and changes."""
+"""The Keys tab: finding, viewing and editing keys."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def client(cluster: ServedCluster) -> Iterator[Client]:
         yield client
 
 
-def test_a_reader_finds_a_key_and_sees_it_change(page: Page, client: Client) -> None:
+def test_a_selected_key_is_updated_live(page: Page, client: Client) -> None:
     client.put("/jobs/17/state", '{"state": "<b>queued</b>", "id": 12345678901234567890}')
     client.put("/jobs/18/state", "x")
     page.reload()
@@ -78,7 +78,7 @@ def test_an_edit_is_compared_and_never_overwrites_another_one(page: Page, client
 
 
 def test_an_edit_changes_nothing_else(page: Page, client: Client) -> None:
-    """Text areas know \\n alone, and what is no text is edited as digits, however much it is."""
+    """Text areas normalise line endings, and binary values of any size are edited as hex."""
     binary = bytes(range(256)) * 1000
     cases = {
         "/windows": (b"a: 1\r\nb: 2\r\n", ("1", "3"), b"a: 3\r\nb: 2\r\n"),
@@ -99,7 +99,7 @@ def test_an_edit_changes_nothing_else(page: Page, client: Client) -> None:
         assert client.get(key).value == after
 
 
-def test_long_names_leave_room_for_what_is_beside_them(page: Page, client: Client) -> None:
+def test_long_key_names_do_not_push_other_elements_out_of_view(page: Page, client: Client) -> None:
     client.put("/long/" + "n" * 2000, "x")
     for address in ("#/keys?prefix=/long/", "#/time?prefix=/long/"):
         page.go(page.address + address)
@@ -140,7 +140,7 @@ def test_search_finds_names_and_values(page: Page, client: Client) -> None:
     assert "markup: <i>" in page.text(".found")
 
 
-def test_nothing_is_watched_while_nobody_looks(page: Page, client: Client, cluster: ServedCluster) -> None:
+def test_a_hidden_tab_has_no_watches(page: Page, client: Client, cluster: ServedCluster) -> None:
     client.put("/hidden", "one")
     page.go(f"{page.address}#/keys?key=/hidden")
     page.wait_for_text("one", "pre.value")

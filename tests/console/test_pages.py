@@ -67,7 +67,7 @@ def test_a_file_is_sent_once(cluster: ServedCluster) -> None:
     assert (again.status, again.body) == (304, b"")
 
 
-def test_no_other_file_can_be_named(cluster: ServedCluster) -> None:
+def test_paths_outside_the_console_are_not_served(cluster: ServedCluster) -> None:
     for path in (
         "/console/",
         "/console/nothing.js",
@@ -79,7 +79,7 @@ def test_no_other_file_can_be_named(cluster: ServedCluster) -> None:
 
 
 def test_the_console_works_over_tls(browser: Browser, tmp_path: Path) -> None:
-    """Where browsers speak HTTP/2, and watch by a connection of its own."""
+    """With TLS, browsers use HTTP/2, and open a separate connection for watches."""
     authority = Authority(tmp_path)
     server = authority.issue("server")
     tls = ClientTls(cert_file=server.cert, key_file=server.key)

@@ -1,4 +1,4 @@
-"""Users: one logs in, sees what his role may see, and stays in until he leaves."""
+"""Logging in to the console, seeing only permitted keys, and logging out."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield cluster.address
 
 
-def test_a_user_logs_in_and_sees_what_he_may(browser: Browser, address: str, tmp_path: Path) -> None:
+def test_a_user_logs_in_and_sees_only_permitted_keys(browser: Browser, address: str, tmp_path: Path) -> None:
     page = browser.open(f"http://{address}/")
     page.wait_for_text("Log in", "dialog")
     page.type("ann", "input[name=user]")
@@ -133,7 +133,7 @@ _FRAMED = """new Promise((done) => {
 
 
 def test_no_page_can_put_the_console_into_a_frame(browser: Browser, address: str) -> None:
-    """Not even one of the same origin, which could look into the frame if it had something."""
+    """The framing page has the same origin, so the test can look into the frame."""
     page = browser.open(f"http://{address}/version")
     assert page.run(_FRAMED) == "refused"
     page.close()

@@ -1,4 +1,4 @@
-"""SQL: a question is written, answered, drawn, saved and cancelled."""
+"""The SQL tab: writing, running, plotting, saving and cancelling a query."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def ask(page: Page, query: str) -> None:
     page.click("button", "Run")
 
 
-def test_a_question_is_completed_answered_saved_and_found_again(page: Page, cluster: ServedCluster) -> None:
+def test_a_query_is_completed_run_saved_and_loaded_again(page: Page, cluster: ServedCluster) -> None:
     page.wait_for_text("history_of(key)")
     page.type("SELECT value_t", "textarea")
     page.wait_for_text("value_text", ".completion")
@@ -58,8 +58,8 @@ def test_a_question_is_completed_answered_saved_and_found_again(page: Page, clus
     page.wait_for_text("<i>queued</i>", ".grid")
 
 
-def test_completion_that_comes_late_stays_away(browser: Browser, cluster: ServedCluster) -> None:
-    """It would cover the query, and take the next Enter, when the reader has run it already."""
+def test_late_completions_are_not_shown(browser: Browser, cluster: ServedCluster) -> None:
+    """After the query has run, suggestions would cover it and capture the next Enter."""
     page = browser.open(f"http://{cluster.address}/#/keys")
     page.run(
         "(real => { window.fetch = (...what) => new Promise((done) => setTimeout(done, 1000))"
@@ -85,7 +85,7 @@ def test_a_hundred_thousand_rows_are_scrolled_through(page: Page) -> None:
     page.wait("document.querySelector('.chart polyline')?.getAttribute('points').length > 1000")
 
 
-def test_an_answer_that_takes_too_long_is_cancelled(page: Page) -> None:
+def test_a_slow_query_is_cancelled(page: Page) -> None:
     ask(page, ENDLESS)
     page.click("button", "Cancel")
     page.wait_for_text("Cancelled")

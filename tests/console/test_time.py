@@ -43,7 +43,7 @@ def test_the_tree_is_shown_as_it_was(page: Page, revisions: list[int]) -> None:
 
 
 @pytest.mark.parametrize(("kind", "begun"), [("number", "3"), ("datetime-local", "2020-01-02T03:04:05")])
-def test_what_is_being_typed_stays_while_the_store_is_written(
+def test_writes_do_not_reset_a_field_that_is_being_edited(
     page: Page, cluster: ServedCluster, revisions: list[int], kind: str, begun: str
 ) -> None:
     field = f"document.querySelector('.moment input[type={kind}]')"
@@ -61,7 +61,7 @@ def test_what_is_being_typed_stays_while_the_store_is_written(
     assert page.run("document.querySelector('.moment input[type=number]').value") == str(revision)
 
 
-def test_two_versions_are_side_by_side_and_one_comes_back(
+def test_two_versions_are_compared_and_one_is_restored(
     page: Page, cluster: ServedCluster, revisions: list[int]
 ) -> None:
     page.go(f"{page.address}#/time?key=/jobs/17/state")
@@ -87,7 +87,7 @@ def test_what_changed_between_two_moments(page: Page, revisions: list[int]) -> N
     ]
 
 
-def test_names_that_are_no_text_are_in_the_tree(page: Page, revisions: list[int]) -> None:
+def test_binary_keys_are_in_the_tree(page: Page, revisions: list[int]) -> None:
     page.go(f"{page.address}#/time?prefix=/jobs/")
     page.click("[role=treeitem]", "jobs/")
     page.click("[role=treeitem]", "\\xff/")

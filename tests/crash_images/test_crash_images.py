@@ -1,4 +1,4 @@
-"""A member starts on whatever a power loss leaves, with everything that it promised."""
+"""A member starts on whatever a power loss leaves, with every acknowledged write."""
 
 from __future__ import annotations
 

@@ -55,7 +55,7 @@ def test_a_member_answers_as_etcd_does(seed: int) -> None:
 @pytest.mark.skipif(not RELEASES, reason="no etcd on PATH")
 @pytest.mark.parametrize("version", RELEASES or [""])
 def test_two_releases_of_etcd_agree_with_each_other(version: str, tmp_path: Path) -> None:
-    """So what the comparison finds is about etcray, and not about the comparison or the record."""
+    """This shows that a difference is etcray's, and not a fault of the comparison or the recording."""
     comparison = Comparison(subject_is_etcd=True)
     record = recorded(comparison, 5)
     with stores.etcd(version, tmp_path)() as installed, record() as newest:
@@ -64,7 +64,7 @@ def test_two_releases_of_etcd_agree_with_each_other(version: str, tmp_path: Path
     assert difference is None, difference.describe()
 
 
-def test_every_meant_difference_has_a_name_of_its_own_and_a_reason() -> None:
+def test_every_intended_difference_has_a_unique_name_and_a_reason() -> None:
     names = [entry.name for entry in UNASKED] + [entry.name for entry in MEANT]
     reasons = [entry.reason for entry in UNASKED] + [entry.reason for entry in MEANT]
     assert len(set(names)) == len(names)

@@ -1,4 +1,4 @@
-"""A whole cluster answers as etcd does. Apart from `test_against_etcd`, which needs none."""
+"""A real cluster answers as etcd does. `test_against_etcd` checks the same without Ray."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The differential test finds differences, and explains away only what it is told to."""
+"""The differential test finds differences, and ignores only the intended ones."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ def test_ties_may_come_in_any_order() -> None:
     assert meant(BY_VERSION, pairs((b"a", 1), (b"b", 1)), pairs((b"b", 1), (b"a", 1)))
 
 
-def test_what_is_no_tie_may_not_change_places() -> None:
+def test_pairs_that_do_not_tie_must_keep_their_order() -> None:
     assert not meant(BY_VERSION, pairs((b"a", 1), (b"b", 2)), pairs((b"b", 2), (b"a", 1)))
 
 
@@ -161,7 +161,7 @@ def nested(*ops: RequestOp) -> RequestOp:
         pytest.param([nested(put(b"c")), nested(delete(b"c"))], id="sibling deletes later"),
     ],
 )
-def test_changing_a_key_twice_unnoticed_is_asked_of_etcray_only(ops: list[RequestOp]) -> None:
+def test_duplicate_keys_that_etcd_misses_are_sent_only_to_etcray(ops: list[RequestOp]) -> None:
     rule = unasked(TxnRequest(failure=ops))
     assert rule is not None
     assert rule.answer is errors.DUPLICATE_KEY
@@ -177,11 +177,11 @@ def test_changing_a_key_twice_unnoticed_is_asked_of_etcray_only(ops: list[Reques
         pytest.param([put(b""), put(b"c"), delete(b"b", b"\0")], id="malformed anyway"),
     ],
 )
-def test_everything_else_is_asked_of_both(ops: list[RequestOp]) -> None:
+def test_other_requests_are_sent_to_both(ops: list[RequestOp]) -> None:
     assert unasked(TxnRequest(success=ops)) is None
 
 
-def test_unknown_sort_options_are_asked_of_etcray_only() -> None:
+def test_unknown_sort_options_are_sent_only_to_etcray() -> None:
     bad = RangeRequest(key=b"a", sort_target=9)  # type: ignore[arg-type]
     for request in (bad, TxnRequest(success=[nested(RequestOp(request_range=bad))])):
         rule = unasked(request)

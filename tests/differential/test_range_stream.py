@@ -1,7 +1,4 @@
-"""RangeStream: its messages, merged, are the answer of Range.
-
-No etcd that is old enough to be installed here has it, so Range is the oracle.
-"""
+"""The merged messages of RangeStream equal the response of Range, which is the oracle here."""
 
 from __future__ import annotations
 
@@ -144,7 +141,7 @@ def test_first_page_is_small_so_that_it_comes_soon(store: Streaming) -> None:
 def test_sort_target_without_an_order_loses_no_pair(
     store: Streaming, target: RangeRequest.SortTarget
 ) -> None:
-    """One page is sorted by it, as Range does; several are in the order of keys."""
+    """A single page is sorted by the target, as in Range; several pages are in key order."""
     for number, value in enumerate((b"c", b"a", b"b")):
         store.ask(Call(PutRequest(key=b"few/%d" % (2 - number), value=value)))
     few = RangeRequest(key=b"few/", range_end=b"few0", sort_target=target)

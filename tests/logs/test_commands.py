@@ -41,7 +41,7 @@ def test_all_actors_are_merged_by_time(stored: Path) -> None:
     assert run(stored, "member2").stdout.splitlines() == IN_ORDER[2:]
 
 
-def test_json_is_an_object_for_each(stored: Path) -> None:
+def test_json_prints_one_object_for_each_event(stored: Path) -> None:
     first, second, third = map(json.loads, run(stored, "--json").stdout.splitlines())
     assert first == {
         "time": "2026-12-20T10:15:01.000Z",
@@ -54,7 +54,7 @@ def test_json_is_an_object_for_each(stored: Path) -> None:
     assert third["seconds"] == 0.412
 
 
-def test_what_is_not_there_is_an_error_that_names_what_is(stored: Path) -> None:
+def test_the_error_for_an_unknown_name_lists_the_known_ones(stored: Path) -> None:
     unknown = run(stored, "member9")
     assert (unknown.returncode, unknown.stdout) == (2, "")
     assert "Available logs: gateway0, member1, member2" in unknown.stderr
@@ -63,7 +63,7 @@ def test_what_is_not_there_is_an_error_that_names_what_is(stored: Path) -> None:
     assert "there is no cluster 'other'" in nowhere.stderr
 
 
-def test_follow_shows_what_comes_until_it_is_interrupted(stored: Path) -> None:
+def test_follow_prints_new_events_until_it_is_interrupted(stored: Path) -> None:
     with subprocess.Popen(command(stored, "-f"), stdout=subprocess.PIPE, text=True) as follower:
         try:
             assert follower.stdout is not None

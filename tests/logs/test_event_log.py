@@ -1,4 +1,4 @@
-"""One actor's log: what is noted is written, and never too much of it."""
+"""One actor's event log: events are written, within limits on their rate and size."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_after_the_flood_events_are_written_again(tmp_path: Path, monkeypatch: p
     assert last == {"event": "slow", "again": 1}
 
 
-def test_it_stays_small(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_log_is_rotated_at_its_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_log, "BYTES_MAX", 2_000)
     log = EventLog(tmp_path / "events.log", "member1")
     for number in range(200):
@@ -78,7 +78,9 @@ def test_it_stays_small(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
     assert all(path.stat().st_size <= 2_000 for path in tmp_path.iterdir())
 
 
-def test_it_writes_by_itself_what_many_threads_note(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_events_of_many_threads_are_written_in_the_background(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(event_log, "LINES_MAX", 1_000)
     looks = []
     log = EventLog(tmp_path / "events.log", "gateway0")
@@ -102,7 +104,7 @@ def test_it_writes_by_itself_what_many_threads_note(tmp_path: Path, monkeypatch:
     ]
 
 
-def test_a_disk_that_takes_nothing_hurts_nobody(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_failing_write_raises_no_error(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "events.log").symlink_to("/dev/full")
     log = EventLog(tmp_path / "events.log", "member1")
     log.note("slow")

@@ -20,7 +20,7 @@ def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_each_line_is_read_once_across_rotations(tmp_path: Path) -> None:
-    """As long as it is looked at before two files are full."""
+    """This holds if the reader polls before two files have filled up."""
     (tmp_path / "member1").mkdir()
     log = EventLog(tmp_path / "member1" / "events.log", "member1")
     places: Places = {}
@@ -61,8 +61,8 @@ def test_logs_of_all_actors_are_found(tmp_path: Path) -> None:
     assert [event.actor for event in in_order([*lines, *lines], "actor2")] == ["actor2"]
 
 
-def test_what_is_no_event_is_passed_over() -> None:
-    """The supervisor's file had tracebacks once."""
+def test_lines_that_are_not_events_are_skipped() -> None:
+    """Earlier releases wrote tracebacks to the supervisor's file."""
     assert parse("2026-12-20 10:15:01 supervisor 4711 ends") is None
     assert parse('  File "actor.py", line 1, in <module>') is None
     assert parse("") is None
@@ -76,7 +76,7 @@ def test_what_is_no_event_is_passed_over() -> None:
     )
 )
 @pytest.mark.slow
-def test_any_text_comes_back(fields: dict[str, str | int | float]) -> None:
+def test_any_text_survives_a_round_trip(fields: dict[str, str | int | float]) -> None:
     line = f"2026-12-20T10:15:01.123Z member1 {event_log.described('event', fields)}"
     event = parse(line)
     assert event is not None

@@ -1,4 +1,4 @@
-"""What whole members write into their logs."""
+"""The events that members log."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def wait_for_event(directory: Path, event: str, by: str | None = None, **fields:
     return wait_for(find, f"{event} in the logs")
 
 
-def test_a_slow_disk_is_told_by_its_member_and_by_the_answer(
+def test_a_slow_disk_shows_in_the_log_and_in_the_reply(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write = os.pwritev
@@ -64,7 +64,7 @@ def slowest_write(directory: Path) -> float:
     return max(map(float, writes), default=0.0)
 
 
-def test_members_that_come_and_go(tmp_path: Path) -> None:
+def test_membership_changes_are_logged(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         added = cluster.grow("m4")
         wait_for_event(tmp_path, "learner_added", by="m1", id=f"{added:x}")
@@ -79,7 +79,7 @@ def test_members_that_come_and_go(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_an_alarm_begins_and_ends_and_is_no_news_after_a_restart(tmp_path: Path) -> None:
+def test_an_alarm_is_logged_when_raised_and_cleared_but_not_after_a_restart(tmp_path: Path) -> None:
     with LocalCluster(tmp_path) as cluster:
         short = cluster.spec.members[1]
         cluster.room[short.id] = DISK_FREE_LOW_BYTES // 2
@@ -91,7 +91,7 @@ def test_an_alarm_begins_and_ends_and_is_no_news_after_a_restart(tmp_path: Path)
     assert [event.event for event in events_of(tmp_path, "m1")].count("alarm") == 1
 
 
-def test_what_comes_and_goes_between_two_writes_is_told_and_what_is_applied_anew_is_not(
+def test_short_lived_changes_are_logged_and_replayed_ones_are_not(
     tmp_path: Path,
 ) -> None:
     def state(index: int, alarms: tuple, name: str | None, *, is_learner: bool = True) -> SimpleNamespace:

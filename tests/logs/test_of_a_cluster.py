@@ -28,7 +28,7 @@ def told() -> list[tuple[str, str]]:
     return [(event["actor"], event["event"]) for event in logs("--name", "told")]
 
 
-def test_why_the_leader_changed(tmp_path: Path) -> None:
+def test_the_log_says_why_the_leader_changed(tmp_path: Path) -> None:
     with Cluster.launch(name="told", nodes=3, data_dir=str(tmp_path), listen="127.0.0.1:0") as cluster:
         with Client(cluster.endpoints[0]) as client:
             client.put("a", "1")

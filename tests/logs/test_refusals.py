@@ -1,4 +1,4 @@
-"""Clients that a gateway refused, as it notes them."""
+"""A gateway logs the clients that it refuses."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Log:
         return noted
 
 
-def test_the_first_is_told_at_once_and_the_rest_together() -> None:
+def test_the_first_refusal_is_logged_at_once_and_later_ones_are_summed_up() -> None:
     log, put = Log(), Tally()
     refusals = Refusals({"/etcdserverpb.KV/Put": put}, Traffic(), log.note, lambda: log.now)
     put.end(Code.INVALID_ARGUMENT)
@@ -56,7 +56,7 @@ def test_the_first_is_told_at_once_and_the_rest_together() -> None:
     assert sum(one["times"] for one in told) == 200
 
 
-def test_a_connection_too_many_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_connection_over_the_limit_is_logged(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener, "CONNECTIONS_MAX", 1)
     log, traffic = Log(), Traffic()
 
@@ -76,7 +76,7 @@ def test_a_connection_too_many_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     assert log.take() == [{"method": "connect", "reason": "too many connections", "times": 1}]
 
 
-def test_why_tls_sent_clients_away(tmp_path: Path) -> None:
+def test_tls_refusals_are_logged_with_their_reason(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     ca, server = str(authority.cert), authority.issue("server")
     tls = ClientTls(cert_file=server.cert, key_file=server.key, trusted_ca_file=ca)

@@ -1,4 +1,4 @@
-"""What clients waited for, as the gateway notes it."""
+"""A gateway logs slow requests, with the time of each stage."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What members count when they talk by calls, and when one of them cannot be reached; what gateways time."""
+"""Members' counters of peer calls and their failures, and the gateways' sampled timing of calls."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def counts_of(member: Member) -> MemberCounts:
     return counts
 
 
-def test_who_cannot_be_reached_is_counted_by_who_wants_to(tmp_path: Path) -> None:
+def test_failed_calls_to_a_peer_are_counted_by_the_caller(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         cluster.open_session(SESSION)
         cluster.propose(put_batch(SESSION, 1, {b"key": b"v"}))
@@ -58,7 +58,7 @@ def test_who_cannot_be_reached_is_counted_by_who_wants_to(tmp_path: Path) -> Non
         wait_for(lambda: counts_of(follower).leader_changes > changes or None, "word of another leader")
 
 
-def test_of_many_calls_a_sample_is_timed_and_stands_for_all() -> None:
+def test_a_weighted_sample_of_many_calls_is_timed() -> None:
     tally, timed = Tally(), 0
     for number in range(1, 20 * ALL_TIMED):
         if times := tally.begin():

@@ -1,4 +1,4 @@
-"""What the pages say is true, and has the names, types and labels of etcd's."""
+"""The metrics pages have correct values, and etcd's names, types and labels."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def test_a_port_shows_its_member_and_its_gateway(cluster: ServedCluster) -> None
         assert read(f"{url}/metrics")["etcd_server_id"].value(server_id=f"{member_id:x}") == 1
 
 
-def test_who_is_away_has_no_page(cluster: ServedCluster) -> None:
+def test_an_unreachable_actor_has_no_page(cluster: ServedCluster) -> None:
     gone = cluster.followers()[0]
     cluster.stop(gone)
     assert cluster.get(f"/metrics/members/{gone:x}")[0] == 503
@@ -160,7 +160,8 @@ def shapes_at(endpoint: str) -> dict[str, list[Any]]:
 
 
 def test_names_mean_what_they_mean_at_etcd(cluster: ServedCluster) -> None:
-    """Types, labels and ranges of all that both have; and what etcd's rules and dashboard use is there."""
+    """Compares types, labels and ranges of the shared metrics. All that etcd's rules and dashboard use must
+    exist."""
     theirs = answers_of_etcd("metrics", shapes_at, members=2)
     ours = shapes_at(cluster.address)
     used = (Path(__file__).parent / "used_by_etcds_rules.txt").read_text().split()

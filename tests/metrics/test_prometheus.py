@@ -70,7 +70,7 @@ def load(address: str) -> Iterator[None]:
         writer.join()
 
 
-def test_what_is_broken_is_told_and_nothing_else(tmp_path: Path) -> None:
+def test_each_fault_raises_its_alerts_and_no_others(tmp_path: Path) -> None:
     with (
         ServedCluster(tmp_path / "cluster") as cluster,
         Prometheus(tmp_path / "prometheus", cluster.address) as prometheus,

@@ -98,7 +98,7 @@ MUTANTS = (
         "a proxy's certificate is the user of a JSON request",
         "A12",
         (Edit("JsonGateway._call", "is_named=False", "is_named=True"),),
-        ("tests/tls/test_users.py::test_a_json_request_is_nobodys_whatever_certificate_brings_it",),
+        ("tests/tls/test_users.py::test_a_certificate_does_not_authenticate_a_json_request",),
     ),
     Mutant(
         "password guesses are not charged",

@@ -14,7 +14,7 @@ MUTANTS = (
         "a poll behind the floor is not told that it missed something",
         "W2",
         (Edit("EventRing.wait_for", "            if after < self._floor:\n", "            if False:\n"),),
-        (_TEST_RING + "poll_behind_the_floor_is_told_that_it_missed_something",),
+        (_TEST_RING + "poll_behind_the_floor_reports_missed_events",),
     ),
     Mutant(
         "the floor of the ring is one revision too low",
@@ -202,7 +202,7 @@ MUTANTS = (
                 "all(w.synced for w",
             ),
         ),
-        ("tests/watch/test_hub.py::test_watcher_of_the_future_hears_nothing_before_it",),
+        ("tests/watch/test_hub.py::test_watcher_of_a_future_revision_gets_nothing_before_it",),
     ),
     Mutant(
         "an idle watcher hears of no progress",
@@ -214,7 +214,7 @@ MUTANTS = (
                 "        if wanting:\n",
             ),
         ),
-        ("tests/watch/test_hub.py::test_idle_watcher_hears_how_far_the_store_is_while_others_write",),
+        ("tests/watch/test_hub.py::test_idle_watcher_gets_progress_notifications_while_others_write",),
     ),
     Mutant(
         "a watcher that found no room is forgotten",

@@ -1,4 +1,4 @@
-"""A real cluster whose machine makes its certificate."""
+"""A real cluster with --auto-tls."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.etcd_tools import distributions, run_etcdctl
 
 
 @pytest.mark.cluster
-def test_a_cluster_makes_its_certificate_and_its_own_clients_know_it(tmp_path: Path) -> None:
+def test_a_cluster_generates_a_certificate_that_its_own_clients_trust(tmp_path: Path) -> None:
     options = ClientTlsOptions(auto_tls=True)
     (tmp_path / "closed").mkdir(mode=0o755)  # by somebody who did not think of others
     with Cluster.launch(

@@ -1,4 +1,4 @@
-"""Files that are of no use, and files that change."""
+"""Unusable TLS files, and reloading of files that change."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.gateway.serving import ServingGateway
 from tests.tls.authority import Authority, Identity, openssl
 
 
-def test_one_sentence_says_which_file_it_is(
+def test_the_error_names_the_unusable_file(
     server: Identity, client: Identity, ca: str, authority: Authority, tmp_path: Path
 ) -> None:
     weak = authority.issue("weak", rsa_bits=1024)
@@ -51,7 +51,7 @@ def test_one_sentence_says_which_file_it_is(
             server_context(tls)
 
 
-def test_a_client_says_so_before_it_connects(server: Identity, client: Identity) -> None:
+def test_a_client_reports_an_unusable_file_before_it_connects(server: Identity, client: Identity) -> None:
     with pytest.raises(ValueError, match="cannot read the CA certificate /no/ca"):
         Client("127.0.0.1:1", ca="/no/ca")
     with pytest.raises(ValueError, match="does not match"):
@@ -83,7 +83,7 @@ def test_certificates_are_read_anew_for_new_connections(tmp_path: Path) -> None:
         early.put("a", "5")  # its connection is as it was
 
 
-def test_whoever_is_revoked_does_not_come_again(server: Identity, tmp_path: Path) -> None:
+def test_a_revoked_client_cannot_reconnect(server: Identity, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     one = authority.issue("one")
     revoked = authority.revoke()

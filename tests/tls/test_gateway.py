@@ -1,4 +1,4 @@
-"""A gateway with TLS serves all that it serves without."""
+"""Every kind of client works with a gateway that has TLS."""
 
 from __future__ import annotations
 
@@ -44,9 +44,7 @@ def test_the_asyncio_client_makes_many_calls_at_once(secure: ServingGateway, ca:
     assert asyncio.run(use()) == 300
 
 
-def test_a_client_keeps_its_certificates_when_it_is_sent_elsewhere(
-    closed: ServingGateway, ca: str, client: Identity
-) -> None:
+def test_a_pickled_client_keeps_its_certificates(closed: ServingGateway, ca: str, client: Identity) -> None:
     with Client(closed.address, ca=ca, cert=client.cert, key=client.key) as kv:
         with pickle.loads(pickle.dumps(kv)) as sent:
             assert sent.endpoints == (f"https://{closed.address}",)
@@ -89,7 +87,7 @@ def test_plain_http_is_served_behind_tls(secure: ServingGateway, ca: str) -> Non
 
 
 @pytest.mark.parametrize("protocol", ["h2", "http/1.1"])
-def test_what_is_spoken_is_agreed_upon_first(secure: ServingGateway, ca: str, protocol: str) -> None:
+def test_alpn_selects_the_protocol(secure: ServingGateway, ca: str, protocol: str) -> None:
     context = ssl.create_default_context(cafile=ca)
     context.set_alpn_protocols(["other", protocol])
     with (
@@ -100,10 +98,10 @@ def test_what_is_spoken_is_agreed_upon_first(secure: ServingGateway, ca: str, pr
 
 
 @pytest.mark.slow
-def test_a_crowd_of_handshakes_holds_up_nobody(
+def test_many_handshakes_do_not_stall_connected_clients(
     secure: ServingGateway, ca: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Here each takes long. Whoever is there is served between them."""
+    """The handshakes are made slow, and connected clients must be served between them."""
     shake_hands, steps = SecureConnection.shake_hands, 0
 
     def slowly(connection: SecureConnection) -> None:
@@ -132,7 +130,7 @@ def test_a_crowd_of_handshakes_holds_up_nobody(
         assert steps >= 60  # two for each
 
 
-def test_who_connects_and_says_nothing_costs_others_nothing(secure: ServingGateway, ca: str) -> None:
+def test_silent_connections_do_not_delay_other_clients(secure: ServingGateway, ca: str) -> None:
     silent = [socket.create_connection((secure.host, secure.port)) for _ in range(200)]
     for one in silent[::2]:
         one.send(b"\x16\x03\x01")  # the beginning of a hello

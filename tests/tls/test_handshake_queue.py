@@ -1,4 +1,4 @@
-"""Handshakes share the event loop with those who are in."""
+"""Handshakes share the event loop with established connections."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ def spend(seconds: float) -> None:
 
 
 @pytest.mark.parametrize(("is_busy", "least", "most"), [(True, 0.05, 0.4), (False, 0.7, 1.0)])
-def test_a_flood_gets_what_others_leave_and_a_tenth(is_busy: bool, least: float, most: float) -> None:
+def test_a_flood_of_handshakes_gets_the_idle_time_and_at_least_a_tenth(
+    is_busy: bool, least: float, most: float
+) -> None:
     queue = HandshakeQueue()
     steps = 0
 

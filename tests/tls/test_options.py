@@ -1,4 +1,4 @@
-"""What `etcray up` and the other commands take, and what is stored of it."""
+"""The TLS options of `etcray up` and of the other commands, and how they are stored."""
 
 from __future__ import annotations
 
@@ -72,9 +72,7 @@ def test_commands_take_etcdctls_flags_and_environment(monkeypatch: pytest.Monkey
     assert at.for_client == expected
 
 
-def test_a_start_that_says_nothing_leaves_the_door_as_it_was(
-    server: Identity, ca: str, tmp_path: Path
-) -> None:
+def test_a_start_without_tls_options_keeps_the_stored_ones(server: Identity, ca: str, tmp_path: Path) -> None:
     said = ClientTlsOptions(cert_file=server.cert, key_file=server.key, trusted_ca_file=ca)
     first = chosen(None, said, tmp_path)
     assert first == ClientTls(cert_file=server.cert, key_file=server.key, trusted_ca_file=ca)
@@ -94,7 +92,7 @@ def test_a_start_that_says_nothing_leaves_the_door_as_it_was(
     assert chosen(made, ClientTlsOptions(auto_tls=False), tmp_path) is None
 
 
-def test_what_makes_no_sense_is_refused(server: Identity, client: Identity, tmp_path: Path) -> None:
+def test_invalid_tls_options_are_refused(server: Identity, client: Identity, tmp_path: Path) -> None:
     files = {"cert_file": server.cert, "key_file": server.key}
     cases: list[tuple[dict[str, Any], str]] = [
         ({"cert_file": server.cert}, "--cert-file: TLS needs --cert-file and --key-file, or --auto-tls"),
@@ -113,7 +111,7 @@ def test_what_makes_no_sense_is_refused(server: Identity, client: Identity, tmp_
         check_listen("https://127.0.0.1:2379", None)
 
 
-def test_clients_are_told_https(server: Identity) -> None:
+def test_advertised_urls_use_https(server: Identity) -> None:
     tls = ClientTls(cert_file=server.cert, key_file=server.key)
     plain = compose_gateways(2, "127.0.0.1", 2379, urls=["https://proxy.example:443", "b.example:1"])
     assert client_urls(plain) == ("https://proxy.example:443", "http://b.example:1")
@@ -122,7 +120,7 @@ def test_clients_are_told_https(server: Identity) -> None:
     assert [gateway.endpoint for gateway in closed] == list(client_urls(closed))
 
 
-def test_a_person_hears_what_stays_open(server: Identity) -> None:
+def test_unprotected_access_gets_a_warning(server: Identity) -> None:
     members = tuple(
         MemberSpec(
             id=MemberId(number),
@@ -139,7 +137,7 @@ def test_a_person_hears_what_stays_open(server: Identity) -> None:
     assert ["not encrypted" in line for line in notes(spec)] == [True]
 
 
-def test_a_person_hears_what_a_joined_ray_leaves_open(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unprotected_joined_ray_gets_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ray_private, "has_token_authentication", lambda: True)
     monkeypatch.setenv("RAY_USE_TLS", "0")
     elsewhere = RaySession(address="10.0.0.1:6379", worker="")
@@ -154,9 +152,7 @@ def test_a_person_hears_what_a_joined_ray_leaves_open(monkeypatch: pytest.Monkey
     assert "no token" in ray_protection.exposure(asks_for_token=False, is_encrypted=True)
 
 
-def test_a_cluster_with_tls_has_one_authority_for_ever(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_cluster_keeps_its_certificate_authority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     tls = ClientTls(cert_file="", key_file="")
     spec = ClusterSpec(name="a", token="", cluster_id=ClusterId(1), members=(), gateways=())
     assert authority_for(spec) is None

@@ -1,4 +1,4 @@
-"""Who does not get in, and is told why; and whom clients do not believe."""
+"""Gateways refuse clients and give the reason, and clients refuse untrusted servers."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def refusal(endpoint: str, **files: Any) -> str:
     return caught.value.message
 
 
-def test_clients_without_a_certificate_that_counts(
+def test_clients_without_a_trusted_certificate_are_refused(
     closed: ServingGateway, authority: Authority, ca: str, tmp_path: Path
 ) -> None:
     assert "requires a client certificate" in refusal(closed.address, ca=ca)
@@ -48,7 +48,7 @@ def test_clients_without_a_certificate_that_counts(
 
 
 @pytest.mark.parametrize("form", ["PEM", "DER"])
-def test_a_revoked_certificate(server: Identity, tmp_path: Path, form: str) -> None:
+def test_a_revoked_certificate_is_refused(server: Identity, tmp_path: Path, form: str) -> None:
     authority = Authority(tmp_path)
     good, bad = authority.issue("good"), authority.issue("bad")
     revoked = authority.revoke(bad, form=form)
@@ -65,7 +65,7 @@ def test_a_revoked_certificate(server: Identity, tmp_path: Path, form: str) -> N
         assert "was revoked" in refusal(f"{gateway.host}:{port}", **files)
 
 
-def test_only_hosts_that_are_allowed(server: Identity, ca: str, authority: Authority) -> None:
+def test_only_allowed_host_names_are_accepted(server: Identity, ca: str, authority: Authority) -> None:
     tls = ClientTls(
         cert_file=server.cert,
         key_file=server.key,
@@ -83,7 +83,7 @@ def test_only_hosts_that_are_allowed(server: Identity, ca: str, authority: Autho
             assert "names no host that is allowed" in told, name
 
 
-def test_clients_do_not_believe_everybody(
+def test_clients_refuse_an_untrusted_server(
     secure: ServingGateway, authority: Authority, ca: str, tmp_path: Path
 ) -> None:
     assert "pass its CA certificate as ca" in refusal(f"https://{secure.address}")

@@ -1,4 +1,4 @@
-"""The common name of a certificate is its owner's user: for gRPC, and with --client-cert-auth."""
+"""With --client-cert-auth, a certificate's common name is the user of gRPC requests."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def closed(request: pytest.FixtureRequest, server: Identity, ca: str, root: Iden
         yield closed
 
 
-def test_a_certificate_is_its_owners_user(
+def test_the_common_name_is_the_user(
     closed: Closed, root: Identity, client: Identity, server: Identity, request: pytest.FixtureRequest
 ) -> None:
     put = rpc.PutRequest(key=b"k")
@@ -78,7 +78,7 @@ def test_a_certificate_is_its_owners_user(
     assert call(closed, root, PUT, put, token="nonsense") == "etcdserver: invalid auth token"
 
 
-def test_a_json_request_is_nobodys_whatever_certificate_brings_it(closed: Closed, root: Identity) -> None:
+def test_a_certificate_does_not_authenticate_a_json_request(closed: Closed, root: Identity) -> None:
     context = ssl.create_default_context(cafile=closed.ca)
     context.load_cert_chain(root.cert, root.key)
     connection = http.client.HTTPSConnection(closed.gateway.address, context=context, timeout=10)

@@ -1,7 +1,7 @@
-"""The same watch scripts against a gateway and, recorded, against etcd: each watcher is told the same.
+"""The same watch scripts give each watcher the same responses from a gateway as from a recorded etcd.
 
-Compared per watcher: the answers about it, with their header revisions where etcd's do not depend on time,
-and all its events, flattened, because how they are cut into responses depends on time."""
+Header revisions are compared where etcd's do not depend on timing. Events are flattened, because their
+division into responses does."""
 
 from __future__ import annotations
 
@@ -180,7 +180,7 @@ def run(address: str, steps: list[tuple[str, Any]], compact_at: int | None) -> d
 
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.slow
-def test_watchers_are_told_what_etcd_tells_them(seed: int) -> None:
+def test_watchers_get_the_same_responses_as_from_etcd(seed: int) -> None:
     steps = script(random.Random(seed))
     compact_at = 25 if seed % 2 else None
     theirs = answers_of_etcd(f"watches_{seed}", lambda endpoint: run(endpoint, steps, compact_at))

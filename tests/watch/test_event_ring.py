@@ -35,7 +35,7 @@ def poll(ring: EventRing, after: int, bytes_max: int = 1000, wait_seconds: float
     return run(ring.wait_for(after, bytes_max, wait_seconds))
 
 
-def test_poll_behind_the_floor_is_told_that_it_missed_something() -> None:
+def test_poll_behind_the_floor_reports_missed_events() -> None:
     ring = EventRing(10, 4)
     ring.append(entry(11, 2), 12, 5)
     found = poll(ring, 9)
@@ -47,7 +47,7 @@ def test_poll_of_a_member_that_lags_behind_is_refused() -> None:
     assert poll(EventRing(10, -1), 11) is None
 
 
-def test_poll_without_news_answers_empty_at_the_same_position() -> None:
+def test_poll_without_events_returns_empty_at_the_same_position() -> None:
     found = poll(EventRing(10, -1), 10, wait_seconds=0.01)
     assert found is not None
     assert (found.revision, found.missed, found.changes) == (10, False, [])
@@ -75,7 +75,7 @@ def test_waiting_poll_is_woken_by_an_event_and_by_the_end() -> None:
     assert answers[1] is None
 
 
-def test_waiting_poll_holds_no_thread_and_is_answered_by_who_tells_it() -> None:
+def test_waiting_poll_holds_no_thread_and_is_answered_by_the_appender() -> None:
     ring = EventRing(1, -1)
     steps = ring.wait_for(1, 1000, 30.0)
     waiter = next(steps).waiter
@@ -96,7 +96,7 @@ def test_waiting_poll_holds_no_thread_and_is_answered_by_who_tells_it() -> None:
     ring.notify()
 
 
-def test_poll_that_was_answered_for_lack_of_news_is_forgotten() -> None:
+def test_poll_that_timed_out_is_forgotten() -> None:
     ring = EventRing(1, -1)
     poll(ring, 1, wait_seconds=0.01)
     assert not ring._waiting

@@ -1,4 +1,4 @@
-"""The hub, step by step: when a watcher is told how far it is; ids that are taken."""
+"""The hub's progress notifications, and duplicate watch IDs."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def interval(hub: WatchHub, stream: WatchStream) -> list[tuple[int, int]]:
     return [(response.header.revision, len(response.events)) for response in taken(hub, stream)]
 
 
-def test_idle_watcher_hears_how_far_the_store_is_while_others_write() -> None:
+def test_idle_watcher_gets_progress_notifications_while_others_write() -> None:
     hub, stream = begin(WatchCreateRequest(key=b"mine", progress_notify=True))
     interval(hub, stream)
     assert interval(hub, stream) == [(5, 0)]
@@ -63,7 +63,7 @@ def test_watcher_that_got_something_needs_no_progress() -> None:
     assert interval(hub, stream) == [(6, 0)]
 
 
-def test_watcher_of_the_future_hears_nothing_before_it() -> None:
+def test_watcher_of_a_future_revision_gets_nothing_before_it() -> None:
     hub, stream = begin(WatchCreateRequest(key=b"mine", progress_notify=True, start_revision=7))
     for revision in (5, 6):
         if revision > 5:

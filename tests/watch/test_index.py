@@ -1,4 +1,4 @@
-"""The interval index against the obvious: trying every range."""
+"""The interval index, compared with a linear search over all ranges."""
 
 from __future__ import annotations
 

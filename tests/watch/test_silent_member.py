@@ -1,4 +1,4 @@
-"""Watchers that begin in the past do not wait for a member that says nothing."""
+"""Watchers that start at a past revision do not wait for an unresponsive member."""
 
 import asyncio
 from itertools import islice
@@ -43,7 +43,7 @@ def test_silent_followers_are_asked_once(cluster):
     assert sorted(asked) == sorted(cluster.followers())
 
 
-def test_members_that_are_all_too_busy_for_their_status_still_give_the_past(cluster, monkeypatch):
+def test_past_events_are_served_when_no_member_answers_status_calls(cluster, monkeypatch):
     # The client's watch asks for a leader, of which a status would be the only proof.
     monkeypatch.setattr("etcray.gateway.dispatch.dispatcher.LEADER_CONFIRMED_SECONDS", 3600.0)
     for link in cluster._streams.by_member.values():
