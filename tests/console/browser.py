@@ -1,227 +1,100 @@
-"""A headless Chromium, driven by its DevTools protocol through a pipe: JSON messages, each with a zero byte
-behind it."""
+"""Debian's headless Chromium, driven by Playwright."""
 
 from __future__ import annotations
 
-import base64
 import json
-import os
-import select
+import re
 import shutil
-import subprocess
-import tempfile
-import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from types import TracebackType
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final
+
+from tests.waiting import wait_for
+
+if TYPE_CHECKING:
+    from playwright import sync_api
 
 NAMES: Final = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
 SECONDS_MAX: Final = 15.0
-"""For whatever a test waits for."""
 CLICKS_MAX: Final = 10
-_AIM: Final = """(one, selector) => {
-  if (!one) return null;
+_EXPECT_CLICK: Final = """selector => {
   window.isClickMissing = true;
   const note = (event) => { window.isClickMissing &&= !event.target.closest(selector); };
   addEventListener("click", note, { capture: true, once: true });
-  one.scrollIntoView({ block: "nearest" });
-  const box = one.getBoundingClientRect();
-  return [box.x + box.width / 2, box.y + box.height / 2];
 }"""
-_FLAGS: Final = (
-    "--headless",
-    "--remote-debugging-pipe",
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-    "--hide-scrollbars",
-)
-_KEYS: Final = {
-    "Enter": 13,
-    "Escape": 27,
-    "ArrowUp": 38,
-    "ArrowDown": 40,
-    "ArrowLeft": 37,
-    "ArrowRight": 39,
-    "Tab": 9,
-}
-_REPLACED: Final = (
-    "Inspected target navigated or closed",
-    "Execution context was destroyed.",
-    "Cannot find default execution context",
-)
 
 
 def find_browser() -> str | None:
-    """None if this machine has no Chromium."""
     return next((found for name in NAMES if (found := shutil.which(name))), None)
 
 
-class PageError(AssertionError):
-    """A script of the page failed, or what a test waits for did not come."""
+@contextmanager
+def launched(program: str) -> Iterator[Browser]:
+    """Playwright runs an event loop in this thread, so `asyncio.run` fails there until the block ends."""
+    from playwright.sync_api import sync_playwright
 
-
-class PageReplacedError(PageError):
-    """The tab loaded another document before it answered."""
+    with sync_playwright() as playwright, playwright.chromium.launch(executable_path=program) as chromium:
+        yield Browser(chromium)
 
 
 class Browser:
-    """A context manager. One tab for each `open`."""
+    def __init__(self, chromium: sync_api.Browser) -> None:
+        self._chromium = chromium
 
-    def __init__(self) -> None:
-        self._profile = tempfile.TemporaryDirectory(prefix="etcray-browser-", ignore_cleanup_errors=True)
-        from_us, self._to_browser = os.pipe()
-        self._from_browser, to_us = os.pipe()
-        program = find_browser()
-        assert program is not None, "install Debian's chromium-headless-shell"
-        flags = [*_FLAGS, f"--user-data-dir={self._profile.name}"]
-        if os.geteuid() == 0:
-            flags.append("--no-sandbox")  # Chromium refuses to start as root with it
-        redirection = f'exec "$@" 3<&{from_us} 4>&{to_us}'
-        self._process = subprocess.Popen(
-            ["bash", "-c", redirection, "bash", program, *flags],
-            pass_fds=(from_us, to_us),
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-        )
-        os.close(from_us)
-        os.close(to_us)
-        self._number = 0
-        self._buffer = b""
-        self.pages: dict[str, Page] = {}
-        """By session."""
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        os.close(self._to_browser)
-        self._process.terminate()
-        self._process.wait(SECONDS_MAX)
-        os.close(self._from_browser)
-        self._profile.cleanup()
-
-    def open(self, address: str, width: int = 1400, height: int = 900) -> Page:
-        """A tab with storage of its own, as a new reader has it."""
-        context = self.send("Target.createBrowserContext")["browserContextId"]
-        target = self.send("Target.createTarget", url="about:blank", browserContextId=context)["targetId"]
-        session = self.send("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
-        page = self.pages[session] = Page(self, session, target, address)
-        page.send("Runtime.enable")
-        page.send("Page.enable")
-        page.send("Log.enable")
-        page.resize(width, height)
-        page.go(address)
-        return page
-
-    def send(self, method: str, session: str | None = None, **parameters: Any) -> Any:
-        """One command, and its result."""
-        self._number += 1
-        number = self._number
-        message: dict[str, Any] = {"id": number, "method": method, "params": parameters}
-        if session is not None:
-            message["sessionId"] = session
-        os.write(self._to_browser, json.dumps(message).encode() + b"\0")
-        while True:
-            answer = self._receive()
-            if answer.get("id") == number:
-                if "error" in answer:
-                    reason = answer["error"]["message"]
-                    kind = PageReplacedError if reason in _REPLACED else PageError
-                    raise kind(f"{method}: {reason}")
-                return answer["result"]
-            if (page := self.pages.get(answer.get("sessionId", ""))) is not None:
-                page.hear(answer["method"], answer["params"])
-
-    def _receive(self) -> Any:
-        while b"\0" not in self._buffer:
-            ready, _, _ = select.select([self._from_browser], [], [], SECONDS_MAX)
-            data = os.read(self._from_browser, 1 << 20) if ready else b""
-            if not data:
-                raise PageError("the browser does not answer")
-            self._buffer += data
-        message, _, self._buffer = self._buffer.partition(b"\0")
-        return json.loads(message)
+    def open(self, address: str) -> Page:
+        """A tab with empty storage. It accepts the certificates of the tests' own CAs."""
+        tab = self._chromium.new_page(viewport={"width": 1400, "height": 900}, ignore_https_errors=True)
+        return Page(tab, address)
 
 
 class Page:
-    """One tab. Selectors are those of CSS."""
+    """One tab. Selectors are CSS."""
 
-    def __init__(self, browser: Browser, session: str, target: str, address: str) -> None:
-        self._browser = browser
-        self._session = session
-        self._target = target
+    def __init__(self, tab: sync_api.Page, address: str) -> None:
         self.address = address
-        """Where it began."""
         self.errors: list[str] = []
-        """Of its scripts, and what its security policy forbade."""
+        """Uncaught exceptions, and violations of the page's security policy."""
+        self._tab = tab
+        tab.on("pageerror", lambda error: self.errors.append(error.stack or error.message))
+        devtools = tab.context.new_cdp_session(tab)
+        devtools.on("Log.entryAdded", self._on_log)
+        devtools.send("Log.enable")
+        self.close, self.go, self.press = tab.close, tab.goto, tab.keyboard.press
+        self.go(address)
 
-    def send(self, method: str, **parameters: Any) -> Any:
-        return self._browser.send(method, self._session, **parameters)
-
-    def hear(self, event: str, parameters: Any) -> None:
-        if event == "Runtime.exceptionThrown":
-            details = parameters["exceptionDetails"]
-            self.errors.append(details.get("exception", {}).get("description", details["text"]))
-        elif event == "Log.entryAdded" and parameters["entry"]["source"] in (
-            "security",
-            "violation",
-            "javascript",
-        ):
-            self.errors.append(parameters["entry"]["text"])
-
-    def close(self) -> None:
-        self._browser.send("Target.closeTarget", targetId=self._target)
-
-    def go(self, address: str) -> None:
-        self.send("Page.navigate", url=address)
-        self.wait("document.readyState === 'complete'")
+    def _on_log(self, event: Any) -> None:
+        if event["entry"]["source"] in ("security", "violation", "javascript"):
+            self.errors.append(event["entry"]["text"])
 
     def reload(self) -> None:
         self.go("about:blank")
         self.go(self.address)
 
-    def resize(self, width: int, height: int) -> None:
-        self.send(
-            "Emulation.setDeviceMetricsOverride",
-            width=width,
-            height=height,
-            deviceScaleFactor=1,
-            mobile=False,
-        )
-
-    def prefer(self, scheme: str) -> None:
-        """`dark` or `light`."""
-        self.send("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
-
     def run(self, script: str) -> Any:
-        """The value of an expression, awaited."""
-        answer = self.send(
-            "Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True, userGesture=True
-        )
-        if "exceptionDetails" in answer:
-            raise PageError(answer["exceptionDetails"]["exception"].get("description", script))
-        return answer["result"].get("value")
+        """The awaited value of an expression."""
+        return self._tab.evaluate(script)
 
     def wait(self, condition: str, seconds: float = SECONDS_MAX) -> Any:
-        """The value of an expression as soon as it is true, in this document or in one that follows it."""
-        until = time.monotonic() + seconds
-        while not (value := self._look(condition)):
-            if time.monotonic() > until:
-                shown = self._look("document.body?.innerText.slice(0, 2000)")
-                raise PageError(f"waited for {condition}; the page says {self.errors}: {shown}")
-            time.sleep(0.02)
-        return value
+        """The value of an expression once it is true, in this document or in one that replaces it.
 
-    def _look(self, script: str) -> Any:
+        Playwright's own `wait_for_function` uses `eval`, which the console's security policy forbids."""
+
+        def describe() -> str:
+            return (
+                f"{condition}; errors: {self.errors}; {self._try('document.body?.innerText.slice(0, 2000)')}"
+            )
+
+        return wait_for(lambda: self._try(condition), describe, seconds)
+
+    def _try(self, script: str) -> Any:
+        from playwright.sync_api import Error
+
         try:
             return self.run(script)
-        except PageReplacedError:
+        except Error as error:
+            if "Execution context was destroyed" not in error.message:
+                raise
             return None
 
     def wait_for_text(self, text: str, selector: str = "body", seconds: float = SECONDS_MAX) -> None:
@@ -229,44 +102,24 @@ class Page:
         self.wait(f"({place}?.innerText ?? '').includes({json.dumps(text)})", seconds)
 
     def text(self, selector: str) -> str:
-        return str(self.run(f"document.querySelector({json.dumps(selector)}).innerText"))
+        return self._tab.locator(selector).first.inner_text()
 
     def click(self, selector: str, text: str = "") -> None:
-        """With the mouse, on the first that has this text and can be seen. Again if the page has moved or
-        replaced it under the mouse, so that it got no click."""
-        found = (
-            f"[...document.querySelectorAll({json.dumps(selector)})]"
-            f".find(one => one.innerText.includes({json.dumps(text)}) && one.checkVisibility())"
-        )
+        """Click the first visible match with this text; again if it was replaced during the click."""
+        pattern = re.compile(re.escape(text))
+        target = self._tab.locator(selector).filter(has_text=pattern, visible=True).first
         for _ in range(CLICKS_MAX):
-            x, y = self.wait(f"({_AIM})({found}, {json.dumps(selector)})")
-            for kind in ("mousePressed", "mouseReleased"):
-                self.send("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
-            if not self._look("window.isClickMissing"):
+            self._tab.evaluate(_EXPECT_CLICK, selector)
+            target.click()
+            if not self._try("window.isClickMissing"):
                 return
-        raise PageError(f"{CLICKS_MAX} clicks have missed {selector} {text!r}")
+        raise AssertionError(f"{CLICKS_MAX} clicks have missed {selector} {text!r}")
 
     def type(self, text: str, selector: str = "") -> None:
-        """Into a field, in place of what it has, or into the one that has the focus."""
+        """Replace a field's content, or without a selector insert the text at the cursor."""
         if selector:
-            self.wait(f"!!document.querySelector({json.dumps(selector)})")
-            self.run(
-                f"(one => {{ one.focus(); one.select?.(); }})(document.querySelector({json.dumps(selector)}))"
-            )
-        self.send("Input.insertText", text=text)
+            self._tab.locator(selector).first.evaluate("one => { one.focus(); one.select?.(); }")
+        self._tab.keyboard.insert_text(text)
 
     def choose_files(self, selector: str, *paths: Path) -> None:
-        """For a field that takes files."""
-        found = self.send("Runtime.evaluate", expression=f"document.querySelector({json.dumps(selector)})")
-        node = found["result"]["objectId"]
-        self.send("DOM.setFileInputFiles", files=[str(path) for path in paths], objectId=node)
-
-    def press(self, key: str) -> None:
-        fields = {"key": key, "code": key, "windowsVirtualKeyCode": _KEYS.get(key, 0)}
-        if key == "Enter":
-            fields["text"] = "\r"
-        self.send("Input.dispatchKeyEvent", type="keyDown", **fields)
-        self.send("Input.dispatchKeyEvent", type="keyUp", **fields)
-
-    def picture(self, path: str | Path) -> None:
-        Path(path).write_bytes(base64.b64decode(self.send("Page.captureScreenshot")["data"]))
+        self._tab.locator(selector).first.set_input_files(paths)

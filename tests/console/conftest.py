@@ -1,4 +1,4 @@
-"""One browser for all tests of a worker, with a tab of its own for each, and one cluster for each module."""
+"""One browser and one cluster for each module, and a tab for each test."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.console.browser import Browser, Page, find_browser
+from tests.console.browser import Browser, Page, find_browser, launched
 from tests.console.served import served_console
 from tests.metrics.served_cluster import ServedCluster
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    if find_browser() is None:
+    if (program := find_browser()) is None:
         pytest.skip("no Chromium: Debian's package chromium-headless-shell has one")
-    with Browser() as browser:
+    with launched(program) as browser:
         yield browser
 
 

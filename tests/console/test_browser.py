@@ -5,8 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from playwright.sync_api import Error
 
-from tests.console.browser import Browser, PageError
+from tests.console.browser import Browser
 
 pytestmark = pytest.mark.slow
 
@@ -22,6 +23,6 @@ def test_a_wait_goes_on_in_the_next_document(browser: Browser, tmp_path: Path) -
 
 def test_a_wait_ends_with_a_script_that_fails(browser: Browser) -> None:
     page = browser.open("about:blank")
-    with pytest.raises(PageError, match=r"^ReferenceError"):
+    with pytest.raises(Error, match="ReferenceError"):
         page.wait("unknown")
     page.close()

@@ -88,9 +88,7 @@ def test_the_console_works_over_tls(browser: Browser, tmp_path: Path) -> None:
         Client(f"https://{gateway.address}", ca=str(authority.cert)) as client,
     ):
         client.put("/a", "one")
-        page = browser.open("about:blank")
-        page.send("Security.setIgnoreCertificateErrors", ignore=True)
-        page.go(f"https://{gateway.address}/#/keys?key=/a")
+        page = browser.open(f"https://{gateway.address}/#/keys?key=/a")
         page.wait_for_text("one", "pre.value")
         client.put("/a", "two")
         page.wait_for_text("two", "pre.value")

@@ -106,9 +106,7 @@ def test_a_user_with_a_certificate_is_offered_what_the_members_permit(browser, t
         client.auth.grant_role("ann", "a")
         client.auth.grant_role("root", "root")
         client.auth.enable()
-        page = browser.open("about:blank")
-        page.send("Security.setIgnoreCertificateErrors", ignore=True)
-        page.go(f"https://{gateway.address}/version")
+        page = browser.open(f"https://{gateway.address}/version")
         assert page.run(_PROBED) == [True, False, None]
         page.close()
 
