@@ -19,8 +19,8 @@ from etcray.mirror import follower, plan
 from etcray.protocol.spec import SourceSpec
 from etcray_bench.etcd import EtcdCluster
 from tests.history.served import serving
-from tests.member.local_cluster import wait_for
 from tests.migration.support import Proxy
+from tests.waiting import wait_for
 
 needs_etcd = pytest.mark.skipif(not shutil.which("etcd"), reason="no etcd on PATH")
 pytestmark = pytest.mark.filterwarnings("ignore:.*(history lacks|may lack|not known)")
