@@ -17,7 +17,7 @@ from etcray.cli.cluster.up_options import UpFlags, launch_options
 from etcray.cli.history import commands
 from etcray.cli.keys import commands as kv_commands
 from etcray.cli.keys import lease, lock, maps, queue
-from etcray.cli.operations import backup_commands, member, recover
+from etcray.cli.operations import backup_commands, delete, member, recover
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import Address, Answering, ConfigFile, Json, Running
 from etcray.config.sources import WORDS, UpCommand
@@ -149,6 +149,7 @@ for part in (
     maps,
     queue,
     recover,
+    delete,
     config_commands,
     log_commands,
     auth,

@@ -1,0 +1,69 @@
+"""`etcray delete`."""
+
+from __future__ import annotations
+
+import sys
+from typing import Annotated
+
+import typer
+
+from etcray.cli.option_classes import Commands
+from etcray.cli.options import Answering, DataDirectory, Name
+from etcray.config.option_table import OPTIONS, UNSET
+from etcray.errors import CommandFailedError, OptionsError
+from etcray.protocol.spec import NAME
+from etcray.support.job_paths import lasting
+
+app = Commands()
+
+
+@app.command()
+def delete(
+    name: Name = UNSET.name,
+    data_dir: DataDirectory = UNSET.data_dir,
+    address: Annotated[
+        str | None,
+        typer.Option(
+            "--address",
+            help="Delete on all nodes of this Ray cluster: auto or HOST:PORT. Default: only on this machine.",
+        ),
+    ] = None,
+    cluster_id: Annotated[
+        str | None,
+        typer.Option("--cluster-id", metavar="ID", help="Which cluster, if several have this name."),
+    ] = None,
+    replaced: Annotated[
+        bool,
+        typer.Option(
+            "--replaced",
+            help="Only the directories of replaced members and history copies. The cluster may be running.",
+        ),
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    *,
+    at: Answering,
+) -> None:
+    """Delete a stopped cluster's data on all nodes.
+
+    The command lists the data and asks for confirmation. Backups stay, and so do other files that you put
+    into the cluster's directory. To delete keys, use `etcray del`.
+    """
+    from contextlib import redirect_stdout
+
+    from etcray.operations import deleting
+
+    if not NAME.fullmatch(name):
+        raise OptionsError(f"{name!r} is not a valid cluster name")
+
+    def confirm(lines: list[str]) -> bool:
+        typer.echo("\n".join(lines), err=True)
+        if yes or (sys.stdin.isatty() and typer.confirm("Delete this data for good?", err=True)):
+            return True
+        raise CommandFailedError("nothing was deleted. Confirm on a terminal, or add --yes")
+
+    chosen = None if cluster_id is None else OPTIONS["cluster-id"].read(cluster_id)
+    with redirect_stdout(sys.stderr):  # Ray prints there
+        is_deleted = deleting.delete(
+            lasting(data_dir) / name, address, confirm, cluster_id=chosen, only_replaced=replaced
+        )
+    at.answer({"name": name, "deleted": is_deleted}, ["deleted" if is_deleted else "nothing to delete"])
