@@ -449,3 +449,12 @@ def translated(what: str) -> Iterator[None]:
         if is_full(e) or is_damage(e) or isinstance(e, (*_STORAGE_FAILURES, OSError)):
             raise failure(what, e) from e
         raise
+
+
+def peek(path: Path, query: str) -> list[tuple[Any, ...]]:
+    """Queries a file without changing it. Returns no rows if it is in use or unreadable."""
+    try:
+        with duckdb.connect(str(path), read_only=True) as connection:
+            return connection.execute(query).fetchall()
+    except duckdb.Error:
+        return []

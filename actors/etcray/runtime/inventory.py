@@ -5,7 +5,8 @@ history's `manifest.json`. Data of another cluster is set aside in `cluster.remo
 `--cluster-id` brings it back.
 
 The functions that run on nodes are closures without globals. Ray sends those by value, so they also work on a
-node that has no etcray, or another version of it. They return no token or key.
+node that has no etcray, or another version of it. Only reading a revision needs etcray there.
+None of them returns a token or a key.
 """
 
 from __future__ import annotations
@@ -255,16 +256,14 @@ def _scanner() -> Callable[[str], tuple[list[tuple[Any, ...]], str]]:
 def _revision_reader() -> Callable[[list[str]], int]:
     def read(paths: list[str]) -> int:
         """The highest revision in the members' tables, or 0. Their logs may have later ones."""
-        import contextlib
         import pathlib
 
-        import duckdb
+        from etcray_storage.engine import peek
 
         revisions = [0]
         for path in paths:
             for file in sorted(pathlib.Path(path).glob("tables/mvcc-*.duckdb"))[-1:]:
-                with contextlib.suppress(duckdb.Error), duckdb.connect(str(file), read_only=True) as tables:
-                    revisions += [row[0] for row in tables.execute("SELECT revision FROM meta").fetchall()]
+                revisions += [row[0] for row in peek(file, "SELECT revision FROM meta")]
         return max(revisions)
 
     return read
