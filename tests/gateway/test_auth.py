@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 import pytest
 
-from etcray.gateway.auth import limits
+from etcray.gateway import unauthenticated_limits as limits
 from etcray.protocol.spec import ClientAuth
 from etcray_storage.proto import auth_pb2
 from etcray_storage.proto import rpc_pb2 as rpc

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from etcray.gateway.auth import limits
+from etcray.gateway import unauthenticated_limits as limits
 from etcray.gateway.auth.passwords import Passwords, check_length
 from etcray_storage.commands import Credentials
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, EtcdError

@@ -26,7 +26,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Final
 
-from etcray.gateway.auth import limits
+from etcray.gateway import unauthenticated_limits as limits
 from etcray.support.event_log import Note, nothing
 from etcray_storage.commands import Credentials
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, error_by_number

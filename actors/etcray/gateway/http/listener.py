@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final, cast
 
-from etcray.gateway.auth import limits
+from etcray.gateway import unauthenticated_limits as limits
 from etcray.gateway.http import vanished
 from etcray.gateway.http.http1 import Http1
 from etcray.gateway.http.http2 import Application, Http2, speaks_http2

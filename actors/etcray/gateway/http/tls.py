@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, cast
 
-from etcray.gateway.auth import limits
+from etcray.gateway import unauthenticated_limits as limits
 from etcray.gateway.tls.context import common_name_in, is_named, names_in
 from etcray.gateway.tls.reload import ServerTls
 from etcray.protocol import http2_frames as frames

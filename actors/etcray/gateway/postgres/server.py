@@ -15,7 +15,6 @@ from typing import Final
 
 from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.audit import Listener
-from etcray.gateway.auth.limits import LOGIN_BYTES_MAX
 from etcray.gateway.auth.passwords import Passwords
 from etcray.gateway.http.listener import HEAD_SECONDS_MAX, Traffic, listen_advice
 from etcray.gateway.http.tls import HandshakeQueue, SecureConnection
@@ -27,6 +26,7 @@ from etcray.gateway.postgres.settings import Settings
 from etcray.gateway.postgres.stream import Stream
 from etcray.gateway.services.context import ServiceContext
 from etcray.gateway.tls.reload import ServerTls
+from etcray.gateway.unauthenticated_limits import LOGIN_BYTES_MAX
 from etcray.protocol.spec import ListenAddress
 from etcray_storage.commands import By
 from etcray_storage.errors import Code, EtcdError, ListenError

@@ -10,7 +10,6 @@ import os
 from typing import Any, Final
 
 from etcray.gateway.auth.callers import is_user
-from etcray.gateway.auth.limits import LOGIN_BYTES_MAX
 from etcray.gateway.auth.passwords import Passwords, check_length
 from etcray.gateway.dispatch.proposals import Reply
 from etcray.gateway.grpc.calls import Call
@@ -18,6 +17,7 @@ from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.grpc.unary_call import UnaryHandler
 from etcray.gateway.services.context import ServiceContext, check_size
+from etcray.gateway.unauthenticated_limits import LOGIN_BYTES_MAX
 from etcray_storage.commands import AuthEnable, CommandKind, ReadKind, Right, encode_auth
 from etcray_storage.errors import (
     AUTH_FAILED,
