@@ -19,14 +19,12 @@ from etcray.gateway import unauthenticated_limits as limits
 from etcray.gateway.tls.context import common_name_in, is_named, names_in
 from etcray.gateway.tls.reload import ServerTls
 from etcray.protocol import http2_frames as frames
-from etcray_storage.limits import KIB
+from etcray.support.tls_session import TlsSession
 
 HANDSHAKE_SECONDS_MAX: Final = 10.0
 """As in etcd."""
 IDLE_SHARE: Final = 0.1
 """An event loop that is busy for less than this share of the time counts as idle."""
-READ_BYTES: Final = 16 * KIB
-"""One TLS record."""
 REFUSED_SECONDS: Final = 2.0
 """How long a refused client has to read the reason."""
 _HANDSHAKE: Final = 0x16
@@ -104,8 +102,9 @@ class SecureConnection(asyncio.Protocol):
         self._address = ""
         self._loop = asyncio.get_running_loop()
         self._socket: asyncio.Transport | None = None
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls: ssl.SSLObject | None = None
+        self._session: TlsSession | None = None
+        self._hello = b""
+        """The client's first bytes. The session is created in the first queued step."""
         self._is_open = False
         """The handshake is over."""
         self._is_queued = False
@@ -128,10 +127,13 @@ class SecureConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._is_refused:
             return
-        if self._tls is None and not self._is_queued and data[0] != _HANDSHAKE:
+        if self._session is None and not self._is_queued and data[0] != _HANDSHAKE:
             self._refuse(NOT_TLS, is_http2=frames.PREFACE.startswith(data[:4]))
             return
-        self._incoming.write(data)
+        if self._session is None:
+            self._hello += data
+        else:
+            self._session.feed(data)
         if self._is_open:
             self._pass_on()
         else:
@@ -167,13 +169,11 @@ class SecureConnection(asyncio.Protocol):
             return
         is_refused = False
         try:
-            if self._tls is None:
-                context = self._server.context()
-                self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
-            self._tls.do_handshake()
-            self._is_open = True
-        except ssl.SSLWantReadError:
-            pass  # the client has to say more
+            if self._session is None:
+                self._session = TlsSession(self._server.context(), server_side=True)
+                self._session.feed(self._hello)
+                self._hello = b""
+            self._is_open = self._session.handshake()
         except ssl.SSLError as error:
             is_refused = True
             self._on_refused(_reason(error), self._address)
@@ -187,12 +187,12 @@ class SecureConnection(asyncio.Protocol):
             self._socket.resume_reading()
 
     def _open(self) -> None:
-        assert self._tls is not None, "the handshake is complete"
+        assert self._session is not None, "the handshake is complete"
         self._cancel_timer()
         if self._allowed_hosts:
-            names = names_in(cast(dict[str, object] | None, self._tls.getpeercert()))
+            names = names_in(cast(dict[str, object] | None, self._session.tls.getpeercert()))
             if not any(is_named(host, names) for host in self._allowed_hosts):
-                self._refuse(NOT_ALLOWED, is_http2=self._tls.selected_alpn_protocol() == "h2")
+                self._refuse(NOT_ALLOWED, is_http2=self._session.tls.selected_alpn_protocol() == "h2")
                 return
         self._pass_on()
 
@@ -229,38 +229,30 @@ class SecureConnection(asyncio.Protocol):
 
     def _pass_on(self) -> None:
         """Decrypt all that was received."""
-        assert self._tls is not None, "the handshake is complete"
-        pieces: list[bytes] = []
-        is_at_end = False
+        session = self._session
+        assert session is not None, "the handshake is complete"
         try:
-            while self._incoming.pending or self._tls.pending():
-                piece = self._tls.read(READ_BYTES)
-                if not piece:
-                    is_at_end = True
-                    break
-                pieces.append(piece)
-        except ssl.SSLWantReadError:
-            pass  # the rest of a record is on its way
+            data = session.decrypt()
         except ssl.SSLError:
             self.abort()
             return
-        if self._outgoing.pending:
+        if session.outgoing.pending:
             self._flush()
-        if pieces:
-            self._connection.data_received(pieces[0] if len(pieces) == 1 else b"".join(pieces))
-        if is_at_end and not self._connection.eof_received():
+        if data:
+            self._connection.data_received(data)
+        if session.is_at_end and not self._connection.eof_received():
             self.close()
 
     def _flush(self) -> None:
-        if self._socket is not None:
-            self._socket.write(self._outgoing.read())
+        if self._socket is not None and self._session is not None:
+            self._socket.write(self._session.outgoing.read())
 
     def _say_goodbye(self) -> None:
         if self._is_open and not self._has_said_goodbye:
-            assert self._tls is not None, "the handshake is complete"
+            assert self._session is not None, "the handshake is complete"
             self._has_said_goodbye = True
             with suppress(ssl.SSLError):  # do not wait for the client's close_notify
-                self._tls.unwrap()
+                self._session.tls.unwrap()
             self._flush()
 
     # --- the connection's transport ---------------------------------------------------------------
@@ -268,9 +260,8 @@ class SecureConnection(asyncio.Protocol):
     def write(self, data: bytes) -> None:
         if not data or self._has_said_goodbye or self._socket is None:
             return
-        assert self._tls is not None, "nothing is written before the client has spoken"
-        self._tls.write(data)
-        self._socket.write(self._outgoing.read())
+        assert self._session is not None, "nothing is written before the client has spoken"
+        self._socket.write(self._session.encrypt(data))
 
     def write_eof(self) -> None:
         if self._socket is not None:
@@ -301,5 +292,7 @@ class SecureConnection(asyncio.Protocol):
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if name == "common_name":
-            return common_name_in(None if self._tls is None else self._tls.getpeercert()) or default
+            return (
+                common_name_in(None if self._session is None else self._session.tls.getpeercert()) or default
+            )
         return default if self._socket is None else self._socket.get_extra_info(name, default)

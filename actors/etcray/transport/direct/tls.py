@@ -18,6 +18,7 @@ from functools import cache
 from typing import Final
 
 from etcray.protocol.spec import Authority
+from etcray.support.tls_session import TlsSession
 
 READ_BYTES: Final = 64 * 1024
 ANY_TIME: Final = 0x200000
@@ -29,9 +30,7 @@ class TlsSocket:
 
     def __init__(self, connection: socket.socket, authority: Authority, *, listens: bool) -> None:
         self.raw: Final = connection
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        context = context_of(authority, listens=listens)
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=listens)
+        self._session = TlsSession(context_of(authority, listens=listens), server_side=listens)
         self._lock = threading.Lock()
         """Held over a call to OpenSSL, so for microseconds."""
         self._is_over = False
@@ -43,25 +42,19 @@ class TlsSocket:
         while not is_done:
             self.raw.settimeout(max(0.001, deadline - time.monotonic()))
             try:
-                self._tls.do_handshake()
-                is_done = True
-            except ssl.SSLWantReadError:
-                pass
+                is_done = self._session.handshake()
             finally:
-                if said := self._outgoing.read():  # why not, if it failed
-                    self.raw.sendall(said)
+                if records := self._session.outgoing.read():  # why not, if it failed
+                    self.raw.sendall(records)
             if not is_done:
                 if not (data := self.raw.recv(READ_BYTES)):
                     raise ConnectionResetError("the connection was closed")
-                self._incoming.write(data)
+                self._session.feed(data)
 
     def encrypt(self, data: bytes) -> bytes:
         """What has to be sent in place of it, and in this order. Raises OSError."""
-        at, view = 0, memoryview(data)
         with self._lock:
-            while at < len(view):
-                at += self._tls.write(view[at:])
-            return self._outgoing.read()
+            return self._session.encrypt(data)
 
     def sendall(self, data: bytes) -> None:
         self.raw.sendall(self.encrypt(data))
@@ -70,26 +63,18 @@ class TlsSocket:
         """Everything that came together. With MSG_PEEK only tells whether something came."""
         if flags & socket.MSG_PEEK:
             return self.raw.recv(size, flags)
-        while not (data := self._open()) and not self._is_over:
+        while not (data := self._decrypt()) and not (self._is_over or self._session.is_at_end):
             received = self.raw.recv(READ_BYTES)
             if received:
-                self._incoming.write(received)
+                with self._lock:
+                    self._session.feed(received)
             else:
                 self._is_over = True
         return data
 
-    def _open(self) -> bytes:
-        """All records that are whole."""
-        pieces: list[bytes] = []
+    def _decrypt(self) -> bytes:
         with self._lock:
-            try:
-                while self._incoming.pending or self._tls.pending():
-                    pieces.append(self._tls.read(READ_BYTES))
-            except ssl.SSLWantReadError:
-                pass
-            except ssl.SSLZeroReturnError:
-                self._is_over = True
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+            return self._session.decrypt()
 
     def settimeout(self, seconds: float | None) -> None:
         self.raw.settimeout(seconds)
