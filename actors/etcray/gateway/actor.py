@@ -1,7 +1,7 @@
-"""The gateway as a Ray actor: a thin shell around `GatewayServer`. The only module here that knows Ray.
+"""The gateway as a Ray actor: a thin shell around `GatewayServer`, and the only module here that imports Ray.
 
-An asyncio actor, because a gateway is one event loop with many clients; Ray runs it on uvloop. The server is
-imported in the gateway's own process alone: the supervisor only needs the class.
+It is an asyncio actor, because a gateway is one event loop with many clients; Ray runs it on uvloop. The
+server is imported only in the gateway's own process, since the supervisor needs only this class.
 """
 
 from __future__ import annotations
@@ -48,15 +48,16 @@ if TYPE_CHECKING:
     from etcray.gateway.server import GatewayServer
 
 STOP_GRACE_SECONDS: Final = 2.0
-"""For requests that run when the gateway is told to stop."""
+"""How long running requests may take to finish when the gateway stops."""
 DEFECT_EXIT_CODE: Final = 70
 COLLECTION_THRESHOLD: Final = 20_000
-"""So many more containers than at the last collection start the next one. Above what 1,024 calls under
-way are made of, so that traffic alone starts none: a call leaves no cycles behind."""
+"""The garbage collector's threshold. It exceeds the objects of 1,024 running calls, so traffic alone starts
+no collection; a call leaves no reference cycles.
+"""
 
 
 class RaySupervisorChannel:
-    """Calls the supervisor. Ray starts it again under its name, so its handle stays good."""
+    """Calls the supervisor. Ray restarts it under the same name, so its handle stays valid."""
 
     def __init__(self, cluster: str) -> None:
         self._name = supervisor_actor_name(cluster)
@@ -88,12 +89,12 @@ class GatewayActor:
     version: Final = VERSION
 
     def __init__(self, spec: bytes, index: int) -> None:
-        os.umask(0o077)  # what this process writes is for its owner
+        os.umask(0o077)  # files are private to their owner
         self._cluster: ClusterSpec = decode_spec(spec)
         self._spec: GatewaySpec = next(g for g in self._cluster.gateways if g.index == index)
         self._server: GatewayServer | None = None
         self._links = Links(carrier_of(self._cluster).async_link)
-        """To the members."""
+        """The links to the members."""
         self._history: RayHistoryChannel | None = None
         self._log = EventLog(beside(cluster_directory(self._cluster), self._spec.name), self._spec.name)
         note_logged_errors(self._log.note)
@@ -108,9 +109,10 @@ class GatewayActor:
         return f"etcray {self._cluster.name}: gateway at {self._spec.endpoint}"
 
     async def open(self) -> str:
-        """Bind and serve; the endpoint as clients are told. Once open, returns the same again.
+        """Start serving, and return the advertised endpoint. Idempotent.
 
-        Raises `ListenError` if the address, or a file about TLS, cannot be had; the next call may succeed."""
+        Raises `ListenError` if the address or a TLS file is unavailable; a later call may succeed.
+        """
         if self._endpoint:
             return self._endpoint
         from etcray.gateway.server import GatewayServer
@@ -158,7 +160,7 @@ class GatewayActor:
         self._opened_at = server.dispatcher.clock()
         server.dispatcher.start(keep_contact(server.dispatcher))
         self._endpoint = own.endpoint
-        # Where a person chose what clients are told, it is not for us to tell them of other ports.
+        # With --advertise-client-urls, clients may be unable to reach other ports.
         server.member_ports.host = "" if own.advertised else own.reached or own.host
         self._log.start(server.tell(self._log.note).look)
         self._log.note("opened", process=os.getpid(), endpoint=own.endpoint, output=own_output())
@@ -167,24 +169,26 @@ class GatewayActor:
         return self._endpoint
 
     async def set_client_urls(self, urls: Sequence[str]) -> None:
-        """Where clients find all gateways; called again whenever there is another one, or one less."""
+        """Set the client URLs of all gateways. Called again whenever one is added or removed."""
         if self._server is not None:
             self._server.context.endpoints = list(urls)
             self._server.context.place = urls.index(self._spec.url)
 
     async def member_urls(self, members: Sequence[tuple[str, MemberId]]) -> dict[MemberId, list[str]]:
-        """Where its clients find each member. Who asks here is no user, but runs in the same Ray."""
+        """Return the client URLs of each member. This needs no authentication, because the caller runs in the
+        same Ray.
+        """
         return {} if self._server is None else await self._server.members.client_urls(members)
 
     async def set_streams(self, addresses: dict[int, Address]) -> None:
-        """Where all members are; called again whenever one of them was created anew."""
+        """Set the addresses of all members. Called again whenever one was restarted."""
         self._links.set_addresses(addresses)
         if self._server is not None:
             self._server.dispatcher.set_links(self._links.by_member)
             self._server.dispatcher.delivery.beside = self._links.local_members()
 
     async def set_history(self, handle: Any) -> None:
-        """The active copy of the history, or None while there is none. Idempotent."""
+        """Set the handle of the history's active copy, or None while there is none. Idempotent."""
         if self._history is not None and (handle is None or handle != self._history.handle):
             self._history.retire()
             self._history = None
@@ -200,8 +204,9 @@ class GatewayActor:
             self._server.dispatcher.member_died(MemberId(member))
 
     def _calm_collector(self) -> None:
-        """All that was imported and made until now stays: the collector need not look at it again. With
-        the threshold this takes a third of the gateway's CPU from a put of 256 clients."""
+        """Exclude all existing objects from garbage collection. Together with the higher threshold, this
+        saves a third of the gateway's CPU for puts of 256 clients.
+        """
         gc.freeze()
         gc.set_threshold(COLLECTION_THRESHOLD, *gc.get_threshold()[1:])
 
@@ -224,7 +229,7 @@ class GatewayActor:
         return min(self._server.dispatcher.leader_silence, self._server.dispatcher.clock() - self._opened_at)
 
     async def stop(self) -> None:
-        """Say goodbye to clients and close. The process is of no use afterwards. Idempotent."""
+        """Close the clients' connections gracefully, and stop for good. Idempotent."""
         if self._watch is not None:
             self._watch.cancel()
         if self._server is not None:
@@ -236,8 +241,9 @@ class GatewayActor:
         await asyncio.to_thread(self._log.close)
 
     async def _end_with(self, server: GatewayServer) -> None:
-        """A background task may die of a defect. Serving on with state that broke an assertion would be
-        worse than to end."""
+        """Exit the process if a background task fails with a bug, instead of serving with inconsistent
+        state.
+        """
         try:
             await asyncio.shield(server.dispatcher.failed)
         except asyncio.CancelledError:
@@ -246,4 +252,4 @@ class GatewayActor:
             traceback.print_exc(file=sys.stderr)
             self._log.note("failed", reason=f"{type(error).__name__}: {error}", output=own_output())
             self._log.write()
-            os._exit(DEFECT_EXIT_CODE)  # the supervisor makes a new one
+            os._exit(DEFECT_EXIT_CODE)  # the supervisor restarts it

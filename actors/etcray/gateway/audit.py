@@ -1,7 +1,7 @@
-"""Tells somebody of each request that this gateway answers: who, from where, what, and how it went.
+"""Reports each request to an audit listener: user, address, method, keys and result.
 
-Give a `Listener` to `GatewayServer`. Without one nothing of this is done. It is called on the event loop, for
-every request, so it has to be quick, and must not raise.
+Pass a `Listener` to `GatewayServer` to turn this on. It is called on the event loop for every request, so it
+must be quick and must not raise.
 """
 
 from __future__ import annotations
@@ -24,17 +24,18 @@ from etcray_storage.proto import rpc_pb2 as rpc
 
 
 class Answered(NamedTuple):
-    """One request. Of a stream each message is one, and then there is one more for its end, without a range
-    but with the bytes and the duration of the whole."""
+    """The audit record of one request. A stream has one for each message, and a last one without a range that
+    has its total bytes and duration.
+    """
 
     user: str
-    """By token or certificate; for a login the name that was given. Empty: nobody said who."""
+    """From the token or certificate; for a login, the name that was given. Empty: anonymous."""
     address: str
     method: str
-    """As `/etcdserverpb.KV/Put`, or a path as `/sql`."""
+    """A gRPC method such as `/etcdserverpb.KV/Put`, or a path such as `/sql`."""
     key: bytes
     range_end: bytes
-    """As in a RangeRequest. Of a transaction: from its lowest to its highest key."""
+    """As in a RangeRequest. A transaction's range spans its lowest to its highest key."""
     received_bytes: int
     sent_bytes: int
     microseconds: int
@@ -46,7 +47,7 @@ Listener = Callable[[Answered], None]
 
 _CODES: Final = {int(code): code for code in Code}
 _TOLD_ELSEWHERE: Final = ("/v3", "/tree")
-"""Begin the paths of requests that are told with their ranges: calls as JSON, and the tree of keys."""
+"""Path prefixes whose handlers audit their own requests, with key ranges."""
 _STATUSES: Final = {
     200: Code.OK,
     401: Code.UNAUTHENTICATED,
@@ -62,14 +63,14 @@ _STATUSES: Final = {
 }
 _LOGIN: Final = "/etcdserverpb.Auth/Authenticate"
 _MESSAGES: Final = {path: method.request for path, method in METHODS.items() if method.rpc.names_keys}
-"""Of requests that are about keys."""
+"""The request types of the methods that name keys."""
 
 Range = tuple[bytes, bytes]
 _NOTHING: Final[Range] = (b"", b"")
 
 
 def telling(listener: Listener) -> Audit:
-    """As the gateway's calls want it."""
+    """Adapt a listener to the `Audit` callback of gRPC calls."""
 
     def tell(call: Call, request: bytes, sent_bytes: int, seconds: float, code: int) -> None:
         user = call.by[0] if call.by is not None else ""
@@ -96,13 +97,13 @@ def telling(listener: Listener) -> Audit:
 def heard(
     handler: PlainHandler, listener: Listener, caller_of: Callable[[HttpRequest], Awaitable[By | None]]
 ) -> PlainHandler:
-    """The same for plain requests that are no calls, and ask or change something: a path is their method."""
+    """Wrap a handler so that it audits plain POST requests, with their path as the method."""
 
     async def handle(request: HttpRequest) -> HttpResponse:
         if request.method != "POST" or request.target.startswith(_TOLD_ELSEWHERE):
             return await handler(request)
         began_at, by, code, sent_bytes = monotonic(), None, Code.CANCELED, 0
-        with suppress(EtcdError):  # which the handler meets as well
+        with suppress(EtcdError):  # the handler reports the same error
             by = await caller_of(request)
         try:
             response = await handler(request)
@@ -124,7 +125,7 @@ def _name_in(login: bytes) -> str:
 
 
 def range_of(method: str, request: bytes) -> Range:
-    """The keys that a request is about; nothing if it is about none, or is none."""
+    """Return the key range of a request; empty if it names no keys or is malformed."""
     message = _MESSAGES.get(method)
     if message is None or not request:
         return _NOTHING
@@ -158,7 +159,7 @@ def _ranges_in(txn: rpc.TxnRequest) -> list[Range]:
 
 
 def _hull(ranges: list[Range]) -> Range:
-    """Of one key alone: that key."""
+    """Return the smallest range that covers all of them. A single key stays a single key."""
     if len(set(ranges)) <= 1:
         return ranges[0] if ranges else _NOTHING
     ends = [range_end or key + b"\0" for key, range_end in ranges]

@@ -1,4 +1,4 @@
-"""Whether a gateway itself reaches the leader. The members may agree on one that it cannot call."""
+"""Checks that this gateway can reach the leader, which may fail while the members reach it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 from etcray.gateway.dispatch.dispatcher import Dispatcher
 
 QUIET_SECONDS: Final = 2.0
-"""After so long without an answer of the leader it is asked for one, and has as long to give it."""
+"""After this long without a reply from the leader, the gateway polls it, with the same timeout."""
 POLL_SECONDS: Final = 0.5
 
 
@@ -24,7 +24,9 @@ async def keep_contact(dispatcher: Dispatcher) -> None:
 
 
 async def describe_lost_contact(dispatcher: Dispatcher) -> str:
-    """For a request that has failed: that this gateway is cut off, or nothing."""
+    """Explain a failed request if this gateway is cut off from the leader. Otherwise return an empty
+    string.
+    """
     statuses = await dispatcher.statuses()
     if dispatcher.leader_silence < QUIET_SECONDS:
         return ""

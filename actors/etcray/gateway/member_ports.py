@@ -1,7 +1,7 @@
-"""Ports that stand for one member each, for members that share a gateway: see `services.client_urls`.
+"""Per-member ports, for members that share a gateway: see `services.client_urls`.
 
-Everything is served there as at the gateway's own port, but the Maintenance service and /metrics are about
-that member. A port is opened when a client first asks where its member is.
+Such a port serves the same as the gateway's own, but its Maintenance service and /metrics are about that
+member. It is opened when a client first asks for the member's URL.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ from etcray_storage.errors import ListenError
 from etcray_storage.types import MemberId
 
 _OWN: Final = ("/etcdserverpb.Maintenance/", "/v3/maintenance/", "/v3beta/maintenance/", METRICS)
-"""What is about the member."""
+"""The paths whose responses depend on the member."""
 GRACE_SECONDS: Final = 2.0
-"""For requests that run at the member_port of a member that was removed."""
+"""How long running requests may take to finish when a removed member's port closes."""
 
 
 class MemberPort(Application):
-    """What is served at the port of one member."""
+    """The application at one member's port."""
 
     def __init__(
         self, router: Router, context: ServiceContext, metrics: MetricsPages, member: MemberId
     ) -> None:
         self._router = router
-        """That of the gateway's own port."""
+        """The router of the gateway's own port."""
         routes = HttpRoutes()
         self._own = Router(routes.handle, context.admit, router.tallies, router.audit)
         self._own.origins = router.origins
@@ -69,7 +69,7 @@ class MemberPort(Application):
 
 
 class MemberPorts:
-    """Those of one gateway."""
+    """The per-member ports of one gateway."""
 
     def __init__(
         self,
@@ -85,14 +85,17 @@ class MemberPorts:
         self._traffic = traffic
         self._tls = tls
         self.host = ""
-        """Where clients reach the gateway. Empty if they do in a way of their own, which leads to no other
-        port."""
+        """The host at which clients reach the gateway. Empty if they use an advertised URL, through which no
+        other port is reachable.
+        """
         self._open: dict[MemberId, tuple[HttpServer, int]] = {}
-        """With their ports."""
+        """The server and port of each member."""
         self._opening = asyncio.Lock()
 
     async def port_of(self, member: MemberId) -> int | None:
-        """None if the system gives none, or clients could not reach it."""
+        """Return the member's port, opening it if needed. None if that fails, or if clients could not reach
+        it.
+        """
         if not self.host:
             return None
         async with self._opening:
@@ -106,7 +109,7 @@ class MemberPorts:
             return self._open[member][1]
 
     async def close_others(self, members: Collection[MemberId], grace_seconds: float = GRACE_SECONDS) -> None:
-        """Keep those of these members only."""
+        """Close the ports of all members but these."""
         gone = [self._open.pop(member)[0] for member in self._open.keys() - set(members)]
         await asyncio.gather(*(server.stop(grace_seconds) for server in gone))
 

@@ -17,7 +17,7 @@ REFUSALS_SECONDS: Final = 10.0
 """After a log line, further refusals are summed up over this time."""
 
 REFUSING: Final = (Code.RESOURCE_EXHAUSTED, Code.UNAVAILABLE)
-"""Too many requests, or no space; no leader, or no answer in time. Other errors are the client's own."""
+"""The codes of overload, a full quota, a missing leader and timeouts. Other errors are the client's fault."""
 
 
 class Refusals:
@@ -40,7 +40,7 @@ class Refusals:
         self._not_before = 0.0
 
     def look(self) -> None:
-        """Cheap, to be called often."""
+        """Log the refusals since the last line. Cheap enough to call often."""
         if self._tls is not None:
             self._tls.look(self._note)
         now = self._clock()

@@ -15,7 +15,7 @@ from etcray_storage.limits import GRPC_RECEIVE_BYTES_MAX, HTTP_BODY_BYTES_MAX, R
 
 @final
 class RequestLimits:
-    """`etcray_storage.limits` has the default sizes, and says what each is."""
+    """The limits in force. `etcray_storage.limits` describes them and has their defaults."""
 
     def __init__(self) -> None:
         self.txn_ops = self.request_bytes = self.grpc_bytes = self.http_bytes = 0

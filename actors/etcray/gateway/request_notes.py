@@ -1,7 +1,7 @@
-"""Sends what was asked at this gateway to the history, for its table `requests`.
+"""Sends this gateway's audit records to the history, for its table `requests`.
 
-Clients do not wait for that: a request is noted in memory, and all notes of a second leave together. While
-the history is away they wait, up to a limit; the gateway's log tells how many were lost beyond it.
+Clients do not wait for that: records are buffered in memory and sent once a second. While the history is down
+they stay buffered, up to a limit. The event log reports how many were dropped beyond it.
 """
 
 from __future__ import annotations
@@ -21,17 +21,19 @@ from etcray.support.event_log import Note
 from etcray_storage.errors import Code
 
 NOTES_WAITING_MAX: Final = 200_000
-"""Requests of one gateway that the history does not have yet."""
+"""Records that one gateway buffers."""
 NOTES_PER_CALL: Final = 10_000
 NOTES_SECONDS: Final = 1.0
-"""Between two calls, and for the last one when the gateway ends. Its sudden end takes what is newer."""
+"""The interval between sends, and the timeout of the last one. A crash loses the records that are not sent
+yet.
+"""
 KEY_BYTES_MAX: Final = 1_024
-"""Of keys, and of what else a client chose; the rest is left out."""
+"""Keys and other text from clients are truncated to this length."""
 _NAMES: Final = {code: code.name for code in Code}
 
 
 class RequestNotes:
-    """Of one gateway."""
+    """The buffer of audit records of one gateway."""
 
     def __init__(self, gateway: str, note: Note) -> None:
         self._gateway = gateway
@@ -43,7 +45,7 @@ class RequestNotes:
         self._find_channel: Callable[[], HistoryChannel | None] = lambda: None
 
     def hear(self, answered: Answered) -> None:
-        """A `Listener`."""
+        """Buffer a record. This is an `audit.Listener`."""
         if len(self._waiting) >= NOTES_WAITING_MAX:
             self._lost += 1
             return
@@ -64,12 +66,14 @@ class RequestNotes:
         )
 
     def start(self, find_channel: Callable[[], HistoryChannel | None]) -> None:
-        """Begin to send. The channel is asked for each time, and may be away."""
+        """Start sending. `find_channel` is called for each send, and returns None while there is no
+        history.
+        """
         self._find_channel = find_channel
         self._sending = asyncio.get_running_loop().create_task(self._run())
 
     async def stop(self) -> None:
-        """Send what is there, if that can be."""
+        """Try to send the remaining records, and stop."""
         self._ends.set()
         if self._sending is not None:
             with suppress(TimeoutError):
@@ -82,7 +86,7 @@ class RequestNotes:
             await self.send()
 
     async def send(self) -> None:
-        """All that waits, as long as the history takes it."""
+        """Send the buffered records until none is left or a call fails."""
         channel = self._find_channel()
         while self._waiting and channel is not None:
             asked = list(islice(self._waiting, NOTES_PER_CALL))

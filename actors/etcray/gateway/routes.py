@@ -1,4 +1,4 @@
-"""The plain HTTP paths beside gRPC, and what they have in common."""
+"""Routes the HTTP requests that are not gRPC."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _MONITORING: Final = ("/metrics", "/health", "/livez", "/readyz")
 
 
 class HttpRoutes:
-    """An `EtcdError` of a handler becomes its response."""
+    """The route table. An `EtcdError` from a handler becomes an error response."""
 
     json_api: PlainHandler
     """Set it before the first request."""
@@ -28,14 +28,14 @@ class HttpRoutes:
         self._only_added = only_added
         self._handlers: dict[str, tuple[str, PlainHandler]] = {}
         self.request_count = 0
-        """Without scrapes and health checks, which must not keep an idle machine from being scaled away."""
+        """Excludes scrapes and health checks, which must not keep an idle machine from being scaled down."""
 
     def add(self, methods: str, path: str, handler: PlainHandler) -> None:
-        """Methods have commas between them. A path that ends with a slash stands for all below it."""
+        """`methods` is a comma-separated list. A path that ends with a slash matches all paths below it."""
         self._handlers[path] = methods, handler
 
     async def handle(self, request: HttpRequest) -> HttpResponse:
-        """OPTIONS gets its answer from the headers that every response has."""
+        """Dispatch a request. OPTIONS needs only the CORS headers that every response has."""
         request.peer.is_monitor = request.target.startswith(_MONITORING)
         self.request_count += not request.peer.is_monitor
         if request.method == "OPTIONS":
@@ -57,7 +57,7 @@ class HttpRoutes:
 
 
 def _refusal(path: str, status: int, text: str, allow: str = "") -> HttpResponse:
-    """In etcd's own form where etcd has the path, too."""
+    """Return an error as JSON on etcray's own paths, and as plain text, like etcd, on the others."""
     if path.startswith(_OWN):
         return error_response(status, "invalid", text, allow)
     return text_response(status, text, allow)

@@ -52,7 +52,7 @@ from etcray_storage.types import ClusterId, MemberId
 
 
 class GatewayServer:
-    """Create it on its event loop. `open` before use; `stop` ends it for good."""
+    """Create it on its event loop, and call `open` before use. `stop` is final."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class GatewayServer:
         client_auth: ClientAuth = DEFAULT_AUTH,
         listener: Listener | None = None,
     ) -> None:
-        """`listener`: hears of all requests. Raises TlsFileError, and OptionsError for a key of tokens."""
+        """`listener`: audits all requests. Raises TlsFileError, or OptionsError for an unusable JWT key."""
         self._tls = None if client_tls is None else ServerTls(client_tls)
         self.dispatcher = Dispatcher(links, rng, tuning, timing)
         tokens = web_tokens(client_auth.token)
@@ -124,7 +124,7 @@ class GatewayServer:
         self.postgres = PostgresServer(self.context, self.sql, self._passwords, traffic, self._tls, listener)
         self._http = HttpServer(self._router, traffic, self._tls)
         self._others: list[HttpServer] = []
-        """At further addresses."""
+        """The servers at further addresses."""
 
     def _add_monitoring(self, routes: HttpRoutes) -> None:
         add_health(routes, HealthChecks(self.context))
@@ -137,7 +137,7 @@ class GatewayServer:
         return await self._http.listen(host, port)
 
     async def open_also(self, host: str, port: int) -> None:
-        """Serve the same at a second address, if there is one and nobody else has the port there."""
+        """Also serve at a second host, if one is given and the port is free there."""
         if host:
             with suppress(ListenError):
                 await self.open_extra(ListenAddress(host=host, port=port))
@@ -158,7 +158,7 @@ class GatewayServer:
         return port
 
     def tell(self, note: Note) -> Refusals:
-        """Note what people may ask about later. The caller has the refusals `look` often."""
+        """Send events to this log. The caller has to poll the result regularly."""
         self.dispatcher.note = self._passwords.note = note
         return Refusals(self._router.tallies, self._traffic, note, tls=self._tls)
 
@@ -170,7 +170,7 @@ class GatewayServer:
             self.postgres.stop(grace_seconds),
             *(one.stop(grace_seconds) for one in self._others),
         )
-        await self._http.stop(grace_seconds)  # at once: clients hear of it before their watches do
+        await self._http.stop(grace_seconds)  # now, so that clients get GOAWAY before their watches end
         await others
         await self.dispatcher.stop()
         await self._passwords.stop()

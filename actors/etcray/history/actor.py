@@ -66,14 +66,14 @@ class HistoryActor:
     def __init__(self, spec: bytes) -> None:
         from etcray_storage.engine import configure_arrow
 
-        os.umask(0o077)  # what this process writes is for its owner
+        os.umask(0o077)  # files are private to their owner
         configure_arrow()
         from etcray.history.service import HistoryService
 
         cluster = decode_spec(spec)
         self._service: HistoryService = HistoryService(cluster)
         self._links = Links(carrier_of(cluster).link)
-        """To the members."""
+        """The links to the members."""
         self.large_replies = LargeReplies()
         """For `call_in_pieces`."""
         assert cluster.history is not None, f"cluster {cluster.name} has no history"
@@ -89,7 +89,7 @@ class HistoryActor:
         return self.status()
 
     def set_streams(self, addresses: dict[int, Address]) -> None:
-        """Where all members are; called again whenever one of them was created anew."""
+        """Set the addresses of all members. Called again whenever one was restarted."""
         self._links.set_addresses(addresses)
         self._service.set_links(self._links.by_member)
 
@@ -98,7 +98,7 @@ class HistoryActor:
         self._service.configure(decode_spec(spec))
 
     def set_peers(self, peers: dict[str, Any], is_active: bool, is_one_starting: bool) -> None:
-        """The handles of the other copies that run, by name, and whether this one is the active copy."""
+        """Set the handles of the other running copies, by name, and whether this copy is active."""
         exchanges = {name: _RayPeer(handle) for name, handle in peers.items()}
         self._service.set_peers(exchanges, is_active=is_active, is_one_starting=is_one_starting)
 
@@ -107,7 +107,7 @@ class HistoryActor:
         return self._service.exchange(data)
 
     def rest(self, number: int, offset: int) -> bytes:
-        """A further piece of a large reply."""
+        """Return a further piece of a large reply."""
         return self.large_replies.rest(number, offset)
 
     def sync(self) -> bytes:
@@ -135,15 +135,15 @@ class HistoryActor:
         return self._service.cancel(query_id)
 
     def backup(self, directory: str, keep: int | None = None) -> bytes:
-        """Back up into a directory of this machine. An encoded `api.BackupReply`."""
+        """Back up into a directory of this machine. Returns an encoded `api.BackupReply`."""
         return api.encode(self._service.backup(directory, keep))
 
     def erase(self, request: bytes) -> bytes:
-        """Give an encoded `EraseRequest`, get an encoded `EraseReply`."""
+        """Take an encoded `EraseRequest`, and return an encoded `EraseReply`."""
         return api.encode(self._service.erase(decode_erase_request(request)))
 
     def prune(self, keep_bytes: int | None) -> bytes:
-        """Drop the oldest revisions, or with None all. An encoded `api.PruneReply`."""
+        """Drop the oldest revisions, or all with None. Returns an encoded `api.PruneReply`."""
         return api.encode(self._service.prune(keep_bytes))
 
     def status(self) -> bytes:
@@ -152,6 +152,6 @@ class HistoryActor:
         return api.encode(self._service.status())
 
     def stop(self) -> None:
-        """Cancel what runs and close the store. The process is of no use afterwards. Idempotent."""
+        """Cancel running queries and close the store, for good. Idempotent."""
         self._service.finish_backups()
         self._service.close()

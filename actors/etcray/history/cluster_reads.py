@@ -1,7 +1,7 @@
-"""What history asks the leader for: how far the cluster is, and the state that has no revisions.
+"""Reads from the leader for the history: the current revision, and the state that has no revisions.
 
-Leases and members are not rows of the store. A query that names one of their tables gets them as they are
-when it begins; for others nothing is asked.
+Leases and members are not rows of the store. They are fetched when a query begins, and only if it names their
+tables.
 """
 
 from __future__ import annotations
@@ -43,21 +43,21 @@ from etcray_storage.proto.rpc_pb2 import (
 from etcray_storage.types import NOBODY, MemberId
 
 HISTORY_LEASES_PER_READ: Final = 1_000
-"""Leases that history asks the leader for in one call."""
+"""Leases that are looked up in one call."""
 
 STALE_TIMEOUT_SECONDS: Final = 0.5
-"""A stale query asks each member once, and waits no longer for it."""
+"""A stale query asks each member once, with this timeout."""
 
 READ_TIMEOUT_SECONDS: Final = 2.0
 RETRY_SECONDS: Final = 0.05
 
 _REVISION: Final = (ReadKind.RANGE, RangeRequest(key=b"\0", count_only=True).SerializeToString())
-"""The cheapest read there is, for its revision."""
+"""The cheapest read; only its revision is used."""
 _LEASES: Final = (ReadKind.LEASE_LEASES, LeaseLeasesRequest().SerializeToString())
 _MEMBERS: Final = (ReadKind.MEMBER_LIST, MemberListRequest().SerializeToString())
 
 _OWN: Final = (OWN, 0, 0, 0)
-"""The history may everything; what others may see of it is decided elsewhere."""
+"""The history reads with full permissions. Users' permissions are enforced when a query runs."""
 
 Question = tuple[ReadKind, bytes]
 
@@ -67,7 +67,7 @@ class NoAnswerError(Exception):
 
 
 class Present(NamedTuple):
-    """The cluster at the moment in which it was asked."""
+    """The cluster's state when a query began."""
 
     revision: int
     sides: SideTables
@@ -84,8 +84,9 @@ class ClusterReads:
         self._leader = NOBODY
 
     def present(self, sql: str, *, stale: bool, deadline: float, is_cancelled: Callable[[], bool]) -> Present:
-        """What a query of this text needs: the revision that it has to see, 0 if it may be stale, and the
-        tables that it may name. Raises NoAnswerError, but a stale query does without what no member says."""
+        """Return the revision that the query must see (0 if it may be stale), and the side tables that it
+        names. Raises NoAnswerError, except for a stale query, which then gets no side tables.
+        """
         text = sql.lower()
         wants_leases, wants_members = "leases" in text, "members" in text
         if stale and not wants_leases and not wants_members:
@@ -129,7 +130,7 @@ class ClusterReads:
         return RangeResponse.FromString(reply.bodies[0])
 
     def users(self, deadline: float, is_cancelled: Callable[[], bool]) -> Users:
-        """All users and roles, with what their passwords are checked by. Raises NoAnswerError."""
+        """Return all users and roles, with password hashes. Raises NoAnswerError."""
 
         def ask(questions: Sequence[Question]) -> list[bytes]:
             return self._read(questions, True, deadline, is_cancelled).bodies
@@ -149,7 +150,7 @@ class ClusterReads:
                     (ReadKind.AUTH_STATUS, b""),
                 ]
             )
-            if found.pop() == answers[0]:  # and nothing has changed in between
+            if found.pop() == answers[0]:  # the auth revision did not change meanwhile
                 count = len(names)
                 return Users(
                     status.enabled,
@@ -207,7 +208,7 @@ class ClusterReads:
 
 
 def _user(name: str, roles: bytes, credentials: bytes) -> bytes:
-    """As etcd stores it."""
+    """Encode a user as etcd stores it."""
     known = decode_credentials(credentials)
     user = User(name=name.encode(), roles=AuthUserGetResponse.FromString(roles).roles)
     user.password = known.password_hash
@@ -216,7 +217,7 @@ def _user(name: str, roles: bytes, credentials: bytes) -> bytes:
 
 
 def _role(name: str, permissions: bytes) -> bytes:
-    """The one that may everything has no permission that says so."""
+    """Encode a role as etcd stores it. The root role has no explicit permissions."""
     found = [] if name == ROOT else AuthRoleGetResponse.FromString(permissions).perm
     return Role(name=name.encode(), keyPermission=found).SerializeToString()
 
@@ -226,7 +227,7 @@ def _lease_ids(ids: list[int]) -> pa.Table:
 
 
 def _lease_table(ids: list[int], ask: Callable[[Sequence[Question]], ReadReply]) -> pa.Table:
-    """Without those that end meanwhile."""
+    """Look up the leases, skipping those that expire meanwhile."""
     found: list[tuple[int, int, int]] = []
     for start in range(0, len(ids), HISTORY_LEASES_PER_READ):
         piece = ids[start : start + HISTORY_LEASES_PER_READ]

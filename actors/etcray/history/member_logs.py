@@ -33,12 +33,13 @@ from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.types import MemberId
 
 LOG_QUERY_BYTES_MAX: Final = 64 * MIB
-"""Of the entries that one query may fetch. Payloads count only if the query reads them."""
+"""The size of the entries that one query may fetch. Payloads count only if the query reads them."""
 
 CALL_SECONDS: Final = 5.0
 CATCH_UP_SECONDS: Final = 1.0
-"""How long a lagging member gets to receive what was committed before the query. Then its log is shown as it
-is, because a member that is stuck is worth a look."""
+"""How long a lagging member gets to receive what was committed before the query. After that its log is shown
+as it is, since users want to inspect a stuck member.
+"""
 RETRY_SECONDS: Final = 0.02
 
 _UNKNOWN_CALL: Final = ("knows no call", "closed the connection")
@@ -55,7 +56,7 @@ class LogFetchError(Exception):
 
 
 class LogFetch:
-    """For one query. Every loop ends at its deadline."""
+    """Fetches the logs for one query. Every loop ends at its deadline."""
 
     def __init__(
         self,
@@ -76,7 +77,7 @@ class LogFetch:
     def run_query(
         self, query: Query, sides: SideTables, ranges: Sequence[LogRange], run: Callable[..., QueryAnswer]
     ) -> QueryAnswer:
-        """`run` it on the entries without their payloads, and again with them if it needs them."""
+        """Run the query on the entries without payloads, and again with payloads if it reads them."""
         for with_payload in (False, True):
             try:
                 logs = self._fetch(ranges, with_payload)
@@ -104,7 +105,9 @@ class LogFetch:
         )
 
     def _entries(self, wanted: LogRange, with_payload: bool, bytes_max: int) -> list[pa.Table]:
-        """Up to the entry that was the member's newest at the first call, and all of one state of its log."""
+        """Fetch the entries up to the member's last index at the first call. Start again if its log is
+        compacted or overwritten meanwhile.
+        """
         tables: list[pa.Table] = []
         first, last, size = wanted.first_index, wanted.last_index, 0
         term: int | None = None

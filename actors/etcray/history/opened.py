@@ -1,4 +1,4 @@
-"""What a copy of the history has while it is open: its store, its threads and its log."""
+"""The store, threads and event log of an open copy of the history."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ from etcray_storage.history.store import HistoryStore
 from etcray_storage.query.pool import QueryPool
 
 TROUBLE_SECONDS: Final = 5.0
-"""A problem is logged once it has lasted this long, which a change of the leader does not."""
+"""A problem is logged once it has lasted this long, which is longer than a leader election."""
 
 
 class Opened:
-    """Its backup schedule is empty until `backups.set_plan`."""
+    """The parts of an open copy. It makes no scheduled backups until `backups.set_plan`."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class Opened:
         self.requests: RequestLog | None = None
         self.keeps_requests = spec.audit_bytes is not None
         try:
-            if self.keeps_requests or (directory / REQUESTS).is_dir():  # those of before can be asked, too
+            if self.keeps_requests or (directory / REQUESTS).is_dir():  # old records stay queryable
                 self.requests = RequestLog(directory, spec.audit_bytes or sys.maxsize)
             make_reserve(self.store)
             follow_spec(self.store, cluster)
@@ -85,7 +85,7 @@ class Opened:
         self._well_at = time.monotonic()
         self._is_in_trouble = False
         self._damage_count = 0
-        """What the log was told."""
+        """The damage reports that were already logged."""
         self.log.start(self._look)
 
     def close(self) -> None:

@@ -1,13 +1,13 @@
 """One copy of a cluster's history, without Ray.
 
-A query passes through here in its own thread:
+Each query runs on its own thread, in three steps:
 
-1. The leader is asked how far the cluster is (unless the query may be stale), and for leases or members if
-   the query names them.
-2. It waits until the store has that revision: then it sees everything that was committed when it came.
-3. A worker runs it on a snapshot of the store. What it may read and do is the worker's business.
+1. It asks the leader for the current revision, unless it may be stale, and for leases or members if it names
+   them.
+2. It waits until the store has that revision, so it sees everything that was committed when it arrived.
+3. A worker process runs it on a snapshot of the store, and enforces the user's permissions.
 
-It can be cancelled, and its time can run out, in each of the three.
+It can be cancelled, or time out, in each step.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ from etcray_storage.query.messages import BUSY, CANCELLED, INVALID, TIMEOUT, UNA
 from etcray_storage.types import NOBODY, MemberId
 
 HISTORY_FRESH_SECONDS: Final = 10.0
-"""How long a query waits until history holds what was committed when it was asked."""
+"""How long a query waits for the history to reach the revision that it needs."""
 
 
 TAKEOVER_SECONDS: Final = 15.0
@@ -102,7 +102,7 @@ class HistoryService:
         self._opening = threading.Lock()
         self._opened: Opened | None = None
         self._queries: dict[str, threading.Event] = {}
-        """Set: the query is cancelled."""
+        """The cancellation flag of each running query."""
         self._cancelled_early: deque[str] = deque(maxlen=QUERIES_MAX)
         """Ray keeps no order between calls: a cancellation may come before its query."""
         self._queries_lock = threading.Lock()
@@ -111,8 +111,9 @@ class HistoryService:
     # --- life -------------------------------------------------------------------------------------
 
     def open(self) -> None:
-        """Open the store and begin to follow. Idempotent. Raises OperatingError; DataDirectoryInUseError
-        among them means that the process before this one is not quite gone."""
+        """Open the store and start following. Idempotent. Raises OperatingError; a DataDirectoryInUseError
+        means that the previous process has not exited yet.
+        """
         with self._opening:
             if self._opened is None:
                 self._opened = Opened(self._cluster, self._links, self._reads, self._peers, self._fail)
@@ -120,13 +121,13 @@ class HistoryService:
                 self._apply_role()
 
     def set_links(self, links: Mapping[MemberId, Link]) -> None:
-        """The members; called again whenever one of them was created anew."""
+        """Set the links to the members. Called again whenever a member was restarted."""
         self._links.set(links)
         if self._opened is not None:
             self._opened.following.set_members(list(links))
 
     def configure(self, newer: ClusterSpec) -> None:
-        """Take over its retention, its redacted prefixes and its backup schedule."""
+        """Apply the retention, redacted prefixes and backup schedule of a newer spec."""
         spec, opened = newer.history, self._opened
         if spec is None or opened is None:
             raise RuntimeError("the history is not open")
@@ -138,7 +139,9 @@ class HistoryService:
         follow_spec(opened.store, newer)
 
     def set_peers(self, peers: Mapping[str, Exchange], *, is_active: bool, is_one_starting: bool) -> None:
-        """The other copies that run, the best source first. Only the active copy makes scheduled backups."""
+        """Set the other running copies, the best source first. Only the active copy makes scheduled
+        backups.
+        """
         self._peers.set(peers, is_one_starting=is_one_starting)
         if not is_active:
             self._active_from = None
@@ -208,7 +211,7 @@ class HistoryService:
             self._opened.following.member_died(member)
 
     def close(self) -> None:
-        """Cancel what runs and close the store. Idempotent."""
+        """Cancel running queries and close the store. Idempotent."""
         with self._opening:
             opened, self._opened = self._opened, None
         self._apply_role()
@@ -237,7 +240,7 @@ class HistoryService:
     # --- queries ----------------------------------------------------------------------------------
 
     def query(self, request: QueryRequest) -> QueryReply:
-        """Run a query; errors are replies, too."""
+        """Run a query. Errors are returned in the reply."""
         started = time.monotonic()
         opened = self._opened
         if opened is None:
@@ -333,7 +336,7 @@ class HistoryService:
         return answer
 
     def _member_ids(self, deadline: float) -> dict[str, MemberId]:
-        """By name: as a member lists them, or as they were when the history started if none responds."""
+        """Return the member IDs by name. If no member responds, use those from when the history started."""
         listed = self._reads.present(
             "members", stale=True, deadline=deadline, is_cancelled=lambda: False
         ).sides
@@ -342,13 +345,15 @@ class HistoryService:
         return {row["name"] or row["id"]: MemberId(int(row["id"], 16)) for row in listed.members.to_pylist()}
 
     def note_requests(self, note: RequestsNote) -> None:
-        """Add to the audit log, also of the other copies. Raises OperatingError."""
+        """Append to the audit log of this copy and of the others. Raises OperatingError."""
         if (opened := self._opened) is not None:
             opened.note_requests(note)
             self._peers.note_requests(note)
 
     def cancel(self, query_id: str, opened: Opened | None = None) -> bool:
-        """Stop a query; False if there is none of that id: it has ended, or will not begin."""
+        """Cancel a query. Returns False if it is not running; one that has not arrived yet will be
+        refused.
+        """
         opened = opened or self._opened
         with self._queries_lock:
             cancelled = self._queries.get(query_id)
@@ -364,7 +369,9 @@ class HistoryService:
     # --- backups and status -----------------------------------------------------------------------
 
     def backup(self, directory: str, keep: int | None = None) -> BackupReply:
-        """Into a directory of this machine. With `keep`, only so many of the newest backups stay there."""
+        """Back up into a directory of this machine. With `keep`, only that many of the newest backups are
+        kept.
+        """
         opened = self._opened
         if opened is None:
             return BackupReply(problem="the history is starting: retry in a moment")
@@ -376,7 +383,7 @@ class HistoryService:
             opened.log.note("trouble", reason=f"no backup at the stop: {problem}")
 
     def erase(self, request: EraseRequest) -> EraseReply:
-        """Remove past values for good."""
+        """Remove past values permanently."""
         opened, plan = self._opened, self._spec.backups
         if opened is None:
             return EraseReply(problem="the history is starting: try again in a moment")
@@ -389,7 +396,7 @@ class HistoryService:
         return msgspec.structs.replace(reply, backup_directory=urls.shown(plan.directory) if plan else "")
 
     def prune(self, keep_bytes: int | None) -> PruneReply:
-        """Drop the oldest revisions until so many bytes are left, or with None all."""
+        """Drop the oldest revisions until `keep_bytes` are left. None drops all."""
         opened = self._opened
         if opened is None:
             return PruneReply(problem="the history is starting: try again in a moment")

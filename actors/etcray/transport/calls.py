@@ -1,4 +1,4 @@
-"""A carrier made of calls that return a value: Ray's actor calls (`ray`), or function calls (`memory`).
+"""A transport made of calls that return a value: Ray's actor calls (`ray`), or function calls (`memory`).
 
 A Ray call costs about a millisecond of CPU whatever it carries, so this makes as few as it can:
 
@@ -35,10 +35,10 @@ WRITE_SECONDS_MAX: Final = 0.02
 """A call's own thread writes the log while a write takes no longer than this."""
 
 BYTES_PER_SECOND_MIN: Final = 4 * MIB
-"""A large envelope gets as much more time as it needs at this rate."""
+"""The timeout of a large envelope grows by its transfer time at this rate."""
 
 RETRY_PAUSE_SECONDS: Final = 0.05
-"""After a failed call to a peer."""
+"""The pause after a failed call to a peer."""
 
 PING_SECONDS: Final = 5.0
 """An idle link is tried this often. That keeps Ray's connection open for an election, and metrics current."""
@@ -47,19 +47,19 @@ LOOK_SECONDS: Final = 1.0
 """How often an idle link checks whether its peer was removed, and tries a peer that it has not reached."""
 
 _REQUEST: Final = struct.Struct("<Q")
-"""Before an envelope: whose messages to return. Alone, it is a ping."""
+"""The prefix of a request: the member whose messages to return. Without an envelope it is a ping."""
 _REPLY: Final = struct.Struct("<f?")
-"""Before the envelope that is returned, if any: seconds spent in the peer, and whether it is a rejection."""
+"""The prefix of a reply: seconds spent in the peer, and whether the envelope, if any, is a rejection."""
 
 
 class Pending(Protocol):
-    """A call that was made."""
+    """A call in flight."""
 
     def answer(self, seconds: float) -> bytes | None:
-        """None if it has not returned within that time. Raises MemberUnreachableError."""
+        """Return the reply, or None if it does not arrive in time. Raises MemberUnreachableError."""
 
     def abandon(self) -> None:
-        """Nobody will ask for the answer again."""
+        """Give up on the reply."""
 
 
 class Callee(Protocol):
@@ -77,14 +77,14 @@ class CallCarrier:
     """See `link.Carrier`. Its addresses are `Callee`s."""
 
     def __init__(self, timeout_seconds: float) -> None:
-        """`timeout_seconds`: for a call that brings a peer Raft messages."""
+        """`timeout_seconds`: of a call that carries Raft messages."""
         self._timeout_seconds = timeout_seconds
 
     def listen(self, service: Service) -> CallServer:
         return CallServer(service)
 
     def introduced(self, addresses: Mapping[int, Address]) -> None:
-        """Whoever has the address can call: there is nothing to open."""
+        """Nothing to open: any holder of the address can call."""
 
     def link(self, member: MemberId, address: Address, observer: Observer | None = None) -> CallLink:
         return CallLink(member, address, observer, self._timeout_seconds)
@@ -103,7 +103,7 @@ class _Calling:
         self._is_closed = False
 
     def redirect(self, address: Callee) -> None:
-        if address != self._callee:  # an equal one does not know which calls are still in flight
+        if address != self._callee:  # an equal address would lose track of the calls in flight
             self._callee = address
 
     def is_local(self) -> bool:
@@ -131,7 +131,9 @@ class AsyncCallLink(_Calling):
             self._connect()
 
     def _connect(self) -> None:
-        """A process's first call to an actor needs Ray's head, which may be down when a request comes."""
+        """Connect now: a process's first call to an actor needs Ray's head, which may be down when a request
+        arrives.
+        """
         with suppress(MemberUnreachableError):
             self._callee.begin(Kind.MESSAGES, _REQUEST.pack(NOBODY)).abandon()
 
@@ -147,13 +149,13 @@ class _Exchange(NamedTuple):
 
     callee: Callee
     pending: Pending | None
-    """None: it could not be made."""
+    """None if the call could not be made."""
     began: float
     size: int
 
 
 class CallLink(_Calling):
-    """See `link.Link`. Whoever sends makes the call; the link's thread waits for its return value."""
+    """See `link.Link`. The sending thread starts the call, and the link's thread waits for its result."""
 
     def __init__(
         self, member: MemberId, address: Callee, observer: Observer | None, timeout_seconds: float
@@ -162,7 +164,7 @@ class CallLink(_Calling):
         self._timeout_seconds = timeout_seconds
         self.is_ready = observer is not None
         self._exchanges: queue.SimpleQueue[_Exchange | None] = queue.SimpleQueue()
-        """At most one, and None to wake the thread."""
+        """Holds at most one call. None wakes the thread."""
         self._ping_at = 0.0
         self._thread: threading.Thread | None = None
         if observer is not None:
@@ -235,7 +237,7 @@ class CallLink(_Calling):
         if reply is None and exchange.callee is self._callee:
             observer.lost()
             time.sleep(RETRY_PAUSE_SECONDS)
-        # Before the reply is taken: what Raft makes of it leaves together with what has been waiting.
+        # Set this before processing the reply, so that Raft's response is sent with the waiting messages.
         self.is_ready = True
         if reply is not None and len(reply) > _REPLY.size:
             _, is_rejection = _REPLY.unpack_from(reply)
@@ -258,7 +260,7 @@ class CallLink(_Calling):
 
 
 def envelope_in_request(request: bytes) -> bytes:
-    """Of a call of kind MESSAGES; empty for a ping."""
+    """Return the envelope in a call of kind MESSAGES; empty for a ping."""
     return request[_REQUEST.size :]
 
 
@@ -268,7 +270,7 @@ def envelope_in_reply(reply: bytes) -> bytes:
 
 
 class CallServer:
-    """See `link.Listener`. Each call runs on the thread that brings it, and holds that thread as it waits."""
+    """See `link.Listener`. Each call runs on the calling thread, and holds it while it waits."""
 
     address: Final = None
 
@@ -324,7 +326,7 @@ class CallServer:
         try:
             return step(argument)
         except msgspec.DecodeError:
-            raise  # no envelope: nothing was done
+            raise  # not an envelope, so nothing was changed
         except Exception as error:
             if not self._is_closed:
                 self._service.fail(error)

@@ -1,4 +1,4 @@
-"""Which carrier a cluster's processes use."""
+"""Selects the transport of a cluster."""
 
 from __future__ import annotations
 

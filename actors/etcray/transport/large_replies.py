@@ -1,4 +1,4 @@
-"""Replies of Ray calls that are too large to travel in one message, in pieces that are not.
+"""Splits replies that are too large for one Ray message into pieces.
 
 Ray would put such a reply into its object store. If another job has filled that, the call blocks, and with it
 other calls of both processes. So the actor keeps the reply and returns a `Beginning`, and the caller fetches
@@ -18,11 +18,13 @@ from etcray.runtime.actor_settings import inline_bytes
 from etcray_storage.limits import KIB, MIB
 
 MARGIN_BYTES: Final = 4 * KIB
-"""For what Ray's serialisation adds."""
+"""Room for Ray's serialisation overhead."""
 PIECE_BYTES: Final = 96 * KIB
 """A request is passed as arguments of this size, which is below Ray's default limit of 100 KiB."""
 KEPT_BYTES_MAX: Final = 512 * MIB
-"""Of all replies that one actor keeps. Above it the least recently used are dropped, and their calls fail."""
+"""The total size of the replies that one actor keeps. Above it the least recently used are dropped, and their
+calls fail.
+"""
 KEPT_SECONDS: Final = 30.0
 """A reply is dropped when no piece of it was fetched for this long."""
 
@@ -31,18 +33,18 @@ Beginning = tuple[int, int, bytes]
 
 
 class LargeReplies:
-    """The actor's side. Thread-safe."""
+    """Keeps an actor's large replies until they are fetched. Thread-safe."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._piece_bytes = max(inline_bytes() - MARGIN_BYTES, MARGIN_BYTES)
         self._clock = clock
         self._lock = threading.Lock()
         self._kept: dict[int, tuple[bytes, float]] = {}
-        """With the time of its last use, oldest first."""
+        """Each reply with the time of its last use, oldest first."""
         self._numbers = count(secrets.randbits(62))
 
     def offer(self, reply: bytes) -> bytes | Beginning:
-        """What to return for this reply."""
+        """Return a small reply as it is. Keep a large one, and return its `Beginning`."""
         if len(reply) <= self._piece_bytes:
             return reply
         with self._lock:
@@ -53,7 +55,7 @@ class LargeReplies:
         return number, len(reply), reply[: self._piece_bytes]
 
     def rest(self, number: int, offset: int) -> bytes:
-        """The piece at this offset. The last one ends the keeping. Raises LookupError."""
+        """Return the piece at this offset. Fetching the last piece drops the reply. Raises LookupError."""
         end = offset + self._piece_bytes
         with self._lock:
             if number not in self._kept:
@@ -64,7 +66,7 @@ class LargeReplies:
         return reply[offset:end]
 
     def expire(self) -> None:
-        """Drop those whose caller has given up. To be called regularly."""
+        """Drop the replies whose callers have given up. Call this regularly."""
         oldest = self._clock() - KEPT_SECONDS
         with self._lock:
             self._kept = {number: kept for number, kept in self._kept.items() if kept[1] > oldest}
@@ -74,7 +76,7 @@ class LargeReplies:
 
 
 class Assembly:
-    """The caller's side of one call."""
+    """Joins the pieces of one reply in the caller."""
 
     __slots__ = ("_number", "_offset", "_pieces", "_size")
 
@@ -83,7 +85,9 @@ class Assembly:
         self._number = self._size = self._offset = 0
 
     def add(self, returned: bytes | Beginning) -> bytes | None:
-        """Take what the call, or `fetch`, returned. The whole reply, or None if `fetch` has to follow."""
+        """Add the result of the call or of `fetch`. Returns the whole reply, or None if more has to be
+        fetched.
+        """
         if not isinstance(returned, bytes):
             self._number, self._size, returned = returned
         elif not self._pieces:
@@ -98,7 +102,9 @@ class Assembly:
 
 
 def call_in_pieces(handle: Any, method: str, request: bytes) -> Any:
-    """Call a method of one argument, in an actor of any version. A reference to what `Assembly.add` takes."""
+    """Call a method of one argument in an actor of any version. Returns a reference to the input of
+    `Assembly.add`.
+    """
 
     def call(actor: Any, *pieces: bytes) -> Any:  # local, so that Ray sends it by value
         reply = getattr(actor, method)(b"".join(pieces))

@@ -1,4 +1,4 @@
-"""What every transport offers: links to members, and a listener in each member."""
+"""The interfaces of a transport: links for callers, and a listener in each member."""
 
 from __future__ import annotations
 
@@ -13,27 +13,28 @@ from etcray.support.waiters import Steps
 from etcray_storage.types import MemberId
 
 Address = Any
-"""Where a member is. Only the carrier that it belongs to looks inside."""
+"""The address of a member. It is opaque outside its transport."""
 
 
 class MemberUnreachableError(Exception):
-    """A member did not answer, or not in time: it is dead, or the way to it is, or another one answers there.
-    What it was asked for may have been done all the same."""
+    """A member did not answer in time: it is dead, the network failed, or another process has its address.
+    The request may still have been executed.
+    """
 
 
 class Observer(Protocol):
-    """What a link between two members reports. Called on the link's own thread, without a lock."""
+    """Receives the events of a link between two members, on the link's thread and without a lock."""
 
     @property
     def is_over(self) -> bool:
-        """Nothing more will be sent: the link closes itself."""
+        """True once nothing more will be sent. The link then closes itself."""
 
     @property
     def has_messages(self) -> bool:
-        """Something waits for the link to become ready."""
+        """Whether messages wait for the link to become ready."""
 
     def flush(self) -> None:
-        """The link is ready again."""
+        """Send the waiting messages: the link is ready again."""
 
     def reached(self, is_reached: bool) -> None: ...
 
@@ -58,7 +59,7 @@ class _Addressed(Protocol):
         """The network address that could not be reached lately, and why; empty if there is none."""
 
     def redirect(self, address: Address) -> None:
-        """The member may be at another address now. Calls that are in flight go on."""
+        """Use this address for later calls. Calls in flight continue."""
 
     def is_local(self) -> bool:
         """Whether the member is on this machine."""
@@ -67,52 +68,58 @@ class _Addressed(Protocol):
 
 
 class Link(_Addressed, Protocol):
-    """To one member, for threads. Thread-safe, but one thread at a time sends."""
+    """A blocking link to one member. Thread-safe, but only one thread at a time may send."""
 
     @property
     def is_ready(self) -> bool:
-        """Whether `send` would take an envelope now. Only a link with an observer ever is."""
+        """Whether `send` would take an envelope now. Always False without an observer."""
 
     def send(self, envelope: bytes, *, reply_to: MemberId) -> None:
-        """Never blocks, and may lose it. `reply_to` is the sender if the peer will reply, otherwise NOBODY: a
-        carrier may bring that reply back without another message."""
+        """Send without blocking; the envelope may be lost. `reply_to` is the sender if the peer will reply,
+        otherwise NOBODY. A transport may then return the reply without a separate message.
+        """
 
     def call(self, kind: Kind, request: bytes, seconds: float) -> bytes:
-        """The member's answer. Raises MemberUnreachableError."""
+        """Return the member's reply. Raises MemberUnreachableError."""
 
 
 class AsyncLink(_Addressed, Protocol):
-    """To one member, for an event loop, with many calls in flight."""
+    """An asyncio link to one member, with many calls in flight."""
 
     def call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
-        """The call may leave before it is awaited. Awaiting it may raise MemberUnreachableError, or never
-        return."""
+        """Start a call, possibly before it is awaited. Awaiting it may raise MemberUnreachableError, or never
+        return.
+        """
 
 
 def failed_call(error: MemberUnreachableError) -> Awaitable[bytes]:
-    """What `AsyncLink.call` returns if the call cannot be made."""
+    """Return an awaitable that raises the error, for a call that cannot be made."""
     call: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
     call.set_exception(error)
     return call
 
 
 class Service(Protocol):
-    """What a member does with what its listener receives."""
+    """The handlers to which a listener passes messages and calls."""
 
     member: MemberId
     calls: dict[int, Callable[[bytes], bytes]]
-    """By their `Kind`: those that may block,"""
+    """Handlers that may block, by `Kind`."""
     waiting_calls: dict[int, Callable[[bytes], Steps[Any]]]
-    """and those that are quick, except for what they wait for."""
+    """Handlers that yield their waits instead of blocking, by `Kind`."""
 
     def hear(self, envelope: bytes) -> bytes | None:
-        """Take a peer's messages. Returns an envelope if that peer was removed."""
+        """Process a peer's messages. Returns a rejection envelope if that peer was removed."""
 
     def settle(self, write_seconds_max: float) -> None:
-        """Write and apply what `hear` or a proposal produced, on this thread if the disk is that quick."""
+        """Write and apply the entries from `hear` or a proposal. This thread does it if a log write takes at
+        most `write_seconds_max`.
+        """
 
     def hold(self, peer: MemberId) -> Callable[[], bytes]:
-        """Keep messages for a peer back. The function ends that, and returns their envelope, or nothing."""
+        """Hold back the messages for a peer. The returned function releases them as one envelope, which is
+        empty if there are none.
+        """
 
     def fail(self, error: BaseException) -> None:
         """End the process."""
@@ -123,19 +130,19 @@ class Listener(Protocol):
 
     @property
     def address(self) -> StreamAddress | None:
-        """Of its sockets, if it has any."""
+        """The address of its sockets; None if it has none."""
 
     def close(self) -> None: ...
 
 
 class Carrier(Protocol):
-    """One transport."""
+    """A transport: creates listeners and links."""
 
     def listen(self, service: Service) -> Listener:
-        """Raises OperatingError, OSError."""
+        """Start serving. Raises OperatingError or OSError."""
 
     def introduced(self, addresses: Mapping[int, Address]) -> None:
-        """The member that listens has learned where the others are."""
+        """Called when the listening member learns the addresses of the others."""
 
     def link(self, member: MemberId, address: Address, observer: Observer | None = None) -> Link: ...
 
@@ -146,7 +153,7 @@ L = TypeVar("L", bound=_Addressed)
 
 
 class Links(Generic[L]):
-    """To all members. Thread-safe."""
+    """One link for each member. Thread-safe."""
 
     def __init__(self, make: Callable[[MemberId, Address], L]) -> None:
         self._make = make
@@ -155,7 +162,7 @@ class Links(Generic[L]):
         """Replaced as a whole."""
 
     def set_addresses(self, addresses: Mapping[int, Address]) -> None:
-        """Of all members; links to others are closed."""
+        """Set the addresses of all members, and close the links to any others."""
         with self._changing:
             before, now = self.by_member, dict[MemberId, L]()
             for member, address in ((MemberId(number), address) for number, address in addresses.items()):

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from etcray.protocol.methods import Kind
 
 Answering = Callable[[int, bytes], bytes]
-"""`Member.answer`, or something in front of it that loses and delays calls."""
+"""`Member.answer`, or a wrapper that loses and delays calls."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,4 +38,4 @@ class _MemoryCall:
         return self.answering(self.kind, self.request)
 
     def abandon(self) -> None:
-        """`answer` has returned or raised: nothing is left."""
+        """Nothing to clean up: `answer` has already returned or raised."""

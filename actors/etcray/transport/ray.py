@@ -1,7 +1,7 @@
-"""Members called through Ray: the address is an actor handle, and `member.actor` is the other end.
+"""Calls to members through Ray. The address wraps an actor handle.
 
-It needs no port but Ray's, and is as private as the Ray cluster: Ray's TLS and token settings apply.
-Nothing passes through Ray's object store, which other jobs may have filled: see `large_replies`.
+This needs no port beside Ray's, and Ray's TLS and token settings apply. Nothing passes through Ray's object
+store, which other jobs may have filled: see `large_replies`.
 """
 
 from __future__ import annotations
@@ -30,11 +30,13 @@ PROBES_MAX: Final = 256
 that was dropped silently, whose calls would otherwise never end."""
 
 _TAKES_PIECES: Final = b""
-"""As the last argument: the caller understands a `Beginning`. An older member joins it to the request."""
+"""Passed as the last argument, it says that the caller understands a `Beginning`. An older member appends it
+to the request, which changes nothing.
+"""
 
 
 class RayAddress:
-    """One process of a member; see `calls.Callee`. Each link has a copy of its own."""
+    """The `calls.Callee` of one actor process. Each link has its own copy."""
 
     def __init__(self, handle: Any, node: str) -> None:
         """`node`: the id of its Ray node."""
@@ -120,7 +122,7 @@ class RayAddress:
 
 
 def joined(pieces: tuple[bytes, ...]) -> tuple[int, bytes]:
-    """The kind and the request, from the arguments of a call."""
+    """Return the kind and the request from the arguments of a call."""
     return pieces[0][0], b"".join((memoryview(pieces[0])[1:], *pieces[1:]))
 
 
@@ -130,7 +132,7 @@ def takes_pieces(pieces: tuple[bytes, ...]) -> bool:
 
 
 class _RayCall:
-    """See `calls.Pending`."""
+    """The `calls.Pending` of a Ray call."""
 
     __slots__ = ("_address", "_assembly", "_reference")
 
@@ -156,6 +158,6 @@ class _RayCall:
 
 
 def _unreachable(error: BaseException) -> MemberUnreachableError:
-    """Without Ray's traceback."""
+    """Convert a Ray error, dropping its traceback."""
     lines = str(getattr(error, "cause", None) or error).strip().splitlines()
     return MemberUnreachableError(lines[0] if lines else type(error).__name__)

@@ -1,6 +1,6 @@
-"""Whether the cluster is well: /health, /livez and /readyz; and /version.
+"""The routes /health, /livez, /readyz and /version.
 
-Each is a real one, never a guess from what was seen last: a read has to come back.
+Each check makes a real read; no result is cached.
 """
 
 from __future__ import annotations
@@ -30,29 +30,29 @@ class IllError(Exception):
     """A check failed; the message says why, in etcd's words."""
 
     def __init__(self, reason: str, advice: str = "") -> None:
-        """`advice`: what is the matter with which member, and what to do; for people."""
+        """`advice`: tells an operator which member has which problem, and what to do."""
         super().__init__(reason)
         self.advice = advice
 
 
 class HealthChecks:
-    """Asks the cluster. Every check returns, or raises `IllError`."""
+    """The health checks. Each returns if it passes, and raises `IllError` otherwise."""
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
         self._dispatcher = context.dispatcher
         self.live: Checks = {"serializable_read": self.serializable_read}
-        """What /livez asks: can this side of the cluster still answer?"""
+        """The checks of /livez: whether a member still answers."""
         self.ready: Checks = {
             "data_corruption": self.data_is_sound,
             **self.live,
             "linearizable_read": self.linearizable_read,
             "non_learner": self.voter_answers,
         }
-        """What /readyz asks: should clients be sent here?"""
+        """The checks of /readyz: whether clients should be sent here."""
 
     async def overall(self, *, serializable: bool, excluded: Collection[str]) -> None:
-        """What /health asks. Excluded alarms are passed over. Serializable: nothing about the leader."""
+        """The check of /health. It ignores the `excluded` alarms, and needs no leader if `serializable`."""
         for name in await self._alarms():
             if name not in excluded:
                 reason = f"ALARM {name if name in _ALARM_NAMES else 'UNKNOWN'}"
@@ -127,7 +127,7 @@ async def _health(checks: HealthChecks, request: HttpRequest) -> HttpResponse:
 
 
 async def _probe(checks: Checks, request: HttpRequest) -> HttpResponse:
-    """One line a check if one of them failed, or if the lines were asked for."""
+    """Run the checks. The response has a line for each if one failed, or with `verbose`."""
     query = _query_of(request)
     lines = []
     ill = False

@@ -1,10 +1,9 @@
-"""POST /sql: a user's statement to the history actor, its answer as JSON, as an Arrow stream or as a file.
+"""POST /sql: sends a statement to the history, and returns the result as JSON, an Arrow stream or a file.
 
-The gateway is an event loop with many clients, so it does nothing here that grows with the answer: an Arrow
-answer is sent as it came, piece by piece as the client reads, and all else is made in a thread. A client that
-goes away cancels its query.
+The event loop does no work that grows with the result. Arrow is passed on unchanged, in pieces as the client
+reads; other formats are converted in a thread. A client that disconnects cancels its query.
 
-The cluster says which keys the user may read at this moment, and that goes along with the statement.
+The gateway asks the members which keys the user may read, and sends those ranges with the statement.
 """
 
 from __future__ import annotations
@@ -26,13 +25,13 @@ from etcray_storage.commands import By, ReadKind, decode_readable
 from etcray_storage.limits import KIB, MIB
 
 SQL_BODY_BYTES_MAX: Final = 2 * MIB
-"""Body of a POST /sql, parameters included; above it: 413."""
+"""The largest request body, with parameters. A larger one gets status 413."""
 
 SQL_REQUESTS_MAX: Final = 64
-"""Queries of one gateway that are on their way or being converted; one more is refused: 429."""
+"""Queries that one gateway runs or converts at once. Further ones get status 429."""
 
 SQL_CHUNK_BYTES: Final = 256 * KIB
-"""An answer that is not JSON leaves the gateway in pieces of this size, as fast as its client reads."""
+"""A result other than JSON is sent in pieces of this size, as fast as the client reads."""
 
 
 ARROW: Final = "application/vnd.apache.arrow.stream"
@@ -41,7 +40,7 @@ FILES: Final = {
     "application/vnd.apache.parquet": "parquet",
     "application/x-ndjson": "json",
 }
-"""What else a client may accept, and what `etcray sql --format` calls it."""
+"""Further content types that a client may accept, with their names in `etcray sql --format`."""
 
 _STATUSES: Final = {
     "invalid": HTTPStatus.BAD_REQUEST,
@@ -57,29 +56,31 @@ _CLIENT_CLOSED_REQUEST: Final = 499
 
 
 STALE_PATIENCE_SECONDS: Final = 0.1
-"""A stale query waits for members as long as this, and for longer only while one of them answers."""
+"""A stale query waits this long for its permissions, and longer only while some member answers status
+polls.
+"""
 
 AWAY: Final = "the history is starting or restarting: retry in a moment"
 ABSENT: Final = "this cluster runs without history: start it without --no-history"
 
 
 class HistoryUnreachableError(Exception):
-    """The call failed: the history actor is dead, or the way to it is."""
+    """A call failed because the history actor is dead or cannot be reached."""
 
 
 class HistoryChannel(Protocol):
-    """The way to the history actor. Every method may raise `HistoryUnreachableError`."""
+    """The calls of a gateway to the history. Every method may raise `HistoryUnreachableError`."""
 
     async def query(self, request: bytes) -> bytes:
-        """Give an encoded `history.api.QueryRequest`, get an encoded `QueryReply`."""
+        """Take an encoded `protocol.history.QueryRequest`, and return an encoded `QueryReply`."""
 
     async def cancel(self, query_id: str) -> None: ...
 
     async def note_requests(self, note: bytes) -> None:
-        """Give an encoded `history.api.RequestsNote`."""
+        """Send an encoded `protocol.history.RequestsNote`."""
 
     async def status(self) -> bytes:
-        """Get an encoded `history.api.HistoryStatus`."""
+        """Return an encoded `protocol.history.HistoryStatus`."""
 
 
 class _Body(msgspec.Struct, forbid_unknown_fields=True):
@@ -95,7 +96,7 @@ _decode_body = msgspec.json.Decoder(_Body).decode
 
 
 class _Sight(NamedTuple):
-    """What a user sees, as `QueryRequest` says it."""
+    """The keys that a user may read; `QueryRequest` describes the fields."""
 
     readable: list[tuple[bytes, bytes]] | None
     readable_through: int
@@ -103,7 +104,7 @@ class _Sight(NamedTuple):
 
 
 class SqlApi:
-    """Give it a `channel` to the active copy of the history, and None while there is none."""
+    """Serves SQL. Set `channel` to the history's active copy, or to None while there is none."""
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
@@ -169,8 +170,9 @@ class SqlApi:
             self._running -= 1
 
     async def _sight_of(self, by: By | None, stale: bool) -> _Sight:
-        """What the user may read, and at which revision. Raises EtcdError. For a stale query without a
-        leader, any member answers."""
+        """Return the ranges that the user may read, and their revision. Raises EtcdError. For a stale query
+        without a leader, any member answers.
+        """
         dispatcher = self._context.dispatcher
         serializable = stale and not await dispatcher.has_leader()
         reading = dispatcher.read(ReadKind.READABLE, b"", by or ANYBODY, serializable=serializable)
@@ -206,13 +208,13 @@ async def _cancel(channel: HistoryChannel, query_id: str) -> None:
 
 
 def _json_answer(reply: QueryReply) -> bytes:
-    from etcray.sql.json_answers import json_answer  # brings Arrow with it, which a gateway else never needs
+    from etcray.sql.json_answers import json_answer  # imports Arrow, which a gateway needs only here
 
     return json_answer(reply)
 
 
 def _file(reply: QueryReply, name: str) -> bytes:
-    """As `etcray sql` writes it."""
+    """Convert a result to a file, as `etcray sql` does."""
     import pyarrow as pa
 
     from etcray.sql.files import WRITERS

@@ -1,4 +1,4 @@
-"""POST /tree: one level of the tree that keys make, with how many there are below each child and their size.
+"""POST /tree: one level of the key hierarchy, with the number and size of the keys below each child.
 
 etcd's API has no such call: a client would have to read all keys to show ten folders.
 """
@@ -19,11 +19,11 @@ from etcray_storage.mvcc.memory.children import end_of_prefix
 
 PATH: Final = "/tree"
 CHILDREN_MAX: Final = 1_000
-"""Of one answer."""
+"""Children in one response."""
 
 
 class _Question(msgspec.Struct, forbid_unknown_fields=True):
-    """Bytes are base64, as in the rest of the API."""
+    """The request body. Bytes are base64, as in the rest of the API."""
 
     prefix: bytes = b""
     delimiter: Annotated[bytes, msgspec.Meta(min_length=1)] = b"/"
@@ -32,7 +32,7 @@ class _Question(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Range(msgspec.Struct):
-    """As etcd's requests have it."""
+    """A key range in the form of etcd's requests."""
 
     key: bytes
     range_end: bytes
@@ -44,17 +44,17 @@ class _Answer(msgspec.Struct):
     children: list[dict[str, object]]
     next: bytes
     ranges: list[_Range]
-    """What a watch has to be about to hear of changes here."""
+    """The ranges to watch for changes at this level."""
 
 
 _decode = msgspec.json.Decoder(_Question).decode
 
 
 class TreeApi:
-    """Asks the leader: an answer is of one revision, the newest, and of the keys that the user may read."""
+    """Serves /tree with a linearizable read, limited to the keys that the user may read."""
 
     def __init__(self, context: ServiceContext, listener: Listener | None) -> None:
-        """`listener`: hears of all questions that can be read."""
+        """`listener`: audits every well-formed request."""
         self._context = context
         self._listener = listener
 

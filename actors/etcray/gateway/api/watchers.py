@@ -1,4 +1,6 @@
-"""GET /watchers?depth=1: how many watchers this gateway has below each prefix of so many parts."""
+"""GET /watchers?depth=1: counts this gateway's watchers by key prefix. `depth` is the number of path
+segments.
+"""
 
 from __future__ import annotations
 
@@ -19,20 +21,20 @@ from etcray_storage.commands import Right
 
 DEPTH_MAX: Final = 16
 PREFIXES_MAX: Final = 10_000
-"""Of one answer; those with the most watchers."""
+"""Prefixes in one response. Those with the most watchers are kept."""
 
 
 class Watchers(msgspec.Struct):
-    """The answer."""
+    """The response body."""
 
     gateway: int
-    """Several endpoints may be one gateway."""
+    """The gateway's index, because several endpoints may lead to one gateway."""
     prefixes: list[tuple[str | None, int]]
-    """Empty: a watcher of all keys. None: keys that are no text."""
+    """The empty prefix counts watchers of all keys, and None those of keys that are not UTF-8."""
 
 
 class WatchersApi:
-    """For whoever may read all keys: it tells which there are."""
+    """Serves /watchers. It reveals key names, so it needs permission to read all keys."""
 
     def __init__(self, context: ServiceContext, hub: WatchHub) -> None:
         self._context = context
@@ -48,7 +50,7 @@ class WatchersApi:
 
 
 def _count(buckets: Sequence[Bucket], depth: int) -> list[tuple[str | None, int]]:
-    """As the SQL function `prefixes` divides keys."""
+    """Group the watchers by prefix, splitting keys as the SQL function `prefixes` does."""
     pattern = re.compile(rf"/?([^/]*/){{{depth}}}")
     counts: Counter[str | None] = Counter()
     for bucket in buckets:

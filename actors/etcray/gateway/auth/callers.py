@@ -36,7 +36,7 @@ TOKEN_SECONDS: Final = 300
 REPORT_SECONDS_MAX: Final = 5.0
 """The reporting interval is a tenth of the TTL, and at most this."""
 REFUSED_SECONDS: Final = 1.0
-"""Calls with the same header fields share a rejection for so long only: a JWT may become valid later."""
+"""How long calls with the same header fields share a rejection. A JWT may become valid later."""
 _REFUSED: Final[By] = ("", 0, 0, INVALID_AUTH_TOKEN.number)
 _BEARER: Final = "Bearer "
 
@@ -51,14 +51,14 @@ class CheckedToken:
         self.by = by
         self.ends_at = ends_at
         self.id = token_id
-        """Of a simple token. Empty: use does not extend it."""
+        """The ID of a simple token. Empty if use does not extend the token."""
         self.report_at = report_at
         """The first use from then on is reported."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Callers:
-    """The tokens of one gateway."""
+    """Verifies and caches the tokens of one gateway."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class Callers:
         self._asking = asyncio.Lock()
 
     def knows(self, call: Call) -> bool:
-        """Whether `call.by` is set from the cache. If not, `identify` the call."""
+        """Set `call.by` from the cache. Returns False if that fails, and `identify` is needed."""
         credential = call.credential
         if credential is None:
             return True
@@ -139,7 +139,9 @@ class Callers:
         call.peer.is_known = True
 
     def _read(self, token: str) -> CheckedToken | None:
-        """What the token itself says. A simple one may have outlived its `ends_at` by being used."""
+        """Verify a token without the cache. Use may have kept a simple token valid beyond the `ends_at`
+        returned.
+        """
         if self._web_tokens is not None:
             found = self._web_tokens.read(token)
             if found is None or not is_user(found[0]):

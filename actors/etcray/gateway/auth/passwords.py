@@ -66,7 +66,9 @@ class Passwords:
         """Compared for users that do not exist, so that the response time does not reveal them."""
 
     async def hashed(self, password: str) -> str:
-        """In the form that goes into the log. The caller has checked the length and the permission."""
+        """Return the hash as it is stored in the log. The caller has checked the length and the
+        permission.
+        """
         return b64encode(await asyncio.to_thread(self._hash, password.encode())).decode()
 
     def check_limit(self, user: str, address: str) -> float:

@@ -28,7 +28,7 @@ ANSWER_SECONDS_MAX: Final = 1.0
 
 
 class TokenUses:
-    """Those of one gateway. What waits to be sent is bounded by its cached tokens and its open calls."""
+    """The token reports of one gateway. Unsent ones are bounded by its cached tokens and its open calls."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
@@ -39,7 +39,7 @@ class TokenUses:
         self._is_sending = False
 
     def report(self, token: bytes, seconds: float) -> None:
-        """The token stays valid for at least so long. A lost report is made up for by the next one."""
+        """Report that the token stays valid for at least this long. The next report replaces a lost one."""
         self._unsent[token] = max(seconds, self._unsent.get(token, 0.0))
         if not self._is_sending:
             self._is_sending = True

@@ -16,7 +16,7 @@ class Budget:
         self.capacity = capacity
         self.taken = 0
         self._waiting: list[tuple[int, int, int, asyncio.Future[None]]] = []
-        """A heap of rank, order of arrival, amount and whom to wake."""
+        """A heap of rank, order of arrival, amount and the waiter's future."""
         self._arrivals = count()
 
     @asynccontextmanager

@@ -1,32 +1,33 @@
 # etcray: pure, compiled
-"""Bring every batch to a member until it is answered: who leads, where to send, when to send again.
+"""Tracks the leader, and decides where each batch is sent and when it is retried.
 
-Pure: `now` is given, nothing is sent from here. The caller asks for `sends(now)`, performs them, and
-reports what came of each.
+This module does no I/O. The caller passes the time, asks for `sends(now)`, performs them, and reports each
+result.
 
-Two kinds of batches: for the leader (batches of proposals, linearizable reads, renewals of
-leases), and for any member (serializable reads; one member is kept as long as it answers: one on this host,
-if there is one that has what the gateway has told already, or else the leader). Sending a
-batch twice is harmless: reads change nothing, a lease may be renewed twice, and the state machine
-applies a batch once. So the rules are simple:
+Proposals, linearizable reads and lease renewals go to the leader. Serializable reads go to a member on this
+host if it is up to date, otherwise to the leader, and without a leader to one member for as long as it
+answers. Sending a batch twice is harmless: reads change nothing, a lease may be renewed twice, and the state
+machine applies a batch once. So the rules are simple:
 
-- whoever answers decides; an answer to an older attempt is as good as one to the newest;
-- NOT_LEADER, or a call that failed: the batch goes to the leader that is known next;
-- no reply for `SILENCE_SECONDS`: the caller looks around with status polls (`should_probe`), and when
-  another member leads in a higher term, the batch goes there without waiting for the old call;
-- polls cost the members as much as batches do, so a slow cluster must not get more of them: the silence that
-  is allowed follows the time that answers took lately, and polls become rarer the longer nothing moves;
-- a status names the calls that its member is working on. That counts as a sign of life for them, so a slow
-  call is never sent again;
-- no sign of life for `RESEND_SECONDS` although the addressee leads: the call is lost, and is sent again.
+- The first answer counts, even if it is to an older attempt.
+- After NOT_LEADER or a failed call, the batch goes to the next known leader.
+- After `SILENCE_SECONDS` without a reply, the caller polls all members (`should_probe`). If another member
+  leads in a higher term, the batch goes there without waiting for the old call.
+- Polls cost the members as much as batches do, so a slow cluster must not get more of them. The silence
+  threshold follows recent round times, and polls become rarer the longer nothing moves.
+- A status lists the calls that its member is working on. That counts as progress, so a slow call is never
+  resent.
+- A call to the leader without progress for `RESEND_SECONDS` counts as lost, and is resent.
 
-A serializable read has a floor: the highest revision that the gateway had returned when the read left. An
-answer below it is dropped, and the read goes to the next member. Only when no member has reached the floor
-for `CATCH_UP_SECONDS`, as after the loss of a majority, is an older answer accepted.
+A serializable read has a floor: the highest revision that the gateway had returned when the read was sent. An
+answer below it is dropped, and the read goes to the next member. An older answer is accepted only when no
+member has reached the floor for `CATCH_UP_SECONDS`, as after the loss of a majority.
 
-The race that the rule about terms prevents: 1. A leads in term 4, is cut off, and we learn that B leads
-in term 5. 2. A, which does not know, still answers a poll with "I lead in term 4". 3. Without the
-rule we would send everything back to A, and hang until A steps down.
+A leader is accepted only in a term at least as high as the last one seen. That prevents this race:
+
+1. A leads in term 4 and is cut off. The gateway learns that B leads in term 5.
+2. A does not know that, and still answers a poll with "I lead in term 4".
+3. The gateway sends everything back to A, and hangs until A steps down.
 """
 
 from __future__ import annotations
@@ -38,32 +39,33 @@ from typing import Final, NamedTuple
 from etcray_storage.types import NOBODY, MemberId, Term
 
 REQUEST_SECONDS: Final = 7.0
-"""How long a write may take, and a read while no member works on reads: etcd's 5 s plus twice its election
-timeout."""
+"""The timeout of a write, and of a read while no member works on reads: etcd's 5 s plus twice its election
+timeout.
+"""
 SILENCE_SECONDS: Final = 0.25
 """A healthy round takes some milliseconds; after this much silence something is wrong or stuck."""
 SILENCE_SECONDS_MAX: Final = 1.0
-"""Where rounds are slow, twice their time is allowed, up to this. A poll has to precede `RESEND_SECONDS`."""
+"""When rounds are slow, the threshold is twice their time, up to this. It must be below `RESEND_SECONDS`."""
 PROBE_INTERVAL_SECONDS: Final = 0.05
 PROBE_INTERVAL_SECONDS_MAX: Final = 0.5
 PROBE_DELAY_SHARE: Final = 0.125
-"""The next poll comes after this share of the time for which there have been polls without a break."""
+"""The interval between polls is this share of the time for which polling has gone on."""
 RESEND_SECONDS: Final = 2.0
 SENT_BYTES_PER_SECOND_MIN: Final = 2 * 1024 * 1024
-"""A large call gets as much more time to arrive as it needs at this rate."""
+"""The timeout of a large call grows by its transfer time at this rate."""
 BEHIND_SECONDS: Final = 0.25
-"""A member on this host that was behind is not asked for so long: by then it has heard what is committed."""
+"""A lagging member on this host is avoided for this long, by when it has learnt of the latest commit."""
 AWAY_SECONDS: Final = 5.0
-"""The same, if it did not answer at all."""
+"""A member on this host that did not answer is avoided for this long."""
 CATCH_UP_SECONDS: Final = 2.0
 """How long reads wait for a member that has the gateway's highest revision: enough for an election."""
 PAUSE_SECONDS: Final = 0.02
-"""Before a batch goes again to a member that refused it: busy, or not the leader it was said to be."""
+"""The pause before a batch is resent to the member that refused it as busy, or as not the leader."""
 NEVER: Final = -1e18
 
 
 class Lane(Enum):
-    """Which call of a member a batch is for, and who may answer it."""
+    """The kind of a batch, which determines the member that may answer it."""
 
     PROPOSE = "propose"
     READ_LINEARIZABLE = "read from the leader"
@@ -94,7 +96,7 @@ class _Batch:
         self.data = data
         """Byte-identical in every attempt."""
         self.member = NOBODY
-        """Where the newest attempt went; nobody while it waits to be sent."""
+        """The target of the newest attempt; NOBODY while it waits to be sent."""
         self.attempt = 0
         self.sent_at = 0.0
         self.worked_at = NEVER
@@ -102,30 +104,32 @@ class _Batch:
         self.not_before = 0.0
 
     def silence(self, now: float) -> float:
-        """Seconds since the newest attempt left, or since its last sign of life."""
+        """Seconds since the newest attempt was sent, or since its last reported progress."""
         return now - max(self.sent_at, self.worked_at)
 
 
 class Delivery:
-    """The batches under way, and what is known about the leader."""
+    """The unanswered batches, and what is known about the leader."""
 
     def __init__(self, members: Iterable[MemberId], first_call: int = 0) -> None:
         """`first_call`: random, so that the calls of two gateways have different ids."""
         self._first_call = first_call
         self.request_seconds = REQUEST_SECONDS
-        """After so long a request is answered with a timeout. More where elections take longer."""
+        """The timeout of a request. It is raised if the election timeout is long."""
         self._members: tuple[MemberId, ...] = tuple(sorted(members))
         self._batches: dict[int, _Batch] = {}
         self._waiting: dict[int, _Batch] = {}
-        """Those that are not on their way, in the order in which they are to leave."""
+        """The batches that wait to be sent, in order."""
         self.next_number = 1
-        """As long as it stays the same, nothing more has left."""
+        """The number of the next batch."""
         self.leader: MemberId = NOBODY
         self.term: Term = Term(0)
-        """The highest term that had a leader, as far as we heard. `leader` leads in it, or is nobody."""
+        """The highest term known to have had a leader. `leader` is that leader, or NOBODY."""
         self._preferred: MemberId = self._members[0] if self._members else NOBODY
         self._suspected: dict[MemberId, Term] = {}
-        """Leaders whose call failed, and in which term: no longer believed to lead it by hearsay."""
+        """Leaders whose call failed, with their term. Other members' claims that they lead in it are
+        ignored.
+        """
         self._probe_not_before = 0.0
         self._probing_since: float | None = None
         self._silence_seconds = SILENCE_SECONDS
@@ -133,10 +137,10 @@ class Delivery:
         self.beside: frozenset[MemberId] = frozenset()
         """The members on this gateway's own host."""
         self._near: MemberId = NOBODY
-        """The one of them that answers serializable reads now, so that these need not go to another host."""
+        """The local member that answers serializable reads now."""
         self._near_not_before = 0.0
         self.highest_revision = 0
-        """The highest that this gateway has returned to any client."""
+        """The highest revision that this gateway has returned to any client."""
         self._awaited_floor = 0
         self._awaited_until = 0.0
         """The floor that reads wait for, or 0, and when they stop waiting."""
@@ -158,7 +162,7 @@ class Delivery:
         return self._first_call + self.next_number
 
     def add(self, lane: Lane, data: bytes, call: int = 0) -> int:
-        """Returns its number. `call`: its id in `MemberStatus.working_on`."""
+        """Add a batch and return its number. `call`: its id in `MemberStatus.working_on`."""
         number = self.next_number
         self.next_number += 1
         batch = _Batch(number, lane, data, self.highest_revision, call)
@@ -170,7 +174,7 @@ class Delivery:
         return self._batches[number].attempt
 
     def sent_at(self, number: int) -> float:
-        """When its newest attempt left."""
+        """When its newest attempt was sent."""
         return self._batches[number].sent_at
 
     def worked_at(self, number: int) -> float:
@@ -178,7 +182,7 @@ class Delivery:
         return self._batches[number].worked_at
 
     def remove(self, number: int) -> None:
-        """The batch is answered, or nobody waits for it any more. Late reports about it are ignored."""
+        """Forget a batch that was answered or abandoned. Late reports about it are ignored."""
         self._batches.pop(number, None)
         self._waiting.pop(number, None)
 
@@ -186,7 +190,7 @@ class Delivery:
         return number in self._batches
 
     def sends(self, now: float) -> list[Send]:
-        """Everything that can leave now. Each is reported once, as under way to that member."""
+        """Return the calls to make now, and mark their batches as in flight."""
         if not self._waiting:
             return []
         self._near = self._choose_near(now)
@@ -205,8 +209,9 @@ class Delivery:
         return sends
 
     def _addressee(self, lane: Lane) -> MemberId:
-        """Serializable reads go to the leader as well while one is known, unless a member is nearer: it has
-        applied whatever it answered, so a client reads its own writes, as it does at an etcd member."""
+        """Choose the member. Serializable reads prefer a local member, and then the leader. The leader has
+        applied every write that it answered, so a client reads its own writes, as at an etcd member.
+        """
         if lane is Lane.READ_SERIALIZABLE:
             if self.leader == NOBODY:
                 return self._preferred
@@ -228,24 +233,24 @@ class Delivery:
         batch.not_before = not_before
         self._waiting[batch.number] = batch
 
-    # --- what came of a send ----------------------------------------------------------------------
+    # --- results of sends -------------------------------------------------------------------------
 
     def answered(self, number: int, member: MemberId, leader: MemberId, term: Term) -> None:
-        """A member answered this batch for good."""
+        """Record the final answer to a batch."""
         self.heard(member, leader, term)
         self.remove(number)
 
     def measure_round(self, now: float, number: int) -> None:
-        """Before `answered`. A batch that was sent again says nothing of how long an answer takes."""
+        """Update the silence threshold; call it before `answered`. Resent batches are not measured."""
         batch = self._batches.get(number)
         if batch is not None and batch.attempt == 1:
             allowed = max(SILENCE_SECONDS, 2 * (now - batch.sent_at), 0.75 * self._silence_seconds)
             self._silence_seconds = min(allowed, SILENCE_SECONDS_MAX)
 
     def refused(self, now: float, send: Send, leader: MemberId, term: Term) -> None:
-        """The member does not lead (any more): on to the one that it names, or to whoever turns up."""
+        """Handle NOT_LEADER: resend to the leader that the member names, or to the next one found."""
         if self.leader == send.member and term >= self.term:
-            self.leader = NOBODY  # it must know
+            self.leader = NOBODY  # a member knows best that it does not lead
         self.heard(send.member, leader, term)
         self._again(now, send, PAUSE_SECONDS if self._addressee(send.lane) == send.member else 0.0)
 
@@ -253,8 +258,9 @@ class Delivery:
         self._again(now, send, PAUSE_SECONDS)
 
     def behind(self, now: float, send: Send, revision: int) -> bool:
-        """A member answered a serializable read at this revision; 0 if the answer names none. True if that is
-        below the read's floor and it is sent again."""
+        """Check the answer to a serializable read against its floor. Returns True if the read is resent.
+        `revision` is 0 if the answer has none.
+        """
         batch = self._batches.get(send.batch_id)
         if batch is None or not revision:
             return False
@@ -275,7 +281,7 @@ class Delivery:
         return True
 
     def returned(self, revision: int) -> int:
-        """A client is told of this revision. Returns the highest so far."""
+        """Record that a client was given this revision. Returns the highest so far."""
         if revision > self.highest_revision:
             self.highest_revision = revision
         return self.highest_revision
@@ -295,7 +301,7 @@ class Delivery:
         self._again(now, send, pause)
 
     def member_died(self, member: MemberId) -> None:
-        """Whoever watches its process says so: its calls need not be waited for."""
+        """Resend the member's batches without waiting for their calls: the supervisor saw its process end."""
         self._suspect(member)
         for batch in list(self._batches.values()):
             if batch.member == member:
@@ -318,12 +324,13 @@ class Delivery:
             position = self._members.index(self._preferred) if self._preferred in self._members else -1
             self._preferred = self._members[(position + 1) % len(self._members)]
 
-    # --- who leads --------------------------------------------------------------------------------
+    # --- the leader -------------------------------------------------------------------------------
 
     def heard(self, member: MemberId, leader: MemberId, term: Term) -> None:
-        """Some member says who leads in which term. Only a leader's name counts, never a term alone: a
-        member that is cut off from its peers, but not from us, may be a candidate in a high term for
-        ever. A leader whose call failed is believed only if it says itself that it leads."""
+        """Record a member's claim about the leader of a term. A term without a leader is ignored: a member
+        that is cut off from its peers may stay a candidate in a high term for ever. A leader whose call
+        failed is accepted again only on its own claim.
+        """
         if leader not in self._members or term < self.term:
             return
         if term == self.term and self.leader != NOBODY:
@@ -338,7 +345,7 @@ class Delivery:
             self._redirect()
 
     def _redirect(self) -> None:
-        """A leader is new: whatever is on its way to another member goes there too."""
+        """Resend to a new leader the batches that are in flight to another member."""
         for batch in self._batches.values():
             if batch.lane is Lane.READ_SERIALIZABLE or batch.member == NOBODY:
                 continue
@@ -346,7 +353,9 @@ class Delivery:
                 self._put_back(batch, 0.0)
 
     def should_probe(self, now: float) -> bool:
-        """Whether the caller should ask all members for their status now. Counts as done."""
+        """Whether the caller should poll all members' status now. True starts the interval to the next
+        poll.
+        """
         if now < self._probe_not_before:
             return False
         if not any(self._is_stuck(batch, now) for batch in self._batches.values()):
@@ -368,7 +377,7 @@ class Delivery:
         return batch.silence(now) >= self._silence_seconds
 
     def tick(self, now: float) -> None:
-        """Time passed: give up on silent calls."""
+        """Resend the batches whose calls have been silent for too long."""
         for batch in self._batches.values():
             if batch.member == NOBODY:
                 continue
@@ -383,5 +392,5 @@ class Delivery:
                 self._put_back(batch, 0.0)
 
     def next_wakeup(self, now: float) -> float | None:
-        """When to call `tick` and `should_probe` again; nothing to do while nothing is under way."""
+        """When to call `tick` and `should_probe` again; None without batches."""
         return now + PROBE_INTERVAL_SECONDS if self._batches else None

@@ -1,13 +1,12 @@
 # etcray: compiled
-"""The asyncio shell around the pure dispatch: it performs sends, and it keeps time.
+"""The asyncio shell of the dispatch logic: it makes the calls and runs the timers.
 
-One `Dispatcher` serves one gateway, on one event loop. A submission comes with a ticket, which is settled
-later, or returns a future at once; all submissions of one turn of the loop leave in the same batch.
-Nothing is sent from here but what `Delivery` says.
+One `Dispatcher` serves one gateway, on one event loop. A submission takes a ticket, which is settled later,
+or returns a future. All submissions of one loop iteration go into the same batch. `Delivery` decides what is
+sent.
 
-Every background task is watched: an exception in one of them is a defect of ours, after which nobody
-knows which clients still wait. It ends the dispatcher: `failed` gets the exception, everything that
-waits gets an error, and so does everything that comes.
+An exception in a background task is a bug, after which it is unknown which clients still wait. It therefore
+stops the dispatcher: `failed` gets the exception, and all waiting and later requests get an error.
 """
 
 from __future__ import annotations
@@ -36,9 +35,9 @@ from etcray_storage.errors import READ_ONLY, STOPPED, EtcdError, error_by_number
 from etcray_storage.types import NOBODY, MemberId
 
 OWN_PARTS: Final[By] = (OWN, 0, 0, 0)
-"""Who asks when a gateway wants to know something for itself."""
+"""The identity of the gateway's own requests."""
 PROBE_SECONDS_MAX: Final = 0.3
-"""A status poll that is not answered by then is not waited for."""
+"""The timeout of a status poll."""
 LEADER_CONFIRMED_SECONDS = 1.0
 """For how long an answer of the leader proves that there is one. Not final, because tests shorten it."""
 
@@ -69,7 +68,7 @@ class Dispatcher:
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self.clock = TickClock(self._loop.time)
-        """For all patience with the cluster."""
+        """For all timeouts. It skips pauses of this process."""
         self._links = dict(links)
         self.is_read_only = False
         """The cluster follows a source: clients may change neither keys nor leases."""
@@ -94,18 +93,18 @@ class Dispatcher:
         self.large_answers = LargeAnswers(self)
         self._advance_scheduled = False
         self._turn_at = 0.0
-        """When something was first submitted in this turn of the loop: the clock is not read for each."""
+        """The time of the first submission in this loop iteration, which saves reading the clock for each."""
         self._hold_timer: asyncio.TimerHandle | None = None
         """Fires when a batch has waited long enough for more requests."""
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._calls: set[asyncio.Future[bytes]] = set()
-        """Their answers are not there yet."""
+        """The calls in flight."""
         self._probed: set[MemberId] = set()
-        """Members that are being asked who leads."""
+        """Members with a status poll in flight."""
         self._leader_confirmed_at = float("-inf")
         self.note: Callable[..., None] = lambda event, **fields: None
-        """What a person may ask about later: see `event_log`."""
+        """Writes to the event log."""
         self._stopped = False
         self.failed: asyncio.Future[None] = self._loop.create_future()
         """Gets the exception that ended the dispatcher."""
@@ -114,8 +113,9 @@ class Dispatcher:
     # --- what the services call -------------------------------------------------------------------
 
     def submit(self, kind: CommandKind, request: bytes, ticket: Ticket, by: By | None = None) -> None:
-        """Have a validated command applied, exactly once. `by`: who wants it. None: nobody said who, which is
-        enough unless users and roles count; the cluster's own parts are `OWN_PARTS`."""
+        """Submit a validated command, which is applied exactly once. `by` is the user: None if anonymous,
+        which is enough while authentication is off, and `OWN_PARTS` for the gateway itself.
+        """
         self._check_running()
         if self.is_read_only and kind in _WRITES:
             raise error_by_number(READ_ONLY.number)
@@ -127,7 +127,7 @@ class Dispatcher:
     def submit_read(
         self, kind: ReadKind, request: bytes, ticket: Ticket, by: By | None = None, *, serializable: bool
     ) -> None:
-        """Have a validated read answered."""
+        """Submit a validated read."""
         self._check_running()
         queue = _KEYS if kind is _KEY else _RANGES if kind in (ReadKind.RANGE, ReadKind.TXN) else _OTHERS
         reads = self.reads[queue, serializable]
@@ -151,7 +151,7 @@ class Dispatcher:
         return future
 
     def submit_keep_alive(self, lease: int, ticket: Ticket, by: By | None = None) -> None:
-        """Have a lease renewed."""
+        """Submit a lease renewal."""
         self._check_running()
         self._schedule_advance()
         self.keep_alives.submit(self._turn_at, lease, ticket, by)
@@ -161,16 +161,16 @@ class Dispatcher:
             raise error_by_number(STOPPED.number)
 
     def link(self, member: MemberId) -> AsyncLink | None:
-        """To a member, for calls that are not about a batch."""
+        """Return the link to a member, for calls outside batches."""
         return self._links.get(member)
 
     def returned(self, revision: int) -> None:
-        """A client is told of this revision."""
+        """Record that a client was given this revision."""
         self.delivery.returned(revision)
 
     @property
     def highest_revision(self) -> int:
-        """The highest that this gateway has returned to any client. A new watch starts after it."""
+        """The highest revision that this gateway has returned to any client. A new watch starts after it."""
         return self.delivery.highest_revision
 
     @property
@@ -188,7 +188,7 @@ class Dispatcher:
         return self.clock() - self._leader_confirmed_at
 
     async def has_leader(self) -> bool:
-        """Whether a leader is known, asking around when the newest proof is old."""
+        """Whether there is a leader. Polls the members if the leader has not answered recently."""
         if self.clock() - self._leader_confirmed_at > LEADER_CONFIRMED_SECONDS:
             return any(status.leader != NOBODY for status in await self.statuses())
         return True
@@ -201,15 +201,16 @@ class Dispatcher:
         return statuses
 
     def set_links(self, links: Mapping[MemberId, AsyncLink]) -> None:
-        """The members changed, or restarted: what is in flight to a former process goes on by the rules
-        for a silent member."""
+        """Set the links after members changed or restarted. Calls to a former process are treated like calls
+        to a silent member.
+        """
         self._links = dict(links)
         self._probed.clear()
         self.delivery.set_members(list(links))
         self._schedule_advance()
 
     def member_died(self, member: MemberId) -> None:
-        """Its process is gone: look for the next leader now, not when the calls to it fail."""
+        """Look for the next leader at once, without waiting for the calls to this member to fail."""
         self.delivery.member_died(member)
         self._schedule_advance()
 
@@ -224,7 +225,7 @@ class Dispatcher:
     # --- the loop ---------------------------------------------------------------------------------
 
     def _keep_time(self) -> None:
-        """The clock has to be read often, whatever else there is to do."""
+        """Read the clock regularly, so that it can tell idle time from a pause of the process."""
         self.clock()
         if not self._stopped:
             self._loop.call_later(self.clock.tick_seconds / 2, self._keep_time)
@@ -236,7 +237,7 @@ class Dispatcher:
             self._loop.call_soon(self._advance)
 
     def _advance(self) -> None:
-        """Send what is due; look around when something is stuck; come back in time."""
+        """Send the batches that are due, poll the members if one is stuck, and set the timer."""
         self._advance_scheduled = False
         if self._stopped:
             return
@@ -260,7 +261,7 @@ class Dispatcher:
             self._timer = self._loop.call_later(wakeup - now, self._tick)
 
     def _hold(self, seconds: float) -> None:
-        """Come back after that, or earlier: an early turn finds out itself what still has to wait."""
+        """Run `_advance` after this time. An earlier timer is kept: `_advance` then sets the next one."""
         if self._hold_timer is None:
             self._hold_timer = self._loop.call_later(seconds, self._hold_over)
 
@@ -309,7 +310,7 @@ class Dispatcher:
         self.large_answers.stop()
 
     def _perform(self, send: Send) -> None:
-        """Make the call, and come back with its answer."""
+        """Start the call; `_answered` gets its result."""
         try:
             answer = asyncio.ensure_future(self._call(send))
         except MemberUnreachableError:
@@ -389,7 +390,7 @@ class Dispatcher:
             self.delivery.refused(now, send, reply.leader, reply.term)
 
     def _watch_slow(self, send: Send, oldest: Oldest | None, stages: api.Stages | None) -> None:
-        """Before a batch is settled."""
+        """Log the batch's oldest request if it was slow. Call this before the batch is settled."""
         if oldest is not None:
             batch_id = send.batch_id
             sent_at, attempts = self.delivery.sent_at(batch_id), self.delivery.attempts(batch_id)
@@ -402,7 +403,7 @@ class Dispatcher:
         for one in settled:
             self.delivery.returned(one.revision)
             ticket: Ticket = one.ticket
-            one.ticket = None  # it may keep the reply, and would keep itself
+            one.ticket = None  # the ticket may keep the reply, which would make a cycle
             if one.held is not None:
                 self.large_answers.fetch(ticket, one, one.held)
             elif ticket.is_over():
@@ -412,10 +413,10 @@ class Dispatcher:
             else:
                 ticket.failed(one.error)
 
-    # --- looking around ---------------------------------------------------------------------------
+    # --- status polls -----------------------------------------------------------------------------
 
     def _look_around(self) -> None:
-        """Ask everybody who leads. Answers are heard as they come; nobody is waited for."""
+        """Poll all members for the leader, without waiting for their answers."""
         for member in self._links:
             if member not in self._probed:
                 self._probed.add(member)
@@ -430,7 +431,7 @@ class Dispatcher:
     async def status_of(
         self, member: MemberId, seconds: float = PROBE_SECONDS_MAX
     ) -> api.MemberStatus | None:
-        """None if it does not answer in time."""
+        """Return a member's status, or None if it does not answer in time."""
         link = self._links.get(member)
         try:
             if link is None:

@@ -60,7 +60,7 @@ _REVISION_FIELD: Final = 4
 
 
 class Host(Protocol):
-    """What this needs of `dispatcher.Dispatcher`, where these are described."""
+    """The part of `dispatcher.Dispatcher` that this module uses."""
 
     clock: TickClock
 
@@ -95,7 +95,7 @@ class _Transfer:
 
 
 class LargeAnswers:
-    """Those of one gateway."""
+    """The transfers of large answers in one gateway."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -217,7 +217,7 @@ class LargeAnswers:
             stream.end()
 
     async def _is_read(self, transfer: _Transfer, stream: AnswerStream) -> bool:
-        """Wait until the client has taken what was written. False if it has left, or is stalled."""
+        """Wait until the client has read what was written. Returns False if it has left, or is stalled."""
         try:
             await self._host.clock.within(STALLED_SECONDS, stream.drained())
         except TimeoutError:
@@ -225,8 +225,9 @@ class LargeAnswers:
         return not transfer.ticket.is_over()
 
     async def _read_again(self, transfer: _Transfer) -> bool:
-        """Find a member that holds the body anew. True if it sent the body itself, and the ticket is settled.
-        Raises EtcdError."""
+        """Repeat the read after its member was lost. Returns True if the reply had the whole body and the
+        ticket is settled. Raises EtcdError.
+        """
         held, stream = transfer.held, transfer.stream
         self._drop(transfer.member, held)
         if held.kind is None:
@@ -261,8 +262,9 @@ class LargeAnswers:
     # --- calls ------------------------------------------------------------------------------------
 
     async def _ask(self, transfer: _Transfer, offset: int) -> api.PieceReply:
-        """Until the member knows the size, and has the piece if one is wanted. Raises _LostError,
-        EtcdError."""
+        """Fetch the piece at an offset, or only the size for -1, with retries. Raises _LostError or
+        EtcdError.
+        """
         request = api.encode(api.PieceRequest(transfer.held.number, offset))
         failures = 0
         while failures < ATTEMPTS_MAX:
@@ -338,7 +340,7 @@ class LargeAnswers:
         self._is_tending = False
 
     async def _tell(self, member: MemberId, request: bytes) -> None:
-        """If it is lost, the member drops the bodies after `HELD_SECONDS`."""
+        """Send a keep or drop request. If it is lost, the member drops the bodies after `HELD_SECONDS`."""
         link = self._host.link(member)
         if link is not None:
             with suppress(MemberUnreachableError, TimeoutError):

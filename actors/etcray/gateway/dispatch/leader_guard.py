@@ -1,7 +1,7 @@
-"""Streams that asked for a leader (`hasleader`) end when there has been none for a while.
+"""Ends the streams that require a leader (`hasleader`) when there has been none for a while.
 
-A call that asks for one is refused at its beginning by `ServiceContext.admit`; this is about the time
-after. All such streams share one task, which asks nobody while proofs of a leader come in anyway.
+`ServiceContext.admit` checks this only when a call starts. All such streams share one task, which polls no
+member while the leader answers other calls.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray_storage.errors import NO_LEADER, EtcdError, error_by_number
 
 INTERVAL_SECONDS: Final = 1.0
-"""Between two looks; an election time-out if that is longer."""
+"""The interval between checks, or the election timeout if that is longer."""
 MISSES_MAX: Final = 3
-"""So many looks in a row without a leader."""
+"""Streams end after this many consecutive checks without a leader."""
 
 Lost = Callable[[EtcdError], None]
 
@@ -28,7 +28,7 @@ class LeaderGuard:
         self._running = False
 
     def enter(self, lost: Lost) -> None:
-        """Have `lost` called, once, when there is no leader; call `leave` with it when the stream ends."""
+        """Call `lost` once when there is no leader. Pass it to `leave` when the stream ends."""
         self._streams[lost] = None
         if not self._running:
             self._running = True

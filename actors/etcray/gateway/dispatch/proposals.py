@@ -1,20 +1,19 @@
 # etcray: pure, compiled
 """Batches of commands, each applied exactly once however often it is sent.
 
-Pure: `now` is given. Commands gather while a batch is on its way; when nothing is, the next one leaves
-at once, so an idle gateway adds no delay and a busy one makes its batches larger by itself.
+Commands accumulate while a batch is in flight. When none is, the next is sent at once, so an idle gateway
+adds no delay and a busy one sends larger batches. The caller passes the time.
 
-A batch, once encoded, never changes: `Delivery` may send it to several leaders, and the state machine
-knows it by (session, sequence). Its commands wait for their answers here, each with a deadline. A
-command whose deadline passed is answered with a timeout, but its batch stays until it is answered
-itself, because only then may the state machine forget it (`Batch.acknowledged`). A change of members is
-alone in its batch: the leader puts it into an entry of its own kind. A command whose client leaves while it
-waits for a batch is not sent.
+An encoded batch never changes: `Delivery` may send it to several leaders, and the state machine identifies it
+by (session, sequence). Each command has a deadline, at which it is answered with a timeout. Its batch still
+stays until it is answered, because only then may the state machine forget it (`Batch.acknowledged`). A
+membership change is alone in its batch, because the leader gives it a special entry. A command whose client
+leaves before it is batched is not sent.
 
-The session is opened with sequence 0 before the first batch. When the state machine has forgotten it
-(very many gateways came and went), a batch is refused as a whole. If it was sent once only, it certainly
-was not applied, and its commands move to a new session. If it was sent twice, the first may have been
-applied: its commands get an error that says so, as a timeout does.
+Sequence 0 opens the session. If the state machine has evicted the session, after very many gateways came and
+went, it refuses a batch as a whole. A batch that was sent only once was certainly not applied, and its
+commands move to a new session. One that was sent twice may have been applied, and its commands get an error
+that says so, like a timeout.
 """
 
 from __future__ import annotations
@@ -75,7 +74,7 @@ def is_never_over(ticket: Any) -> bool:
 
 @final
 class Settled(Reply):
-    """What one command or read came to: a reply, if there is no error."""
+    """The outcome of one command or read: a reply or an error."""
 
     __slots__ = ("error", "held", "ticket")
 
@@ -84,7 +83,7 @@ class Settled(Reply):
     ) -> None:
         super().__init__(revision, body, member, term)
         self.ticket = ticket
-        """What the submitter gave to know it by."""
+        """The submitter's ticket."""
         self.error = error
         self.held: Held | None = None
 
@@ -111,7 +110,7 @@ class _InFlight:
         self.sequence = sequence
         self.commands = batch
         self.expired = 0
-        """So many commands, the first ones, were answered with a timeout."""
+        """The number of leading commands that were answered with a timeout."""
 
     @property
     def waiting(self) -> list[_Command]:
@@ -136,7 +135,7 @@ class Proposals:
         self._unanswered = 0
         """Commands in `_in_flight` that wait for their answer."""
         self._waiting_bytes = 0
-        """Requests of all commands that wait, here or in flight."""
+        """The size of all commands that are pending or in flight."""
         self._session = 0
         self._session_open = False
         self._opening: int | None = None
@@ -146,7 +145,7 @@ class Proposals:
         """Every batch of this session up to this sequence is answered."""
         self._answered_ahead: set[int] = set()
         self._pending_bytes = 0
-        """Of those in `_pending`."""
+        """The size of the commands in `_pending`."""
         self._round_seconds = 0.0
         """How long the last batch took."""
         self.is_over: Callable[[Any], bool] = is_never_over
@@ -172,7 +171,7 @@ class Proposals:
         self._pending.append(_Command(kind, request, ticket, now + self._delivery.request_seconds))
 
     def advance(self, now: float) -> None:
-        """Hand what is due to the delivery: the session's opening, or batches."""
+        """Pass the batches that are due to the delivery, after opening the session if needed."""
         if not self._pending:
             return
         if not self._session_open:
@@ -185,7 +184,9 @@ class Proposals:
                 self._send_batch(now)
 
     def _drop_abandoned(self) -> None:
-        """Of the next batch, those whose clients have left: after an overload these are nearly all."""
+        """Drop from the next batch the commands whose clients have left. After an overload nearly all
+        have.
+        """
         wanted: list[_Command] = []
         looked = 0
         for command in self._pending:
@@ -210,7 +211,7 @@ class Proposals:
 
     def _may_send(self, now: float) -> bool:
         if self._next_sequence - self._acknowledged >= limits.SESSION_ANSWERS_MAX:
-            return False  # one batch is stuck; its session must not remember more than it can
+            return False  # a batch is stuck, and the session can store no more answers
         if self._pending_bytes >= self._tuning.gateway_batch_bytes:  # a full batch gains nothing by waiting
             is_quick = self._round_seconds < QUICK_ROUND_SECONDS
             return len(self._in_flight) < (self._tuning.gateway_batches_in_flight if is_quick else 1)
@@ -250,7 +251,7 @@ class Proposals:
         self.command_count += len(batch)
 
     def oldest(self, batch_id: int) -> Oldest | None:
-        """Of a batch that is not answered; None if nobody waits for it."""
+        """Return the oldest waiting command of an unanswered batch, or None."""
         flight = self._in_flight.get(batch_id)
         if flight is None or flight.expired == len(flight.commands):
             return None
@@ -326,12 +327,12 @@ class Proposals:
             self._session_open = False
 
     def _requeue(self, flight: _InFlight) -> None:
-        """Never applied: the commands go first into the next session's batches."""
+        """Put the commands of a batch that was never applied at the front of the queue."""
         self._pending = flight.waiting + self._pending
         self._pending_bytes += sum(len(command.request) for command in flight.waiting)
 
     def tick(self, now: float) -> list[Settled]:
-        """The commands whose time is over."""
+        """Return timeouts for the commands whose deadline has passed."""
         expired = list(takewhile(lambda command: command.deadline <= now, self._pending))
         del self._pending[: len(expired)]
         self._pending_bytes -= sum(len(command.request) for command in expired)

@@ -1,11 +1,11 @@
 # etcray: pure, compiled
-"""Requests that change nothing, in batches, until they are answered: what reads and renewals have in common.
+"""The batching that reads and lease renewals share. Both are safe to repeat.
 
-Pure: `now` is given. A batch that is lost is simply sent again, to whoever `Delivery` finds. What gathers
-while batches are on their way leaves together, as with proposals.
+A lost batch is simply resent to the member that `Delivery` chooses. Requests accumulate while batches are in
+flight, as proposals do. The caller passes the time.
 
-A request waits for as long as its client does, provided that members answer this sort of request or work on
-it. It times out only if they have not for `Delivery.request_seconds`, as when there is no leader.
+A request waits as long as its client does, provided that members answer or work on requests of its kind. It
+times out only if they have not for `Delivery.request_seconds`, as when there is no leader.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Question:
         self.ticket = ticket
         self.deadline = deadline
         self.size = size
-        """Bytes that it holds."""
+        """The size of its request."""
 
 
 Asked = TypeVar("Asked", bound=Question)
@@ -42,7 +42,7 @@ class Flight(NamedTuple):
 
 
 class Questions(Generic[Asked]):
-    """Those of one sort that are not answered yet. `call_of` is for the sort to say."""
+    """The unanswered requests of one kind. Subclasses implement `call_of`."""
 
     def __init__(
         self, delivery: Delivery, lane: Lane, *, pending_max: int, batch_max: int, in_flight_max: int
@@ -66,7 +66,7 @@ class Questions(Generic[Asked]):
         self.count = 0
 
     def call_of(self, batch: list[Asked], call: int) -> bytes:
-        """The call with which a batch leaves, and that has this id."""
+        """Encode a batch as a call with this id."""
         raise NotImplementedError
 
     @property
@@ -78,7 +78,7 @@ class Questions(Generic[Asked]):
         return len(self._pending)
 
     def ask(self, question: Asked) -> None:
-        """Raises `EtcdError` when too many wait already."""
+        """Queue a request. Raises `EtcdError` if too many wait."""
         waiting_bytes = self._waiting_bytes + question.size
         if self.pending_count >= self._pending_max or waiting_bytes > PENDING_BYTES_MAX:
             raise error_by_number(REQUEST_TOO_MANY_REQUESTS.number)
@@ -86,11 +86,11 @@ class Questions(Generic[Asked]):
         self._pending.append(question)
 
     def is_asking(self, batch_id: int) -> bool:
-        """Whether this batch is one of these, and not answered."""
+        """Whether this is an unanswered batch of this queue."""
         return batch_id in self._in_flight
 
     def advance(self, now: float) -> None:
-        """Hand what is due to the delivery."""
+        """Pass the batches that are due to the delivery."""
         while self._pending and self.gathering.may_send(
             now, pending=len(self._pending), in_flight=len(self._in_flight)
         ):
@@ -109,7 +109,7 @@ class Questions(Generic[Asked]):
             self.count += len(batch)
 
     def _still_wanted(self, batch: list[Asked]) -> list[Asked]:
-        """Without those whose clients have left: after an overload these are nearly all."""
+        """Drop the requests whose clients have left. After an overload nearly all have."""
         wanted: list[Asked] = []
         for question in batch:
             if self.is_over(question.ticket):
@@ -119,8 +119,9 @@ class Questions(Generic[Asked]):
         return wanted
 
     def take(self, now: float, batch_id: int, answers: int) -> list[Asked]:
-        """The first requests of a batch, which have these answers; the others leave again. Nothing if the
-        batch was answered before."""
+        """Return the first `answers` requests of a batch, and queue the others again. Empty if the batch was
+        already answered.
+        """
         flight = self._in_flight.pop(batch_id, None)
         if flight is None:
             return []
@@ -144,7 +145,9 @@ class Questions(Generic[Asked]):
         return batch
 
     def tick(self, now: float) -> list[Settled]:
-        """Those whose time is over. A batch all of which are over is given up."""
+        """Return timeouts for expired requests. A batch in flight is abandoned once all of its requests have
+        expired.
+        """
         for batch_id in self._in_flight:
             self._served_at = max(self._served_at, self._delivery.worked_at(batch_id))
         if now - self._served_at < self._delivery.request_seconds:

@@ -20,8 +20,9 @@ from etcray_storage.errors import error_by_number
 from etcray_storage.limits import READS_PENDING_MAX
 
 ANSWER_BYTES: Final = 4 * 1024 * 1024
-"""A batch has only so many reads that their answers have about this size, if they are like the last ones: an
-answer of 50 MB would keep member and gateway from everything else."""
+"""Batches are sized so that their answers total about this much, judging by the last one. An answer of 50 MB
+would block both member and gateway.
+"""
 
 
 @final
@@ -60,7 +61,7 @@ class Reads(Questions[_Read]):
         )
 
     def oldest(self, batch_id: int) -> Oldest | None:
-        """Of a batch that is not answered; None if nobody waits for it."""
+        """Return the oldest read of an unanswered batch, or None."""
         flight = self._in_flight.get(batch_id)
         if flight is None:
             return None

@@ -1,16 +1,16 @@
 # etcray: pure, compiled
-"""What clients waited for, when they waited long.
+"""Logs where slow requests spent their time.
 
-Pure: `now` is given. Looked at once for each batch, because its requests had the same way. The stages:
+Each batch is checked once, because its requests share their path. The stages of a write:
 
-    waiting   at the gateway, for a batch to leave
-    seeking   until it was sent to the member that answered, if it was sent more than once
-    log       at the leader, until its log took it
-    sync      until a majority had it on their disks; what took a disk long is in its member's own log
-    apply     until the leader had applied it
-    answer    on the way there and back
+- waiting: at the gateway, until its batch was first sent;
+- seeking: until it was sent to the member that answered, if it was sent more than once;
+- log: at the leader, until it was appended;
+- sync: until a majority had it on disk (each member logs its own slow syncs);
+- apply: until the leader had applied it;
+- answer: in transit, both ways.
 
-Reads have `confirm`, until a majority has confirmed the leader and what is committed is applied, and `read`.
+A read has `confirm`, until a majority has confirmed the leader and the read index is applied, and `read`.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from etcray.protocol.rpcs import METHODS
 from etcray_storage.commands import OWN, CommandKind, ReadKind, decode_by_user
 
 SLOW_REQUEST_SECONDS: Final = 0.3
-"""From its arrival to its answer; as etcd's."""
+"""A request that takes longer from arrival to answer is logged, as in etcd."""
 
 KEY_BYTES_MAX: Final = 100
-"""Shown of a key."""
+"""Keys are truncated to this length in the log."""
 
 
 class Oldest(NamedTuple):
@@ -36,7 +36,7 @@ class Oldest(NamedTuple):
     submitted_at: float
     first_sent_at: float
     batch: int
-    """Requests that went together with it, itself included."""
+    """The number of requests in its batch."""
 
 
 def look(
@@ -47,7 +47,9 @@ def look(
     attempts: int,
     stages: Mapping[str, float] | None,
 ) -> None:
-    """A batch was answered, which had been sent `attempts` times, and last at `sent_at`."""
+    """Log the oldest request of an answered batch, if it was slow. `sent_at` is the time of the last
+    attempt.
+    """
     seconds = now - oldest.submitted_at
     if seconds <= SLOW_REQUEST_SECONDS:
         return
@@ -73,7 +75,9 @@ def look(
 
 
 def _unwrapped(kind: CommandKind | ReadKind, request: bytes) -> tuple[CommandKind | ReadKind, bytes, str]:
-    """What somebody sent, and who; empty if nobody said that, or the gateway asked for itself."""
+    """Return the inner kind, request and user. The user is empty for anonymous requests and the gateway's
+    own.
+    """
     if not kind.name.endswith("AS_USER"):
         return kind, request, ""
     by = decode_by_user(request)
@@ -82,7 +86,7 @@ def _unwrapped(kind: CommandKind | ReadKind, request: bytes) -> tuple[CommandKin
 
 
 def key_of(kind: CommandKind | ReadKind, request: bytes) -> bytes | None:
-    """Of a request that has one."""
+    """Return a request's key, or None if its kind has none."""
     for method in METHODS.values():
         if any(kind is one for one in method.rpc.sent_as):  # a command and a read may have the same number
             key: bytes = method.request.FromString(request).key

@@ -1,5 +1,5 @@
 # etcray: compiled
-"""Tickets: how the dispatcher hands an answer to whoever submitted the request."""
+"""Tickets: the callbacks through which the dispatcher returns answers."""
 
 from __future__ import annotations
 
@@ -31,13 +31,14 @@ class AnswerStream(Protocol):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Ticket:
-    """Who waits for an answer. It is settled from within a callback of the loop, so its methods must neither
-    raise nor submit anything."""
+    """Receives the answer to one request. Its methods run in a callback of the loop, so they must neither
+    raise nor submit requests.
+    """
 
     __slots__ = ()
 
     def is_over(self) -> bool:
-        """Nobody waits any more."""
+        """Whether the caller has stopped waiting."""
         raise NotImplementedError
 
     def answered(self, reply: Reply) -> None:
@@ -52,14 +53,14 @@ class Ticket:
 
 
 def is_over(ticket: Any) -> bool:
-    """For the pure modules, to which a ticket is opaque."""
+    """`Ticket.is_over` as a function, for the pure modules, to which a ticket is opaque."""
     known: Ticket = ticket
     return known.is_over()
 
 
 @final
 class FutureTicket(Ticket):
-    """For a caller in a task."""
+    """A ticket that resolves a future."""
 
     __slots__ = ("_future", "takes_held")
 

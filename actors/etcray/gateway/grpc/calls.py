@@ -1,5 +1,5 @@
 # etcray: compiled
-"""What all gRPC calls over HTTP/2 have in common: a deadline, messages in frames, and three early ends."""
+"""The base classes of gRPC calls: deadlines, message framing and cancellation."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, er
 from etcray_storage.limits import MIB
 
 REQUESTS_INCOMPLETE_BYTES_MAX: Final = 256 * MIB
-"""Parts of messages in one gateway whose rest has not arrived yet; above it: too many requests."""
+"""The size of all partly received messages in one gateway. Above it calls fail with "too many requests"."""
 
 
 logger = logging.getLogger(__name__)
@@ -44,22 +44,22 @@ class Call:
         peer: Peer | None = None,
         is_named: bool = True,
     ) -> None:
-        """`is_named`: the name in the certificate says who calls."""
+        """`is_named`: the common name of the client's certificate may identify the user."""
         self.path = path
         self.headers = headers
         self.peer = peer = peer or Peer()
         token = headers.get("token")
         self.credential = headers.get("authorization") if token is None else token
-        """The token that came along."""
+        """The auth token of the request."""
         is_named = is_named and bool(peer.common_name) and self.credential is None
         self.by: By | None = (peer.common_name, 0, 0, 0) if is_named else None
-        """Who calls, as far as it is known. None: nobody said who."""
+        """The user; None if anonymous, or not identified yet."""
         self.wants_leader = headers.get("hasleader") == b"true"
-        """It is to be refused while there is no leader."""
+        """The call must be refused while there is no leader."""
         self.session: object = None
-        """For whoever judges tokens."""
+        """The cached token, set by `auth.callers`."""
         self.tally = tally if tally is not None else Tally()
-        """Of its method."""
+        """The counters of its method."""
 
     def metadata(self, name: str) -> str | None:
         """The first value of this lower-case name."""
@@ -68,28 +68,31 @@ class Call:
 
 
 Audit = Callable[[Call, bytes, int, float, int], None]
-"""Hears of each request that is over: its message, how many bytes were answered, the seconds that it took,
-and the code of its status. Of a stream it hears when a message is taken, and then of the end of the whole,
-which has no message."""
+"""Called for each finished request with its message, the bytes sent, its duration in seconds, and its status
+code. For a stream it is called for each message, and once more without a message at the end.
+"""
 Admission = Callable[[Call], Awaitable[None] | None]
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Gate(Application):
-    """What all calls of a gateway go through: who is admitted, and how much may wait for its rest."""
+    """The state that all calls of a gateway share: admission, deadlines, and the budget for partial
+    messages.
+    """
 
     def __init__(self, admission: Admission, audit: Audit | None = None) -> None:
         self.admission = admission
-        """Asked before every handler. None admits the call; something else is awaited, and refuses the call
-        by raising `EtcdError`."""
+        """Called before every handler. It returns None to admit the call, or an awaitable that may refuse it
+        with an `EtcdError`.
+        """
         self.audit = audit
         self.deadlines = Deadlines()
         self.incomplete_bytes_max = REQUESTS_INCOMPLETE_BYTES_MAX
         self.incomplete_bytes = 0
-        """Parts of messages that wait for their rest, over all calls, and bodies of plain requests."""
+        """The size of all partly received messages, and of the bodies of plain requests."""
 
     async def admit(self, call: Call) -> None:
-        """For callers in a task. Raises `EtcdError` if the call is refused."""
+        """Wait for admission. Raises `EtcdError` if the call is refused."""
         if (admission := self.admission(call)) is not None:
             await admission
 
@@ -106,7 +109,7 @@ class Gate(Application):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class CallStream(Stream, Limited):
-    """A stream with a call on it, which may have a task that answers."""
+    """An HTTP/2 stream that carries a gRPC call, whose handler may run in a task."""
 
     __slots__ = (
         "_began_at",
@@ -136,17 +139,17 @@ class CallStream(Stream, Limited):
         self.head_sent = False
         self._incomplete_bytes = 0
         self._stands_for: i64 = call.tally.begin()
-        """For how many calls its duration is noted; below 0 once its end is counted."""
+        """The weight of its duration in the histogram; negative once its end is counted."""
         self._began_at = monotonic() if self._stands_for or gate.audit is not None else 0.0
         self.sent_bytes: i64 = 0
-        """Of messages."""
+        """The size of the messages sent."""
         self._deadline: Deadline | None = None if seconds is None else gate.deadlines.after(seconds, self)
 
     def abandoned(self) -> None:
         self.finish()
 
     def count_end(self, code: i64) -> None:
-        """Only the first time: a call may be over for several reasons."""
+        """Count the call as finished. Only the first call counts, since it may end for several reasons."""
         times = self._stands_for
         if times >= 0:
             self._stands_for = -1
@@ -158,7 +161,7 @@ class CallStream(Stream, Limited):
                 self.gate.audit(self.call, self.whole_request(), self.sent_bytes, seconds, code)
 
     def whole_request(self) -> bytes:
-        """The one message that was asked; empty if there are several."""
+        """Return the request of a unary call; empty for a stream."""
         return b""
 
     def receive(self, data: bytes) -> list[bytes]:
@@ -193,7 +196,7 @@ class CallStream(Stream, Limited):
         self.finish()
 
     def finish(self) -> None:
-        """The call is over, whatever its handler still does."""
+        """End the call, and cancel its handler if that still runs."""
         self.count_end(Code.CANCELED)
         task = self.task
         self.ended()
@@ -201,7 +204,7 @@ class CallStream(Stream, Limited):
             task.cancel()
 
     def ended(self) -> None:
-        """The handler is done: there is nothing left to cancel."""
+        """Release the call's resources without cancelling the handler."""
         if self._incomplete_bytes:
             self._account(0)
         self.task = None
@@ -210,7 +213,7 @@ class CallStream(Stream, Limited):
             self._deadline = None
 
     def crashed(self, error: Exception) -> None:
-        """A defect of ours: the client gets an error, the log gets the story, the gateway lives."""
+        """Handle a bug in a handler: log the traceback and fail the call. The gateway continues."""
         logger.critical("handler of %s failed", self.call.path, exc_info=error)
         self.ended()
         self.fail(EtcdError(Code.INTERNAL, f"etcray: internal error ({type(error).__name__})"))
@@ -218,8 +221,9 @@ class CallStream(Stream, Limited):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class RequestsStream(CallStream):
-    """A call with any number of requests, until `request_ended`. They wait in a bounded queue: HTTP/2's flow
-    control stops a client that is faster than whoever takes them."""
+    """A call with any number of requests. They wait in a bounded queue, and HTTP/2's flow control stops a
+    client that is faster than the handler.
+    """
 
     __slots__ = ("_held_bytes", "_message_bytes", "messages")
 
@@ -229,13 +233,13 @@ class RequestsStream(CallStream):
     ) -> None:  # fmt: skip
         super().__init__(connection, number, gate, call, inflate, seconds)
         self.messages: deque[bytes] = deque()
-        """Those that nobody has taken; see `take_message`."""
+        """The queued requests; see `take_message`."""
         self._message_bytes = 0
         self._held_bytes = 0
-        """Received, but the client may not yet send as many more."""
+        """Received bytes that have not been returned to the client's window."""
 
     def arrived(self) -> None:
-        """There are messages, or there is their end."""
+        """Called when messages have arrived, or the client has closed its side."""
         raise NotImplementedError
 
     def data_received(self, data: bytes) -> None:

@@ -1,8 +1,8 @@
 # etcray: compiled
-"""When calls have had their time.
+"""Shared timers for the deadlines of calls.
 
-Most programs give every call a deadline, and nearly every call is answered before it. A timer of the loop for
-each would cost more than the rest of the call: so those that end at about the same time share one.
+Most clients set a deadline on every call, and nearly every call ends before it. A timer for each would cost
+more than the rest of the call, so calls with nearly the same deadline share one.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from typing import Final, final
 from mypy_extensions import i64, mypyc_attr, trait
 
 STEPS_PER_SECOND: Final = 100
-"""A deadline is put off to the next of these steps. Clients keep their own time."""
+"""A deadline is rounded up to the next step. Clients enforce their exact deadline themselves."""
 
 
 @trait
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Limited:
-    """What may have a deadline."""
+    """A call that may have a deadline."""
 
     __slots__ = ()
 
@@ -29,7 +29,7 @@ class Limited:
 
 @final
 class Deadline:
-    """One step, and all that end there. It lasts as long as there is one."""
+    """The timer of one step, and its calls. It is cancelled when the last call leaves."""
 
     __slots__ = ("_all", "_limited", "_step", "_timer")
 
@@ -43,7 +43,7 @@ class Deadline:
         self._limited[limited] = None
 
     def leave(self, limited: Limited) -> None:
-        """It is over. Idempotent."""
+        """Remove a call that has ended. Idempotent."""
         if limited in self._limited:
             del self._limited[limited]
             if not self._limited:
@@ -59,7 +59,7 @@ class Deadline:
 
 @final
 class Deadlines:
-    """Those of one event loop. There are no more of them than calls."""
+    """The timers of one event loop. There are never more of them than calls."""
 
     __slots__ = ("steps",)
 
@@ -67,7 +67,7 @@ class Deadlines:
         self.steps: dict[int, Deadline] = {}
 
     def after(self, seconds: float, limited: Limited) -> Deadline:
-        """Have it told after so long, unless it leaves what is returned."""
+        """Call `limited.deadline_passed` after this time, unless it leaves the returned deadline first."""
         loop = asyncio.get_running_loop()
         step: i64 = int((loop.time() + seconds) * STEPS_PER_SECOND) + 1
         deadline = self.steps.get(step)

@@ -1,13 +1,13 @@
 # etcray: compiled
-"""Streaming calls that run in no task, as direct handlers do for unary ones.
+"""Streaming calls that run without a task.
 
-Watches and renewals come by the thousand, many on a stream or each on one of its own, and what a call needs
-of tasks, generators and events costs more than what it is about. Here a handler makes a `Conversation`, which
-is told what the client says and answers from callbacks, at once or later.
+Watches and keep-alives come by the thousand, and tasks, generators and events would cost more than their
+actual work. A handler here creates a `Conversation`, which gets the client's requests and responds from
+callbacks.
 
-Both directions are bounded. A conversation that `is_busy` is brought no further request, and then HTTP/2's
-flow control stops the client. When the client does not take what was sent (`Responses.is_behind`), the
-conversation keeps the rest to itself until `responses_taken`.
+Both directions are bounded. A conversation that `is_busy` gets no further request, and HTTP/2's flow control
+then stops the client. While the client does not read (`Responses.is_behind`), the conversation holds its
+responses back until `responses_taken`.
 """
 
 from __future__ import annotations
@@ -29,57 +29,57 @@ from etcray_storage.errors import EtcdError
 
 @trait
 class Responses:
-    """Where the responses of one call go. When the call is over, nobody reads them."""
+    """The sink for the responses of one call. It discards them once the call has ended."""
 
     __slots__ = ()
 
     def send(self, messages: list[bytes]) -> None:
-        """Many at once cost hardly more than one."""
+        """Send messages. Many in one call cost little more than one."""
         raise NotImplementedError
 
     def send_large(self, head: bytes, tail: bytes) -> None:
-        """One message in two parts, of which the second is not copied if that can be avoided."""
+        """Send one message that is given in two parts, if possible without copying the second."""
         self.send([head + tail])
 
     def is_behind(self) -> bool:
-        """The client has not taken all that was sent."""
+        """Whether the client has yet to read some of the responses."""
         raise NotImplementedError
 
     def end(self, last: list[bytes] | None = None) -> None:
-        """The call is over, and has succeeded. `last`: responses that come before that."""
+        """Send the `last` responses, if any, and end the call successfully."""
         raise NotImplementedError
 
     def fail(self, error: EtcdError) -> None:
-        """The call is over, with this error."""
+        """End the call with this error."""
         raise NotImplementedError
 
     def go_on(self) -> None:
-        """The conversation is not busy any more. Not to be called while it takes a request."""
+        """Resume requests after the conversation was busy. Must not be called from `take`."""
         raise NotImplementedError
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Conversation:
-    """What the gateway has to do with one streaming call."""
+    """The handler's state for one streaming call."""
 
     __slots__ = ()
 
     def is_busy(self) -> bool:
-        """The next request has to wait, until `Responses.go_on`."""
+        """Whether the next request has to wait for `Responses.go_on`."""
         return False
 
     def take(self, request: bytes) -> None:
-        """An `EtcdError` ends the call."""
+        """Handle a request. Raising `EtcdError` ends the call."""
         raise NotImplementedError
 
     def requests_ended(self) -> None:
-        """The client will ask for nothing more."""
+        """Called when the client has closed its side."""
 
     def responses_taken(self) -> None:
-        """The client is not behind any more."""
+        """Called when the client has read all responses."""
 
     def over(self) -> None:
-        """The last word, however it ended: the client left, the deadline passed, or there was an end."""
+        """Called last, however the call ended."""
 
 
 DirectStreamHandler = Callable[[Call, Responses], Conversation]
@@ -87,7 +87,7 @@ DirectStreamHandler = Callable[[Call, Responses], Conversation]
 
 @final
 class DirectStreamMethod:
-    """What is done for a request head that asks for such a stream."""
+    """The handler and call settings that are cached for a request head."""
 
     __slots__ = ("call", "handler", "inflate")
 
@@ -99,7 +99,7 @@ class DirectStreamMethod:
 
 @final
 class DirectStream(RequestsStream, Responses):
-    """A streaming call with its conversation."""
+    """Connects an HTTP/2 stream to its `Conversation`."""
 
     __slots__ = ("_conversation", "_is_behind", "_is_over", "_knows_end")
 
@@ -108,7 +108,7 @@ class DirectStream(RequestsStream, Responses):
     ) -> None:
         super().__init__(connection, number, gate, method.call, method.inflate, seconds)
         self._knows_end = False
-        """The conversation was told that there are no more requests."""
+        """`requests_ended` has been called."""
         self._is_behind = False
         self._is_over = False
         self._conversation = method.handler(method.call, self)
@@ -116,7 +116,7 @@ class DirectStream(RequestsStream, Responses):
     # --- requests ---------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        """Nearly always it is one message, for which the conversation waits: that one need not queue."""
+        """Skip the queue in the common case of one whole message for an idle conversation."""
         message = None if self.messages or self.is_inside_message or self._is_over else whole_message(data)
         if message is None or self._conversation.is_busy():
             super().data_received(data)
@@ -218,17 +218,17 @@ class DirectStream(RequestsStream, Responses):
 
 @final
 class GatheredResponses(Responses):
-    """The responses of a conversation whose client is served by a task."""
+    """Buffers a conversation's responses for a task that reads them."""
 
     __slots__ = ("_news", "error", "has_ended", "messages")
 
     def __init__(self, news: Callable[[], None]) -> None:
-        """`news` is called whenever one of the following has changed."""
+        """`news` is called whenever the messages or the state have changed."""
         self._news = news
         self.messages: deque[bytes] = deque()
         self.has_ended = False
         self.error: Exception | None = None
-        """Raised behind the last response."""
+        """Raised after the last response."""
 
     def send(self, messages: list[bytes]) -> None:
         self.messages.extend(messages)

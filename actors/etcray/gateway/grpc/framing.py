@@ -40,7 +40,7 @@ def frame(message: bytes) -> bytes:
 
 
 def frames(messages: list[bytes]) -> bytes:
-    """Each in its own, all together."""
+    """Frame each message, and join the frames."""
     writer = BytesWriter()
     for message in messages:
         writer.append(0)
@@ -61,7 +61,7 @@ def parse_message(message_type: type[MessageT], request: bytes) -> MessageT:
 
 
 def status_trailers(error: EtcdError, *, with_head: bool = False) -> list[tuple[str, str]]:
-    """The trailers of a failed call. With the head in front: an answer of trailers only."""
+    """Return the trailers of a failed call; `with_head` for a trailers-only response."""
     fields = [("content-type", "application/grpc")] if with_head else []
     fields.append(("grpc-status", str(int(error.code))))
     fields.append(("grpc-message", _percent_encode(error.message)))
@@ -122,7 +122,7 @@ class Deframer:
         self._buffer = bytearray()
         self._inflate = inflate
         self._missing = _PREFIX_BYTES
-        """The buffer need not be looked at before it has this size."""
+        """The buffer size at which the next prefix or message is complete."""
 
     @property
     def incomplete_bytes(self) -> int:

@@ -1,8 +1,8 @@
 # etcray: compiled
-"""gRPC over HTTP/2 streams: the table of methods, and which call a stream becomes.
+"""The table of gRPC methods, which selects the call type for each HTTP/2 stream.
 
-The texts of transport errors are grpc-go's, because that is what etcd's clients see from etcd. Nothing
-here knows etcd's services: they register their methods with a `Router`.
+Transport errors have grpc-go's texts, because etcd's clients get those from etcd. Nothing here knows etcd's
+services: they register their methods with a `Router`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ ExchangeFinder = Callable[[HttpRequest], Exchange | HttpResponse]
 
 
 class Router(Gate):
-    """The methods that this server has, and what happens before each of them. An `Application`."""
+    """The `Application` that dispatches requests to the registered methods."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class Router(Gate):
         tallies: dict[str, Tally] | None = None,
         audit: Audit | None = None,
     ) -> None:
-        """`tallies` of another router, for one that counts together with it."""
+        """`tallies`: those of another router, to share its counters."""
         super().__init__(admission, audit)
         self._plain = plain
         self.exchange: ExchangeFinder = _no_exchange
@@ -60,7 +60,7 @@ class Router(Gate):
         """All streaming methods, the direct ones too."""
         self.direct_stream_handlers: dict[str, DirectStreamHandler] = {}
         self.tallies: dict[str, Tally] = {} if tallies is None else tallies
-        """Of each method, by its path."""
+        """The counters of each method, by path."""
         self.call_count = 0
 
     def unary(self, path: str, handler: UnaryHandler) -> None:
@@ -72,11 +72,11 @@ class Router(Gate):
         self.direct_handlers[path] = handler
 
     def server_stream(self, path: str, handler: ServerStreamHandler) -> None:
-        """One request, any number of responses."""
+        """Register a method with one request and any number of responses."""
         self.stream(path, with_one_request(handler), SERVER_STREAM)
 
     def stream(self, path: str, handler: StreamHandler, kind: str = BIDI_STREAM) -> None:
-        """Any number of requests and responses."""
+        """Register a method with any number of requests and responses."""
         self._register(path, kind)
         self.stream_handlers[path] = handler
 
@@ -105,7 +105,7 @@ class Router(Gate):
         return DirectStream(connection, number, self, method, seconds)
 
     def _other_opened(self, head: RequestHead, connection: Http2, number: int) -> Stream:
-        """The first stream with this head, or one whose call has a task."""
+        """Open a stream whose head has no cached method: the first of its kind, or a call with a task."""
         content_type = head.headers.get("content-type") or b""
         if not content_type.startswith(b"application/grpc"):
             return PlainStream(head, connection, number, self)
@@ -134,7 +134,7 @@ class Router(Gate):
         return UnaryCall(connection, number, self, method, seconds)
 
     def unknown_method(self, path: str) -> EtcdError:
-        """What a call of a method that is not here is answered with."""
+        """Return the error for a method that is not registered."""
         service, _, method = path.rpartition("/")
         if service in self._services:
             return EtcdError(
@@ -158,7 +158,7 @@ def _no_exchange(_: HttpRequest) -> HttpResponse:
 
 
 def _refuse(connection: Http2, number: int, error: EtcdError) -> Stream:
-    """The call is answered; what the client still sends is dropped."""
+    """Fail the call at once. Further data from the client is dropped."""
     stream = Stream(connection, number)
     stream.send_head(status_trailers(error, with_head=True), end=True)
     return stream

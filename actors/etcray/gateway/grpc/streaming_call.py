@@ -24,7 +24,7 @@ StreamHandler = Callable[[AsyncIterator[bytes], Call], AsyncGenerator[bytes, Non
 
 
 def with_one_request(handler: ServerStreamHandler) -> StreamHandler:
-    """For handlers that take one request: what comes behind it is not read."""
+    """Adapt a handler of one request. Further requests are not read."""
 
     async def run(requests: AsyncIterator[bytes], call: Call) -> AsyncGenerator[bytes, None]:
         async for request in requests:
@@ -38,7 +38,7 @@ def with_one_request(handler: ServerStreamHandler) -> StreamHandler:
 
 
 def in_a_task(handler: DirectStreamHandler) -> StreamHandler:
-    """The same handler, for callers that read its responses in a task of their own."""
+    """Adapt a direct stream handler to an async generator."""
 
     async def run(requests: AsyncIterator[bytes], call: Call) -> AsyncGenerator[bytes, None]:
         news = asyncio.Event()

@@ -1,8 +1,8 @@
 # etcray: compiled
-"""How many calls a method had, how they ended, and how long they took.
+"""Counts the calls of a method by result, and times them.
 
-Plain integers, because every request passes here, and all of them on the gateway's loop. To time a call costs
-more than to count it: so of a method with many calls a sample is timed.
+The counters are plain integers, because every request updates them, always on the gateway's loop. Timing a
+call costs more than counting it, so a busy method is only sampled.
 """
 
 from __future__ import annotations
@@ -19,22 +19,22 @@ SERVER_STREAM: Final = "server_stream"
 BIDI_STREAM: Final = "bidi_stream"
 
 OK: Final = 0
-"""A number, because a compiled module has those at hand."""
+"""A plain integer, which is faster than the enum in compiled code."""
 CODES: Final = len(Code)
 ALL_TIMED: Final = 1_000
-"""So many calls of a method are timed; of those that follow, one in"""
+"""The first calls of a method are all timed; after those, one in `TIMED_EVERY`."""
 TIMED_EVERY: Final = 16
 
 
 @final
 class Tally:
-    """Of one method."""
+    """The counters of one method."""
 
     __slots__ = ("failed", "kind", "received", "sent", "started", "succeeded", "took")
 
     def __init__(self, kind: str = UNARY) -> None:
         self.kind = kind
-        """Of its calls, as gRPC's own metrics name it."""
+        """The call type, as gRPC's own metrics name it."""
         self.started: i64 = 0
         self.succeeded: i64 = 0
         self.failed: list[int] = [0] * CODES
@@ -45,7 +45,7 @@ class Tally:
         self.took = Histogram(0.001, 14)
 
     def begin(self) -> i64:
-        """One more call. Returns for how many its duration is to be noted; 0: it need not be timed."""
+        """Count a new call. Returns the weight of its duration; 0 if it need not be timed."""
         self.started += 1
         if self.started <= ALL_TIMED:
             return 1

@@ -1,11 +1,12 @@
 # etcray: compiled
-"""One request message, one response message.
+"""Unary calls: one request message, one response message.
 
-A unary handler gets the request's bytes and returns the response's. A direct handler is a unary one that
-runs in no task: it starts the work and gives its answer to the call later, from a callback. The calls that
-come by the thousand are such ones, because a task with its coroutines and its future costs a third of all
-that a call costs here. It is told nothing when the client leaves, but its answer is dropped.
-A large answer is written in pieces, to a `MessageStream`.
+A unary handler takes the request's bytes and returns the response's. A direct handler runs without a task: it
+starts the work, and responds later from a callback. The frequent calls use direct handlers, because a task
+with its coroutines and future is a third of a call's cost. A direct handler is not told when the client
+leaves; its response is dropped.
+
+A large response is written in pieces, to a `MessageStream`.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class MessageStream:
     __slots__ = ("_call", "_start")
 
     def __init__(self, call: CallStream, start: bytes) -> None:
-        """`start`: of the message, in front of the pieces."""
+        """`start`: the bytes of the message that precede the pieces."""
         self._call = call
         self._start = start
 
@@ -61,17 +62,18 @@ class MessageStream:
 
 @trait
 class Responder:
-    """Where a direct handler's answer goes. It is given once, by `respond`, `fail` or a stream, or never when
-    the call is over already."""
+    """Takes a direct handler's response: once, by `respond`, `fail` or a stream, or never if the call has
+    ended.
+    """
 
     __slots__ = ()
 
     def by(self) -> By | None:
-        """Who calls: see `Call`."""
+        """The user; see `Call.by`."""
         raise NotImplementedError
 
     def is_over(self) -> bool:
-        """Nobody waits any more: the client left, or the deadline passed."""
+        """Whether the client has left, or the deadline has passed."""
         raise NotImplementedError
 
     def respond(self, message: bytes) -> None:
@@ -81,7 +83,7 @@ class Responder:
         raise NotImplementedError
 
     def stream(self, start: bytes) -> MessageStream | None:
-        """For a message that begins with these bytes. None: it takes only a whole message."""
+        """Start a streamed message with these bytes. Returns None if only a whole message is accepted."""
         return None
 
 
@@ -91,7 +93,7 @@ DirectHandler = Callable[[bytes, Responder], None]
 
 
 def awaited(handler: DirectHandler) -> UnaryHandler:
-    """The same handler, for callers that wait in a task of their own."""
+    """Adapt a direct handler to a coroutine."""
 
     async def run(request: bytes, call: Call) -> bytes:
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
@@ -103,7 +105,7 @@ def awaited(handler: DirectHandler) -> UnaryHandler:
 
 @final
 class _FutureAnswer(Responder):
-    """The answer of a direct handler, for somebody in a task."""
+    """A responder that resolves a future."""
 
     __slots__ = ("_by", "_future")
 
@@ -126,7 +128,7 @@ class _FutureAnswer(Responder):
 
 @final
 class UnaryMethod:
-    """What is done for a request head that asks for a unary call."""
+    """The handlers and call settings that are cached for a request head."""
 
     __slots__ = ("call", "direct", "handler", "inflate")
 
@@ -141,7 +143,7 @@ class UnaryMethod:
 
 @final
 class UnaryCall(CallStream, Responder):
-    """From the request's first byte to the end of the answer."""
+    """The stream of one unary call."""
 
     __slots__ = ("_is_over", "_method", "_request")
 
@@ -220,7 +222,7 @@ class UnaryCall(CallStream, Responder):
             self.sent_bytes = len(message)
             self.count_end(OK)
             super().respond(message)
-        except Exception as error:  # whoever settles a batch has other calls to answer
+        except Exception as error:  # do not raise: the caller has the rest of its batch to answer
             self.crashed(error)
 
     def fail(self, error: EtcdError) -> None:

@@ -1,11 +1,11 @@
 # etcray: pure, compiled
-"""HPACK (RFC 7541), the server's side: header fields of requests are read, those of responses written.
+"""HPACK (RFC 7541) for a server: decodes the header fields of requests, and encodes those of responses.
 
-Pure: bytes in, bytes out. Both directions have a table that the two ends keep alike, so every block has to
-pass through here, in order, also one whose stream is of no interest.
+Each direction has a dynamic table that both ends keep in step. So every block must be decoded, in order, even
+if its stream is ignored.
 
-A block of nothing but references to the table means the same until the table changes. `is_steady` says so,
-and a connection then need not read it again: that is how most clients send all requests but the first.
+A block of only table references keeps its meaning until the table changes. `is_steady` marks such a block, so
+that a connection can cache it. Most clients send all requests but the first that way.
 """
 
 from __future__ import annotations
@@ -20,12 +20,13 @@ from mypy_extensions import i64
 Fields = list[tuple[str, bytes]]
 
 TABLE_BYTES_MAX: Final = 4096
-"""Of either table: what both ends begin with, and we never ask for more."""
+"""The size of each dynamic table: HPACK's default, which is never raised."""
 LIST_BYTES_MAX: Final = 64 * 1024
-"""Of all fields of one request, as the table counts them: some tokens are long. etcd takes 16 MiB, which a
-client could have us hold for each of its streams."""
+"""The size of all fields of one request, as HPACK counts it; some tokens are long. etcd allows 16 MiB, which
+a client could tie up for each of its streams.
+"""
 _FIELD_BYTES: Final = 32
-"""What a field counts besides its name and value."""
+"""HPACK's overhead for each field."""
 _NUMBER_BITS_MAX: Final = 28
 _STATIC: Final = [(name.decode(), value) for name, value in HeaderTable.STATIC_TABLE]
 _STATIC_COUNT: Final = 61
@@ -37,12 +38,12 @@ _IS_WRONG: Final[i64] = huffman_table.HUFFMAN_FAIL
 
 
 class HeaderError(Exception):
-    """The block cannot be read, and so no later one of the connection either."""
+    """A header block is invalid, which makes all later blocks of the connection undecodable."""
 
 
 @final
 class HeaderDecoder:
-    """The fields of requests."""
+    """Decodes the header fields of requests."""
 
     __slots__ = ("_bytes", "_bytes_max", "_table", "is_steady", "list_bytes")
 
@@ -54,15 +55,15 @@ class HeaderDecoder:
         self.is_steady = False
         """The last block was nothing but references."""
         self.list_bytes: i64 = 0
-        """Of the last block's fields, as the table counts them."""
+        """The size of the last block's fields, as HPACK counts it."""
 
     @property
     def is_too_large(self) -> bool:
-        """The last block had more fields than are permitted; the others are missing."""
+        """Whether the last block exceeded the limit. The excess fields were dropped."""
         return self.list_bytes > LIST_BYTES_MAX
 
     def decode(self, block: bytes) -> Fields:
-        """The fields of one block. One that no request may have has an empty name. Raises `HeaderError`."""
+        """Decode one block. A field that is illegal in a request gets an empty name. Raises `HeaderError`."""
         fields: Fields = []
         at: i64 = 0
         size: i64 = 0
@@ -117,7 +118,7 @@ class HeaderDecoder:
 
 
 def _number(block: bytes, at: i64, mask: i64) -> tuple[i64, i64]:
-    """A number that begins in the masked bits of this byte, and where what follows it begins."""
+    """Decode an integer that starts in the masked bits at `at`. Returns it and the next offset."""
     number: i64 = block[at] & mask
     at += 1
     if number < mask:
@@ -145,8 +146,9 @@ def _text(block: bytes, at: i64) -> tuple[bytes, i64]:
 
 
 def _expanded(block: bytes, start: i64, end: i64) -> bytes:
-    """A text in Huffman's code, by the library's table: its own loop is interpreted, and most calls of Go's
-    clients bring a text."""
+    """Decode a Huffman string with the library's table. The library's own loop is interpreted, and most calls
+    of Go clients have such a string.
+    """
     text = BytesWriter()
     state: i64 = 0
     flags: i64 = _MAY_END
@@ -165,21 +167,24 @@ def _expanded(block: bytes, start: i64, end: i64) -> bytes:
 
 @final
 class HeaderEncoder:
-    """The fields of responses. Two of them are in nearly all: the content type of gRPC, and the status of
-    success. These are kept in the client's table, and all others are written out."""
+    """Encodes the header fields of responses. gRPC's content type and success status are in nearly all, so
+    they are kept in the client's table. All other fields are literals.
+    """
 
     __slots__ = ("_bytes_max", "_change", "_status", "_type")
 
     def __init__(self) -> None:
         self._bytes_max = TABLE_BYTES_MAX
         self._change = b""
-        """What the next block has to begin with, after the client wished for another size."""
+        """The table size update with which the next block must start."""
         self._type = 0
-        """The number of this field in the table, the newest being 62; 0 while it is not there."""
+        """The index of this field in the table, where the newest is 62; 0 if it is absent."""
         self._status = 0
 
     def set_table_bytes(self, wished: int) -> None:
-        """The client's setting. We empty the table first, so that both ends know what is left."""
+        """Apply the client's table size. The table is emptied first, so that both ends agree on its
+        content.
+        """
         size = min(wished, TABLE_BYTES_MAX)
         if size != self._bytes_max:
             self._bytes_max = size
@@ -215,7 +220,7 @@ class HeaderEncoder:
         return b"\x40\x0bgrpc-status\x010"
 
     def encode(self, fields: list[tuple[str, str]], status: int = 0) -> bytes:
-        """Any fields; with a status in front, if it is not 0."""
+        """Encode any fields, after `:status` unless `status` is 0."""
         parts = [self._begin()]
         if status == 200:
             parts.append(b"\x88")

@@ -1,9 +1,8 @@
-"""HTTP/1.1 over given bytes: one request after the other. As in `http2`, nothing here knows gRPC,
-etcd or sockets.
+"""An HTTP/1.1 connection, without socket I/O. Like `http2`, it knows neither gRPC nor etcd.
 
-A client that closes its sending half may only have finished asking, or may have gone: nobody can tell.
-It gets `HALF_CLOSED_SECONDS_MAX` for its answer; whatever takes longer (a lock, a watch) is cancelled
-then, because waiting for a client that left would hold its place in a queue for ever.
+A client that closes its sending half may have finished its request, or may be gone. It gets
+`HALF_CLOSED_SECONDS_MAX` for its response. Anything slower, such as a lock or a watch, is then cancelled, or
+a client that has left would keep its place in a queue for ever.
 """
 
 from __future__ import annotations
@@ -86,7 +85,7 @@ class Http1:
             self._answering = asyncio.get_running_loop().create_task(self._answer())
 
     def _become_websocket(self, head: H1RequestHead) -> None:
-        """What the client sent behind the head are frames already."""
+        """Upgrade the connection. Bytes after the request head are already WebSocket frames."""
         try:
             if head.http10 or head.body_kind != "empty":
                 raise HandshakeError("expected an HTTP/1.1 GET without a body")
@@ -118,11 +117,11 @@ class Http1:
         if not decoder.is_complete:
             return False
         if decoder.finish()[1]:
-            self._keep_alive = False  # a pipelined request behind a body: not read, so not served
+            self._keep_alive = False  # a request that is pipelined after a body is not served
         return True
 
     def _leave_out_body(self, size: int) -> None:
-        """It is too large: the request is answered without it, and is the last one."""
+        """Drop an oversized body. The request is answered without it, and the connection then closes."""
         self._forget_body()
         self._too_large = size
         self._keep_alive = False
@@ -159,8 +158,9 @@ class Http1:
         self.data_received(b"")
 
     async def _write_stream(self, response: HttpResponse, *, http10: bool) -> None:
-        """Each piece as one chunk, no faster than the client reads. An HTTP/1.0 client learns of the end
-        by the end of the connection."""
+        """Write each piece as a chunk, no faster than the client reads. For HTTP/1.0, closing the connection
+        marks the end.
+        """
         assert response.chunks is not None, "a stream without chunks"
         if http10:
             self._keep_alive = False
@@ -195,7 +195,7 @@ class Http1:
         self._owner.write(self._codec.serialize_head_and_body(head, response.body))
 
     def eof_received(self) -> bool:
-        """Whether the connection stays open for the answer to what was asked completely."""
+        """Returns whether the connection stays open to answer a complete request."""
         self._keep_alive = False
         if self._answering is None:
             return False

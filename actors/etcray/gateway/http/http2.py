@@ -1,9 +1,9 @@
 # etcray: compiled
-"""HTTP/2 over given bytes (RFC 9113), the server's side. Nothing here knows etcd or sockets.
+"""The server's side of an HTTP/2 connection (RFC 9113), without socket I/O. It knows nothing of etcd.
 
-A read's frames are taken in one loop. A request costs one object, the `Stream`, which the application makes;
-heads that are the same are read once (`header_compression`). What a client may send is bounded by HTTP/2's
-windows: `Stream.consume` opens them again.
+All frames of a read are processed in one loop. A request costs one object, the `Stream`, which the
+application makes; identical request heads are parsed once (`header_compression`). HTTP/2's windows bound a
+client's data, and `Stream.consume` opens them again.
 
 A stream error is answered with RST_STREAM. A connection error is a `Fault`, and is answered with GOAWAY.
 
@@ -39,38 +39,39 @@ one client from filling the gateway's memory, and HTTP/2 clients queue by themse
 
 HEADS_KEPT_MAX: Final = 256
 BLOCK_BYTES_MAX: Final = 2 * LIST_BYTES_MAX
-"""Of one request's header fields as they are sent, compressed or not."""
+"""The encoded size of one request's header block."""
 BLOCK_FRAMES_MAX: Final = 64
-"""That such a block may be spread over: frames without content could go on for ever."""
+"""CONTINUATION frames in one header block. Without a limit, empty frames could go on for ever."""
 WINDOW_CHANGES_MAX: Final = 1_000
 """Changes of SETTINGS_INITIAL_WINDOW_SIZE in `RATE_SECONDS`: each is work for every stream. gRPC's C core
 changes it whenever its estimate of the bandwidth moves."""
 _LAST_PING: Final = b"goodbye!"
-"""Its answer says that the client has read the first GOAWAY."""
+"""The acknowledgement of this ping shows that the client has read the first GOAWAY."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Application:
-    """What requests are for."""
+    """The handler of a server's requests."""
 
     def stream_opened(self, head: RequestHead, connection: Http2, number: int) -> Stream:
-        """A request begins: what becomes of it."""
+        """Create the stream for a new request."""
         raise NotImplementedError
 
     async def plain_request(self, request: HttpRequest) -> HttpResponse:
         raise NotImplementedError
 
     def find_exchange(self, request: HttpRequest) -> Exchange | HttpResponse:
-        """What a WebSocket of this path leads to, or the refusal."""
+        """Return the call for a WebSocket request, or an error response."""
         raise NotImplementedError
 
     def hold(self, count: int) -> bool:
-        """Account for so many bytes of a plain request whose rest has not arrived yet, or of one that is
-        being answered. False, and nothing is counted, if that is too much for the gateway."""
+        """Reserve memory for the body of a plain request, until it is answered. Returns False, and reserves
+        nothing, if the gateway's budget would be exceeded.
+        """
         raise NotImplementedError
 
     def let_go(self, count: int) -> None:
-        """Those bytes are not held any more."""
+        """Release bytes that `hold` has reserved."""
         raise NotImplementedError
 
 
@@ -82,17 +83,17 @@ class Http2(Answering):
         super().__init__(owner)
         self.peer = owner.peer
         self.application = application
-        """May be replaced: it is asked about every stream that the client opens."""
+        """Handles each new stream. May be replaced."""
         self._rest = b""
         """The beginning of a frame whose end has not arrived."""
         self._is_greeted = False
         self._has_settings = False
         self._is_over = False
-        """Because of a fault: what still comes is not looked at."""
+        """A connection error occurred, so further input is ignored."""
         self._is_shutting_down = False
         self._decoder = HeaderDecoder()
         self._heads: dict[bytes, RequestHead] = {}
-        """Of blocks that mean the same until the table changes."""
+        """Parsed heads by header block, valid until the HPACK table changes."""
         self._alike = AlikeHeads()
         self._block = b""
         self._block_stream = 0
@@ -125,7 +126,7 @@ class Http2(Answering):
             self.schedule_flush()
 
     def _take_frames(self, data: bytes) -> i64:
-        """Returns where the first frame begins that is not complete."""
+        """Process all complete frames. Returns the offset of the first incomplete one."""
         at: i64 = 0
         end: i64 = len(data)
         if not self._is_greeted:
@@ -279,7 +280,7 @@ class Http2(Answering):
 
     def _open(self, number: int, head: RequestHead, is_whole: bool) -> None:
         if self.closing:
-            return  # the client was told which streams are still served
+            return  # GOAWAY has told the client which streams are still served
         if len(self.live) >= STREAMS_PER_CONNECTION_MAX:
             self.write_number(frames.RST_STREAM, number, frames.REFUSED_STREAM)
             return
@@ -398,7 +399,7 @@ class Http2(Answering):
         self.connection_lost()
 
     def shut_down(self) -> None:
-        """Two-phase GOAWAY: requests that are on their way are still served."""
+        """Start a two-phase GOAWAY, so that requests in transit are still served."""
         if not self.closing and not self._is_shutting_down:
             self._is_shutting_down = True
             self._go_away(frames.STREAM_MAX, frames.NO_ERROR, "")
@@ -417,7 +418,7 @@ def _without_padding(data: bytes, start: i64, after: i64) -> tuple[i64, i64]:
 
 
 def speaks_http2(opening: bytes) -> bool | None:
-    """Whether a client's first bytes begin HTTP/2; None while that is open."""
+    """Whether a client's first bytes are the HTTP/2 preface; None if more are needed."""
     if len(opening) < len(frames.PREFACE) and frames.PREFACE.startswith(opening):
         return None
     return opening.startswith(frames.PREFACE)

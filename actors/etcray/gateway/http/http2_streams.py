@@ -1,12 +1,11 @@
 # etcray: compiled
-"""The streams of an HTTP/2 connection, and the answers on them: all that goes out.
+"""The streams of an HTTP/2 connection, and its output.
 
-What is written in one turn of the event loop leaves in one write. An answer that fits the client's windows is
-framed at once; what does not waits in its stream's queue, and streams that may send take turns, a frame each.
+Everything written in one loop iteration is sent in one write. A response that fits the client's windows is
+framed at once. The rest waits in its stream's queue, and streams take turns, a frame each.
 
-Bounds. What we may have to send is bounded per stream by the caller, who waits for `Stream.drained`. What is
-framed already is bounded because nothing is read from a client that does not read: pings and resets of such a
-client cannot pile up answers.
+The caller bounds each stream's queue by awaiting `Stream.drained`. Framed output is bounded because reading
+pauses while a client does not read, so its pings and resets cannot pile up replies.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ Headers = list[tuple[str, str]]
 STREAM_WINDOW_BYTES: Final = 1 * limits.MIB
 CONNECTION_WINDOW_BYTES: Final = 8 * limits.MIB
 FRAMED_BYTES_MAX: Final = 400 * limits.KIB
-"""Of answers that wait for the socket; the rest of them is framed when these have left."""
+"""Framed bytes that may wait for the socket. More is framed when they have been sent."""
 GRPC_SUCCESS: Final[Headers] = [("grpc-status", "0")]
-"""The trailers that clients keep in their table."""
+"""The trailers of a successful call, which are kept in the client's HPACK table."""
 _PREFIX_BYTES: Final = 5
-"""Of a gRPC message: whether it is compressed, and its length."""
+"""The prefix of a gRPC message: the compression flag and the length."""
 FAULTS_MAX: Final = 1024
 """Stream errors that the client of one connection may cause in `RATE_SECONDS`."""
 RATE_SECONDS: Final = 10.0
@@ -57,9 +56,9 @@ class RateLimit:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Stream:
-    """One HTTP/2 stream. The request comes in through the first three methods, which a subclass has; the
-    answer goes out through the others. These return at once, but `drained`, and after the client left they
-    do nothing."""
+    """One HTTP/2 stream. A subclass implements the first three methods to receive the request; the others
+    send the response. Only `drained` waits. After the client has left they do nothing.
+    """
 
     __slots__ = (
         "_connection",
@@ -85,19 +84,19 @@ class Stream:
         """The answer is complete, or the client left."""
         self.request_ended = connection.opens_whole
         self.body_bytes: i64 = -1
-        """Of the request, still to come; below 0 if that was not announced."""
+        """The request bytes still expected; negative without a content-length."""
         self.receive_window: i64 = STREAM_WINDOW_BYTES
         self.unconsumed_bytes: i64 = 0
         """Received, and not consumed."""
         self.released_bytes: i64 = 0
-        """Consumed, and the client was not told yet that it may send as many more."""
+        """Consumed bytes that no WINDOW_UPDATE has returned yet."""
         self.send_window: i64 = connection.stream_window
         self.queue: list[bytes] | None = None
-        """What the windows have not taken yet."""
+        """Data that waits for the flow-control windows."""
         self.offset: i64 = 0
         """Bytes of `queue[0]` that are framed already."""
         self.trailers: Headers | None = None
-        """They come behind the queue."""
+        """Sent once the queue is empty."""
 
     def data_received(self, data: bytes) -> None:
         raise NotImplementedError
@@ -106,11 +105,11 @@ class Stream:
         raise NotImplementedError
 
     def abandoned(self) -> None:
-        """The client reset the stream or its connection is gone: nobody reads an answer."""
+        """Called when the client has reset the stream, or its connection has closed."""
         raise NotImplementedError
 
     def respond(self, message: bytes) -> None:
-        """The whole answer to a gRPC call that succeeded: one message, in its frame."""
+        """Send the whole response of a successful unary gRPC call."""
         if not self.closed:
             self._connection.respond(self, message)
 
@@ -139,7 +138,7 @@ class Stream:
             self._connection.reset(self, code)
 
     def consume(self, count: int) -> None:
-        """The receiver is done with this many bytes: the client may send as many more."""
+        """Return this many processed bytes to the client's window."""
         if not self.closed:
             self._connection.consumed(self, count)
 
@@ -151,7 +150,7 @@ class Stream:
             await asyncio.shield(self._drained)
 
     def settle(self) -> None:
-        """For the connection: the queue is empty, or nobody wants it any more."""
+        """Called by the connection when the queue is empty or discarded."""
         self.queue = None
         if self._drained is not None:
             if not self._drained.done():
@@ -161,15 +160,15 @@ class Stream:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Answering:
-    """The half of a connection that writes. The other half adds streams to `live`."""
+    """The writing half of a connection. The reading half, a subclass, adds streams to `live`."""
 
     def __init__(self, owner: Outlet) -> None:
         self._owner = owner
         self._loop = asyncio.get_running_loop()
         self.live: dict[int, Stream] = {}
-        """Those whose answer is not complete, by number."""
+        """The streams whose response is incomplete, by number."""
         self.last_stream = 0
-        """The newest that the client opened."""
+        """The number of the newest stream that the client has opened."""
         self.opens_whole = False
         """The stream that is being opened has no body."""
         self.closing = False
@@ -178,10 +177,10 @@ class Answering:
         self.encoder = HeaderEncoder()
         self.receive_window: i64 = CONNECTION_WINDOW_BYTES
         self._released_bytes: i64 = 0
-        """To be added to that window, when it is worth a frame."""
+        """Bytes to return to that window, once they are worth a frame."""
         self.send_window: i64 = frames.WINDOW_BYTES
         self.stream_window: i64 = frames.WINDOW_BYTES
-        """What the client takes on each new stream."""
+        """The client's initial window for each new stream."""
         self.sending: dict[int, Stream] = {}
         """Streams with something in their queue and room in their window; the next one first."""
         self.out = BytesWriter()
@@ -190,7 +189,7 @@ class Answering:
     # --- frames -----------------------------------------------------------------------------------
 
     def _write_head(self, kind: i64, flags: i64, number: int, size: i64) -> None:
-        """What a frame begins with."""
+        """Write a frame header."""
         stream: i64 = number
         write_i64_be(self.out, size << 40 | kind << 32 | flags << 24 | stream >> 8)
         self.out.append(number & 0xFF)
@@ -206,18 +205,18 @@ class Answering:
         self.out.write(block)
 
     def write_number(self, kind: int, number: int, value: int) -> None:
-        """A frame with one number in it."""
+        """Write a frame whose payload is one 32-bit value."""
         self.out.write(frames.frame(kind, 0, number, value.to_bytes(4, "big")))
 
     # --- answers ----------------------------------------------------------------------------------
 
     def _room(self, stream: Stream) -> i64:
-        """For the stream's next frame. Only a `min` of two is compiled."""
+        """The largest payload of the stream's next frame. mypyc compiles `min` only with two arguments."""
         room = min(self.send_window, stream.send_window)
         return room if room < frames.FRAME_BYTES_MAX else frames.FRAME_BYTES_MAX
 
     def respond(self, stream: Stream, message: bytes) -> None:
-        """Success, in three frames."""
+        """Write a successful unary response: HEADERS, DATA and trailers."""
         out = self.out
         number = stream.number
         length = len(message)
@@ -247,7 +246,7 @@ class Answering:
             self.schedule_flush()
 
     def send_at_once(self, stream: Stream, data: bytes) -> bool:
-        """In one frame, if nothing has to wait; else nothing is sent."""
+        """Send the data in one frame if nothing has to wait. Otherwise send nothing and return False."""
         size: i64 = len(data)
         if self.sending or size > self._room(stream) or len(self.out) >= FRAMED_BYTES_MAX:
             return False
@@ -260,7 +259,7 @@ class Answering:
         return True
 
     def push(self, stream: Stream) -> None:
-        """The stream has more to send."""
+        """Send the stream's newly queued data or trailers."""
         if not stream.queue:
             if stream.trailers is not None:
                 self._end(stream, stream.trailers)
@@ -270,7 +269,7 @@ class Answering:
         self.schedule_flush()
 
     def send_waiting(self) -> None:
-        """Frame what the windows and the socket take."""
+        """Frame as much queued data as the windows and the socket allow."""
         sending = self.sending
         while sending and self.send_window > 0 and len(self.out) < FRAMED_BYTES_MAX:
             number = next(iter(sending))
@@ -323,14 +322,14 @@ class Answering:
         self.schedule_flush()
 
     def fail(self, number: int, code: int) -> None:
-        """The client made a mistake that is this stream's alone."""
+        """Reset a stream after a stream error of the client."""
         if not self._faults.allows(self._loop.time()):
             raise frames.Fault(frames.ENHANCE_YOUR_CALM, "too many stream errors")
         self.write_number(frames.RST_STREAM, number, code)
         self.abandon(number)
 
     def abandon(self, number: int) -> None:
-        """Nobody reads this stream's answer any more."""
+        """Drop a stream whose response will not be read."""
         stream = self.live.get(number)
         if stream is not None:
             self._forget(stream)
@@ -375,13 +374,13 @@ class Answering:
     # --- the socket -------------------------------------------------------------------------------
 
     def schedule_flush(self) -> None:
-        """All that is written in one turn of the event loop leaves in one write."""
+        """Flush at the end of this loop iteration, so that its output goes into one write."""
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self._loop.call_soon(self.flush)
 
     def take_out(self) -> bytes:
-        """What is framed and has not left. The caller sees to it."""
+        """Return and clear the framed output."""
         data = self.out.getvalue()
         self.out = BytesWriter()
         return data

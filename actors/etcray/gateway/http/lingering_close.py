@@ -1,8 +1,8 @@
-"""The end of a connection whose client may still be sending.
+"""Closes a connection whose client may still be sending.
 
-A socket that is closed with something unread in it resets the connection, and a reset takes away what the
-client has not read yet: the very answer that says what was wrong. So our half is ended behind the answer, and
-what still comes is read and dropped, until the client ends its half.
+Closing a socket with unread input resets the connection, and the reset discards the error response that the
+client has not read yet. So the sending half is shut down after the response, and input is read and dropped
+until the client closes its half.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class LingeringClose:
             self._owner.start_timer()
 
     def connection_lost(self) -> None:
-        """There is nothing to give back."""
+        """Nothing to release."""
 
     def flush(self) -> None:
         """Nothing is written any more."""

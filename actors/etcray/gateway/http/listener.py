@@ -29,11 +29,11 @@ HEAD_SECONDS_MAX: Final = 30.0
 REFUSED_PEERS_MAX: Final = 10
 """Addresses in one log line about refused connections."""
 LOOKED_AT_ONCE: Final = 256
-"""So many connections are looked at for vanished clients before it is the turn of others."""
+"""Connections that are checked for vanished clients before the task yields."""
 
 
 class Traffic:
-    """What passes between a gateway and its clients, over all its ports."""
+    """The connection counters of a gateway, over all its ports."""
 
     __slots__ = (
         "received_bytes",
@@ -48,13 +48,13 @@ class Traffic:
         self.received_bytes = 0
         self.sent_bytes = 0
         self.refused: Counter[str] = Counter()
-        """Connections, by the reason."""
+        """Refused connections, by reason."""
         self.refused_peers: dict[str, list[str]] = {}
         """By the reason, the first addresses since it was last logged."""
         self.unauthenticated: dict[Connection, None] = {}
-        """Those of whom nobody knew who they are when they were last looked at, the oldest first."""
+        """Connections that were not authenticated when last checked, oldest first."""
         self.when_crowded: Callable[[], bool] = lambda: False
-        """Says whether the oldest of them has to go, because there are so many."""
+        """Called above the limit on such connections. Returns whether to close the oldest."""
 
     def refuse(self, reason: str, address: str = "") -> None:
         if address:
@@ -86,11 +86,11 @@ class Connection(asyncio.Protocol):
         self._protocol: ConnectionProtocol | None = None
         self._opening = b""
         self.peer = Peer()
-        """Known once the client has said something."""
+        """Set when the first bytes arrive."""
         self._timer: asyncio.TimerHandle | None = None
         self.write_paused = False
         self._reading_held = False
-        """The protocol wants nothing more to arrive."""
+        """The protocol has paused reading."""
         self._writable: asyncio.Future[None] | None = None
         """What `drained` waits for."""
         self.stopping = False
@@ -230,12 +230,12 @@ class HttpServer:
     def __init__(
         self, application: Application, traffic: Traffic | None = None, tls: ServerTls | None = None
     ) -> None:
-        """`traffic` of the gateway, if it has several ports."""
+        """`traffic`: shared by all ports of a gateway."""
         self._application = application
         self.traffic = traffic or Traffic()
         self._tls = tls
         self.knows_users_by_name = tls is not None and tls.settings.client_cert_auth
-        """As in etcd, only this option makes users of certificates."""
+        """As in etcd, certificates identify users only with --client-cert-auth."""
         self._handshakes = HandshakeQueue()
         self.connections: set[Connection] = set()
         self._listener: asyncio.Server | None = None
@@ -243,8 +243,9 @@ class HttpServer:
         self._looking: asyncio.Task[None] | None = None
 
     async def listen(self, host: str, port: int) -> int:
-        """Bind this host only and return the port, which is the system's choice for port 0.
-        Raise `ListenError` when the address cannot be had."""
+        """Bind this host only, and return the port; the system chooses one for port 0. Raises
+        `ListenError`.
+        """
         assert self._listener is None, "already listening"
         loop = asyncio.get_running_loop()
         try:
@@ -264,7 +265,9 @@ class HttpServer:
         return SecureConnection(connection, self._tls, self._handshakes, self.traffic.refuse)
 
     async def stop(self, grace_seconds: float) -> None:
-        """Take no new connections, say GOAWAY, let running requests finish; then cut what is left."""
+        """Stop accepting, send GOAWAY, and wait for running requests. Abort those left after the grace
+        time.
+        """
         if self._listener is not None:
             self._listener.close()
             self._listener = None

@@ -1,4 +1,4 @@
-"""What passes between the HTTP engine and its neighbours: the socket below, the application above."""
+"""The interfaces of the HTTP layer to the socket below and the application above."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class HttpRequest(msgspec.Struct, frozen=True):
     body: bytes
     headers: Headers
     too_large: int = 0
-    """The size of a body above `limits.HTTP_BODY_BYTES_MAX`, as far as it is known. It is not here then."""
+    """The size, as far as known, of a body above `limits.HTTP_BODY_BYTES_MAX`. `body` is then empty."""
     peer: Peer = msgspec.field(default_factory=Peer)
 
 
@@ -39,14 +39,15 @@ class HttpResponse(msgspec.Struct, frozen=True):
     """Empty: there is no content."""
     body: bytes
     allow: str = ""
-    """The methods that the path knows, for status 405."""
+    """The path's allowed methods, for status 405."""
     headers: tuple[tuple[str, str], ...] = ()
-    """Further ones, with lower-case names."""
+    """Further header fields, with lower-case names."""
     is_shared: bool = True
-    """Pages of other origins may read it, if they may ask at all: see `origins`."""
+    """Whether it gets CORS headers, so that pages of allowed origins can read it: see `origins`."""
     chunks: AsyncGenerator[bytes, None] | None = None
-    """What follows the body, each piece as soon as it is there. Whoever got the response closes it,
-    also when the client left."""
+    """Further pieces, each sent when it is ready. The receiver of the response must close this, even if the
+    client has left.
+    """
 
 
 TEXT: Final = "text/plain; charset=utf-8"
@@ -62,31 +63,32 @@ def json_response(status: int, content: object, allow: str = "") -> HttpResponse
 
 
 def error_response(status: int, code: str, message: str, allow: str = "") -> HttpResponse:
-    """The code is for programs."""
+    """Return a JSON error, with a `code` for programs."""
     return json_response(status, {"code": code, "message": message}, allow)
 
 
 Exchange = Callable[[AsyncIterator[bytes]], AsyncGenerator[bytes, None]]
-"""A call whose messages go both ways: given the client's, it makes ours. It may stop taking requests, and
-it is cancelled when the client leaves."""
+"""A bidirectional call: takes the client's messages and yields the responses. It may stop reading requests,
+and is cancelled when the client leaves.
+"""
 
 
 class ConnectionProtocol(Protocol):
-    """What an accepted connection tells whoever speaks on it."""
+    """The protocol that an accepted connection passes its events to."""
 
     def data_received(self, data: bytes) -> None: ...
 
     def connection_lost(self) -> None: ...
 
     def flush(self) -> None:
-        """The socket takes more again."""
+        """Called when the socket is writable again."""
 
     def shut_down(self) -> None:
-        """Finish what is asked and close."""
+        """Finish the running requests and close."""
 
 
 class Outlet(Protocol):
-    """Where a protocol writes to."""
+    """The writing side of a connection."""
 
     write_paused: bool
     peer: Peer
@@ -103,17 +105,17 @@ class Socket(Outlet, Protocol):
     stopping: bool
 
     def switch_to(self, protocol: ConnectionProtocol) -> None:
-        """From now on this one is told of what arrives, in place of the caller."""
+        """Pass all further events to this protocol."""
 
     async def drained(self) -> None:
-        """Return once the socket takes more."""
+        """Wait until the socket is writable."""
 
     def pause_reading(self) -> None: ...
 
     def resume_reading(self) -> None: ...
 
     def end_writing(self) -> None:
-        """Tell the client, behind what was written, that nothing more comes."""
+        """Shut down the sending half after the buffered output."""
 
     def start_timer(self) -> None:
         """The connection is closed unless the timer is started again, or cancelled, in time."""
@@ -126,7 +128,7 @@ _CORS: Final = (
     ("access-control-allow-methods", "POST, GET, OPTIONS, PUT, DELETE"),
     ("access-control-allow-origin", "*"),
 )
-"""As with etcd's default settings. Which origins are answered at all is decided before: see `origins`."""
+"""The CORS headers of etcd's default settings. `origins` has already refused other origins."""
 
 
 def fields_of(response: HttpResponse) -> list[tuple[str, str]]:

@@ -1,13 +1,12 @@
 # etcray: pure
-"""Which pages may ask: a browser runs those of any site, also beside a gateway on the reader's own machine.
+"""Restricts which web pages may call a gateway. Any site's page can send requests to the user's own machine.
 
-A browser says of each call of a page, and of each WebSocket, which origin the page has. Programs say
-nothing, and are not concerned. Pages of this gateway's own site may ask, and those of the list that
-`--cors` has: at first the same machine and private networks. Others are strangers: whoever opens one of
-them did not mean to give it his keys.
+A browser sends the page's origin with each request and WebSocket. Other clients send none, and are
+unaffected. The gateway's own site is allowed, and so are the origins in `--cors`: by default this machine and
+private networks. Other sites are refused, so that opening a page does not expose the keys.
 
-A name is public if it looks like one: nobody is asked for its address. What is left to the browser is a
-stranger who gives his own name the address of this machine ("DNS rebinding").
+A host name is classified by its form, without a DNS lookup. Defence against DNS rebinding is left to the
+browser.
 """
 
 from __future__ import annotations
@@ -29,18 +28,18 @@ _PRIVATE_NAMES: Final = (
     ".test",
 )
 _EXTENSIONS: Final = ("chrome-extension", "moz-extension", "safari-web-extension", "vscode-webview")
-"""The reader has installed them."""
+"""The schemes of browser and editor extensions, which the user has installed."""
 
 
 class Origins:
-    """Those that may ask."""
+    """The allowed origins."""
 
     def __init__(self, allowed: str = PRIVATE) -> None:
-        """With commas: each an origin as browsers write it, PRIVATE or ANY."""
+        """`allowed`: a comma-separated list of origins as browsers write them, PRIVATE or ANY."""
         self._allowed = frozenset(allowed.lower().split(","))
 
     def refusal(self, headers: Headers) -> HttpResponse | None:
-        """None if whoever sends this may."""
+        """Return the response for a forbidden origin, or None if the request is allowed."""
         sent = headers.get("origin")
         if sent is None or headers.get("sec-fetch-site") in _OWN_SITES:
             return None
@@ -62,13 +61,13 @@ class Origins:
             name = site.hostname or ""
             if name and name == urlsplit(f"//{host}").hostname:
                 return True
-        except ValueError:  # no address at all
+        except ValueError:  # not a valid URL
             return False
         return PRIVATE in self._allowed and (site.scheme in _EXTENSIONS or _is_private(name))
 
 
 def is_origin(text: str) -> bool:
-    """Whether it can stand in a list of origins."""
+    """Whether the text is valid in a list of origins."""
     return text in (PRIVATE, ANY) or re.fullmatch(r"[a-z][a-z0-9+.-]*://[^/\s?#@]+", text.lower()) is not None
 
 

@@ -1,5 +1,5 @@
 # etcray: pure, compiled
-"""Who is at the other end of a connection."""
+"""The client at the other end of a connection."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import final
 
 @final
 class Peer:
-    """As far as the connection itself tells."""
+    """The facts about a client that its connection reveals."""
 
     __slots__ = ("address", "common_name", "is_known", "is_monitor")
 
@@ -16,7 +16,7 @@ class Peer:
         self.address = address
         """Without the port."""
         self.common_name = common_name
-        """Of the certificate that was shown. Empty: there was none, or it has no such name."""
+        """From the client's certificate. Empty without a certificate or a common name."""
         self.is_known = bool(common_name)
         """The client has authenticated."""
         self.is_monitor = False

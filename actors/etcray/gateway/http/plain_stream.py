@@ -17,8 +17,9 @@ logger = logging.getLogger(__name__)
 
 
 class PlainStream(Stream):
-    """Collects the body, then answers. One that is too large is read on and dropped: clients that still send
-    take an early answer for a failure."""
+    """Collects the body, then responds. An oversized body is read and dropped, because clients that are still
+    sending treat an early response as a failure.
+    """
 
     def __init__(self, head: RequestHead, connection: Http2, number: int, application: Application) -> None:
         super().__init__(connection, number)

@@ -10,12 +10,12 @@ from etcray.gateway.http.header_compression import Fields
 _OF_CONNECTIONS: Final = frozenset(
     ("connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade")
 )
-"""HTTP/1.1 has them; in HTTP/2 they are malformed."""
+"""Connection-specific fields of HTTP/1.1, which make an HTTP/2 request malformed."""
 _TIMEOUT: Final = "grpc-timeout"
 ALIKE_HEADS_MAX: Final = 32
-"""That one connection keeps for requests with a time-out,"""
+"""Heads with a timeout that one connection caches."""
 ALIKE_BYTES_MAX: Final = 4096
-"""and how large their fields may be."""
+"""Larger heads are not cached."""
 
 
 @final
@@ -28,7 +28,7 @@ class HeaderFields:
         self._fields = fields
 
     def get(self, name: str) -> bytes | None:
-        """The first of this name."""
+        """Return the first value with this name."""
         for known, value in self._fields:
             if known == name:
                 return value
@@ -40,7 +40,7 @@ class HeaderFields:
 
 @final
 class RequestHead:
-    """Requests with the same header fields may share one."""
+    """The parsed header fields of a request. Requests with the same fields may share one."""
 
     __slots__ = ("body_bytes", "headers", "method", "note", "path", "timeout")
 
@@ -51,17 +51,18 @@ class RequestHead:
         self.path = path
         self.headers = headers
         self.body_bytes = body_bytes
-        """As announced; -1 if nothing was said."""
+        """The content-length; -1 if there is none."""
         self.timeout = timeout
-        """Of a gRPC call. Where there is a note, `headers` may have that of an earlier one."""
+        """The value of `grpc-timeout`. If `note` is set, `headers` may have that of an earlier request."""
         self.note: object = None
-        """The application's own: what it found out about such requests, whatever their time-out."""
+        """The application's cached routing for requests with this head, whatever their timeout."""
 
 
 @final
 class AlikeHeads:
-    """A gRPC client tells each call how much time it has left, so no two have the same fields. Those of one
-    connection that differ in nothing else are read once, and share their note."""
+    """Caches the heads of one connection that differ only in `grpc-timeout`, which changes with every call.
+    They are parsed once, and share their note.
+    """
 
     __slots__ = ("_known",)
 
@@ -93,7 +94,7 @@ class AlikeHeads:
 
 
 def read_head(fields: Fields) -> RequestHead | None:
-    """None if it is malformed."""
+    """Parse and validate the fields. Returns None if the request is malformed."""
     special: dict[str, bytes] = {}
     others: Fields = []
     body_bytes = -1

@@ -108,12 +108,12 @@ class SecureConnection(asyncio.Protocol):
         self._is_open = False
         """The handshake is over."""
         self._is_queued = False
-        """The next step of its handshake is to come, and until then nothing is read."""
+        """The next handshake step is queued, and reading is paused until then."""
         self._is_reading_held = False
-        """The connection wants nothing more."""
+        """The connection above has paused reading."""
         self._has_said_goodbye = False
         self._is_refused = False
-        """What still comes is dropped."""
+        """Further input is dropped."""
         self._timer: asyncio.TimerHandle | None = None
 
     # --- the socket's protocol --------------------------------------------------------------------

@@ -1,10 +1,9 @@
-"""Clients whose machine vanished: nobody says that their connections are over, so it has to be found out.
+"""Detects clients whose machine has gone without closing its connections.
 
-While nothing is under way, TCP's keep-alive asks: first after etcd's 30 seconds, then quickly. While the
-kernel has bytes that were not acknowledged it does not ask, but sends these again, for a quarter of an
-hour. The option TCP_USER_TIMEOUT would end that, and with it the connections of clients that are there and
-do not read for a while, such as `curl` in front of a pager. But those answer the kernel: so we look for who
-does not.
+TCP keep-alive probes an idle connection: first after etcd's 30 seconds, then more often. With unacknowledged
+data the kernel retransmits instead, for a quarter of an hour. TCP_USER_TIMEOUT would shorten that, but would
+also close the connections of live clients that pause reading, such as `curl` piped to a pager. Those still
+answer the kernel's probes, so the gateway closes only connections that do not.
 """
 
 from __future__ import annotations
@@ -14,15 +13,15 @@ import struct
 from typing import Final, Protocol
 
 IDLE_SECONDS: Final = 30
-"""After so long without a word the kernel asks whether somebody is there."""
+"""Idle time before the first keep-alive probe."""
 PROBE_SECONDS: Final = 10
-"""Between two questions."""
+"""The interval between probes."""
 PROBES: Final = 3
-"""That may stay without an answer."""
+"""Unanswered probes after which the kernel closes the connection."""
 SILENT_SECONDS: Final = 60.0
-"""The same for who is being sent something."""
+"""How long a client with unacknowledged data may stay silent."""
 LOOK_SECONDS: Final = 15.0
-"""How often we look for those."""
+"""How often connections are checked for that."""
 
 _INFO: Final = struct.Struct("BxBB52xI")
 """Of Linux's `struct tcp_info`: the state; how often data was sent again, and how often a client with a full
@@ -31,7 +30,7 @@ _CLOSED: Final = 7
 
 
 class TcpSocket(Protocol):
-    """Also what transports give in place of theirs."""
+    """The socket methods used here, which the socket wrappers of asyncio transports have too."""
 
     def getsockopt(self, level: int, option: int, size: int, /) -> bytes: ...
 
@@ -39,7 +38,7 @@ class TcpSocket(Protocol):
 
 
 def probe(connection: TcpSocket) -> None:
-    """Have the kernel end it when nobody is there any more."""
+    """Turn on TCP keep-alive."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, IDLE_SECONDS)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_SECONDS)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, PROBES)
@@ -47,8 +46,9 @@ def probe(connection: TcpSocket) -> None:
 
 
 def has_vanished(connection: TcpSocket) -> bool:
-    """Whether the kernel has given it up, or sends in vain for too long. One attempt may be lost, or be under
-    way just now."""
+    """Whether the kernel has closed the connection, or has retransmitted without an answer for too long. One
+    unanswered attempt does not count: it may be lost, or still in transit.
+    """
     info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
     state, repeated, asked, silent_ms = map(int, _INFO.unpack(info))
     return state == _CLOSED or (repeated + asked > 1 and silent_ms >= SILENT_SECONDS * 1000)

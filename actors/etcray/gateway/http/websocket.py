@@ -1,28 +1,25 @@
 """A WebSocket (RFC 6455) on a path of the JSON API: one call, whose messages go both ways at any time.
 
-Over plain HTTP the requests of a stream are read completely before its call begins. Here the client may
-go on: watch more keys, cancel a watch, keep another lease alive, while answers arrive. Each message of the
-client is a JSON request, text or binary; each answer is one text message, the same JSON that would
-be one line of a stream's body. As in etcd's proxy the request counts as a POST to that path, and a page that
-cannot set headers passes its token as `Sec-WebSocket-Protocol: Bearer, <token>`, which becomes the metadata
-`authorization`. Which origins may connect is said in `origins`, as over plain HTTP.
+Over plain HTTP a stream's requests are read completely before its call begins. Here the client may keep
+sending while responses arrive. Each client message, text or binary, is a JSON request. Each response is one
+text message, with the JSON of one line of a stream's body. As in etcd's proxy, the request counts as a POST
+to that path. A page that cannot set headers passes its token as `Sec-WebSocket-Protocol: Bearer, <token>`,
+which becomes the metadata `authorization`. `origins` applies as over plain HTTP.
 
-How it begins: `http1` reads the request's head, `read_handshake` judges it, the application
-finds the call behind the path (404 without one), and after the 101 a `WebSocket` takes the place of
-`Http1` at the connection. The frames are the library's, `wsproto`, which does no I/O; the handshake is
-checked here, because the head is parsed already.
+Opening: `http1` parses the request head, `read_handshake` validates it, and the application finds the call
+for the path (404 without one). After the 101 a `WebSocket` replaces `Http1` on the connection. `wsproto`
+handles the frames; the handshake is checked here because the head is already parsed.
 
-How it ends: whoever has enough sends a close frame, and the call is cancelled if it still runs. The codes
-are 1000 when the call is over, also after an error, which was the last message; 1001 when the gateway stops;
-1009 for a message above `LIMITS.http_bytes`; 1013 when the gateway holds too many parts of
-messages; 1011 for a defect of ours; and what the library finds for frames that are none. We wait
-`CLOSING_SECONDS_MAX` for the client's close frame, and then say `lingering_close` without it. The client has
-no way to say only that it will not ask any more.
+Closing: either side sends a close frame, and the call is cancelled if it still runs. The codes are 1000 when
+the call has ended, also after an error message; 1001 when the gateway stops; 1009 for a message above
+`LIMITS.http_bytes`; 1013 when the gateway holds too many partial messages; 1011 for a bug; and `wsproto`'s
+codes for invalid frames. Without the client's close frame, a lingering close follows after
+`CLOSING_SECONDS_MAX`. The client cannot half-close.
 
-What is bounded: a message; the messages that wait for the call (`limits.STREAM_MESSAGES_PENDING_MAX`,
-`limits.STREAM_BYTES_PENDING_MAX`), above which nothing is read from the client; what waits for the
-client, because the call goes on only when the socket takes more. A client that does not read is not read
-from either, so its pings cannot pile up answers. We send no pings: `vanished` finds dead clients.
+Bounds: reading pauses while too many messages wait for the call (`limits.STREAM_MESSAGES_PENDING_MAX`,
+`limits.STREAM_BYTES_PENDING_MAX`), and the call pauses while the socket is full. Reading also pauses while a
+client does not read, so its pings cannot pile up replies. The gateway sends no pings: `vanished` finds dead
+clients.
 """
 
 from __future__ import annotations
@@ -101,7 +98,7 @@ def _tokens(headers: Headers, name: str, *, lower: bool = False) -> list[str]:
 
 
 class WebSocket:
-    """What stands behind a connection after the 101. Created on the event loop; it begins the call."""
+    """The protocol of a connection after the 101. Creating it, on the event loop, starts the call."""
 
     def __init__(self, owner: Socket, application: Application, exchange: Exchange) -> None:
         self._owner = owner
@@ -109,9 +106,9 @@ class WebSocket:
         self._exchange = exchange
         self._frames = Connection(ConnectionType.SERVER)
         self._deaf = False
-        """Broken frames came: what follows them means nothing."""
+        """An invalid frame arrived, so further input is ignored."""
         self._message = bytearray()
-        """What came of a message whose rest has not arrived. Counted by `Application.hold`."""
+        """The received part of an incomplete message. Counted by `Application.hold`."""
         self._pending: deque[bytes] = deque()
         """Whole messages that the call has not taken yet."""
         self._pending_bytes = 0
@@ -128,7 +125,7 @@ class WebSocket:
             self._advance()
 
     def _advance(self) -> None:
-        """Act on frames until the call has enough to do; the rest stays in the library's buffer."""
+        """Process frames until the call's queue is full. The rest stays in the library's buffer."""
         for event in self._frames.events():
             if isinstance(event, CloseConnection):
                 self._close_received(event)
@@ -161,7 +158,7 @@ class WebSocket:
             self._arrived.set()
 
     def _close_received(self, event: CloseConnection) -> None:
-        """The client's close frame, an answer to ours, or frames that are none."""
+        """Handle the client's close frame, or an invalid frame."""
         state = self._frames.state
         if state is ConnectionState.OPEN:
             self._deaf = True
@@ -210,7 +207,7 @@ class WebSocket:
     # --- the end ----------------------------------------------------------------------------------
 
     def _close(self, code: int, reason: str = "") -> None:
-        """End the call and say so, once; the client's answer closes the connection."""
+        """End the call and send a close frame, once. The client's reply closes the connection."""
         self._end_call()
         if self._frames.state is ConnectionState.OPEN:
             self._owner.write(self._frames.send(CloseConnection(code=code, reason=reason)))
@@ -218,7 +215,7 @@ class WebSocket:
             self._owner.resume_reading()
 
     def _leave(self) -> None:
-        """The client has not closed: it may not have come to read our frame yet."""
+        """Start a lingering close, because the client may not have read the close frame yet."""
         self._owner.switch_to(LingeringClose(self._owner))
 
     def _end_call(self) -> None:

@@ -29,7 +29,7 @@ _WHITESPACE: Final = re.compile(r"[ \t\n\r]*")
 _INTEGER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)")
 _NUMBER: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
 _OWN_PREFIX: Final = "etcray."
-"""Our protobuf packages carry it, etcd's do not."""
+"""The prefix of etcray's protobuf packages, which etcd's lack."""
 
 
 def _refuse(text: str) -> NoReturn:
@@ -53,8 +53,7 @@ _scan: Final = json.JSONDecoder(parse_float=_Fraction, parse_constant=_refuse_co
 
 
 def parse_values(body: bytes) -> Iterator[Any]:
-    """The JSON values of a body, which may stand one behind the other. Raises `EtcdError` where the
-    text stops being JSON, after the values before it."""
+    """Yield the concatenated JSON values of a body. Raises `EtcdError` on reaching invalid JSON."""
     text = body.decode("utf-8", errors="replace")
     match = _WHITESPACE.match(text)
     while match is not None and match.end() < len(text):
@@ -123,7 +122,7 @@ def _read_bytes(value: object) -> bytes:
 
 
 def _read_odd_base64(text: str) -> bytes:
-    """URL-safe, unpadded or wrapped base64; raises for what is none at all."""
+    """Decode URL-safe, unpadded or wrapped base64. Raises `EtcdError` for anything else."""
     standard = text.replace("-", "+").replace("_", "/").replace("\n", "").replace("\r", "")
     if "=" not in standard:
         standard += "=" * (-len(standard) % 4)
@@ -196,7 +195,7 @@ _Writer = Callable[[Any], Any] | None
 
 
 class MessageCodec:
-    """Both ways for one message type. Get it from `codec_for`."""
+    """Encodes and decodes one message type. Get it from `codec_for`."""
 
     def __init__(self, descriptor: Descriptor) -> None:
         self._type: type[Message] = GetMessageClass(descriptor)
@@ -206,7 +205,9 @@ class MessageCodec:
         self._writers: dict[int, tuple[str, _Writer]] = {}
 
     def compile(self) -> None:
-        """Apart from the constructor, because message types may contain themselves."""
+        """Build the field codecs. This is separate from the constructor, because message types may be
+        recursive.
+        """
         for field in self._descriptor.fields:
             reader, writer = _field_codec(field)
             self._readers[field.json_name] = self._readers[field.name] = (field.name, reader)

@@ -95,7 +95,7 @@ class JsonGateway:
             return _error_response(error)
 
     def _call(self, route: Route, request: HttpRequest) -> Call:
-        """As in etcd, no certificate makes a user here: it may be that of a proxy."""
+        """Create the call. As in etcd, a certificate does not identify the user here: it may be a proxy's."""
         tally = self._router.tallies.get(route.rpc)
         return Call(route.rpc, _metadata(request.headers), tally, request.peer, is_named=False)
 
@@ -117,7 +117,9 @@ class JsonGateway:
     async def _stream(
         self, route: Route, handler: StreamHandler, body: bytes, call: Call, seconds: float | None
     ) -> HttpResponse:
-        """The head waits for the first message, because until then the call may still fail."""
+        """Start a streaming call. The response head waits for the first message, because the call may fail
+        before it.
+        """
         values = parse_values(body)
         try:
             first = [_encode_request(route, value) for value in _first(values)]
@@ -137,8 +139,7 @@ class JsonGateway:
         return HttpResponse(200, JSON, beginning, chunks=_until_error(results))
 
     def exchange(self, request: HttpRequest) -> Exchange | HttpResponse:
-        """The call behind a WebSocket: any path will do, also that of a unary call, which is over after
-        one answer."""
+        """Return the call for a WebSocket. A unary call is allowed too, and ends after one response."""
         route = _route(request)
         if route is None:
             return text_response(404, "Not Found")
@@ -177,8 +178,9 @@ class JsonGateway:
         call: Call,
         seconds: float | None,
     ) -> AsyncGenerator[bytes, None]:
-        """The time-out is around each step, because it must not fire while the client's socket is
-        waited for, outside of this generator."""
+        """Yield the response lines. The timeout wraps each step, because it must not fire outside this
+        generator, during a wait for the socket.
+        """
         deadline = None if seconds is None else asyncio.get_running_loop().time() + seconds
         try:
             audit = self._router.audit
@@ -202,7 +204,7 @@ class JsonGateway:
 
 @contextmanager
 def _counted(call: Call, audit: Audit | None, request: bytes = b"") -> Generator[list[int]]:
-    """As gRPC counts its own calls. In the list belongs how many bytes were answered."""
+    """Count and audit a call as gRPC does. The caller stores the bytes sent in the yielded list."""
     sent = [0]
     times = call.tally.begin()
     began_at = monotonic()
@@ -257,7 +259,7 @@ async def _decoded(route: Route, messages: AsyncIterator[bytes]) -> AsyncGenerat
 
 
 def _first(values: Iterator[Any]) -> Iterator[Any]:
-    """At most one value of what follows; the rest stays there."""
+    """Yield only the first value, leaving the rest in the iterator."""
     for value in values:
         yield value
         return
@@ -281,7 +283,7 @@ def _encode_request(route: Route, value: object) -> bytes:
 
 
 def _of_stream(route: Route, error: EtcdError) -> EtcdError:
-    """What becomes of a request of a stream that is no JSON."""
+    """Convert the error for invalid JSON in a stream's request."""
     if route.client_streams and error.code is Code.INVALID_ARGUMENT:
         return EtcdError(Code.UNKNOWN, error.message)
     return error
@@ -295,7 +297,7 @@ def _larger_than_max(size: int, most: int) -> EtcdError:
 
 
 def _metadata(headers: Headers) -> HeaderFields:
-    """What a gRPC client would send as metadata."""
+    """Extract the gRPC metadata from HTTP headers."""
     fields = []
     for name, value in headers.items():
         if name == "authorization":

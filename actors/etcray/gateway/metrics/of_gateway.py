@@ -1,4 +1,4 @@
-"""A gateway's calls as gRPC's servers count them, and what else it does."""
+"""The gateway's metrics: gRPC's standard server metrics, and etcray's own."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def add_gateway(page: Page, counted: GatewayCounters, traffic: Traffic, tallies:
 
 
 def _add_calls(page: Page, tallies: Mapping[str, Tally]) -> None:
-    """All methods and codes from the beginning on: a rate needs a zero to begin with."""
+    """List all methods and codes from the start, because `rate` needs an initial zero."""
     methods = []
     for path, tally in tallies.items():
         service, _, method = path.removeprefix("/").rpartition("/")

@@ -1,4 +1,4 @@
-"""What the history says of itself."""
+"""The history's metrics."""
 
 from __future__ import annotations
 

@@ -99,7 +99,7 @@ def _add_disk(page: Page, status: MemberStatus, counts: MemberCounts) -> None:
 
 
 def _add_quotas(page: Page, status: MemberStatus) -> None:
-    """Of prefixes, if there are any."""
+    """Add the prefix quotas, if there are any."""
     named = [(labels(prefix=show_key(key)), used, quota) for key, used, quota in status.prefix_quotas]
     if named:
         used = [(name, one) for name, one, _ in named]

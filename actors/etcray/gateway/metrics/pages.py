@@ -27,17 +27,17 @@ from etcray_storage.types import NOBODY, MemberId
 
 PATH: Final = "/metrics"
 ANSWER_SECONDS_MAX: Final = 5.0
-"""For a member, or the history, to say how it is. Prometheus itself waits for 10 seconds."""
+"""The status timeout for a member or the history. Prometheus itself waits for 10 seconds."""
 
 _MEMBER: Final = re.compile("[0-9a-f]{1,16}")
 
 
 class AwayError(Exception):
-    """Whoever the page is about does not answer."""
+    """The process whose metrics were requested does not answer."""
 
 
 class MetricsPages:
-    """Of one gateway."""
+    """Serves the metrics routes of one gateway."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class MetricsPages:
         self._counters = counters
 
     async def handle(self, request: HttpRequest, member: MemberId = NOBODY) -> HttpResponse:
-        """`member`: whose port the request came to, if it is not the gateway's own."""
+        """`member`: set if the request came to that member's port."""
         kind, _, which = request.target.partition("?")[0].removeprefix(PATH).strip("/").partition("/")
         page = Page()
         try:
@@ -100,7 +100,7 @@ class MetricsPages:
         add_history(page, status)
 
     async def _targets(self) -> HttpResponse:
-        """Without an answer Prometheus keeps the list that it has."""
+        """List the scrape targets. After an error Prometheus keeps its previous list."""
         statuses = [status for status in await self._context.dispatcher.statuses() if status.members]
         if not statuses:
             raise AwayError("no member answers")

@@ -1,4 +1,4 @@
-"""All there is to scrape, as Prometheus' HTTP service discovery wants it."""
+"""The scrape targets, in the format of Prometheus' HTTP service discovery."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ HISTORY_JOB: Final = "etcray-history"
 
 
 class Target(TypedDict):
-    """Where it is, and what is said of it."""
+    """The addresses and labels of a target."""
 
     targets: list[str]
     labels: dict[str, str]
@@ -22,8 +22,9 @@ class Target(TypedDict):
 def list_targets(
     cluster: str, members: Iterable[ListedMember], endpoints: Sequence[str], *, has_history: bool
 ) -> list[Target]:
-    """Each member is scraped through the gateway that stands for it. One that has not started yet is not
-    listed: it has no name."""
+    """List the targets. Each member is scraped through its assigned gateway. One that has not started has no
+    name, and is left out.
+    """
     addresses = [endpoint.partition("://")[2] for endpoint in endpoints]
     scheme = endpoints[0].partition("://")[0] if endpoints else ""
     names = {member.id: member.name for member in members}

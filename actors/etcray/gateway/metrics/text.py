@@ -13,12 +13,12 @@ _ESCAPES: Final = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n"})
 
 
 def labels(**values: str) -> str:
-    """As they stand between the braces."""
+    """Format labels as they appear between the braces."""
     return ",".join([f'{name}="{value.translate(_ESCAPES)}"' for name, value in values.items()])
 
 
 class Page:
-    """Grows by whole metrics: a name may be added once."""
+    """A metrics page under construction. Each name may be added only once."""
 
     def __init__(self) -> None:
         self._lines: list[str] = []
@@ -64,7 +64,7 @@ class Page:
             )
 
     def process(self, used: ProcessUsage) -> None:
-        """The names that every exporter has."""
+        """Add the standard process metrics."""
         self.counter("process_cpu_seconds_total", "User and system CPU time, in seconds.", used.cpu_seconds)
         self.gauge("process_resident_memory_bytes", "Resident memory, in bytes.", used.resident_bytes)
         self.gauge("process_virtual_memory_bytes", "Virtual memory, in bytes.", used.virtual_bytes)

@@ -1,4 +1,4 @@
-"""Changes of the members, as a request has them: to the supervisor's goals, and what becomes of those."""
+"""Converts requests for membership changes to the supervisor's goals, and reports their progress."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ from etcray.protocol.goals import (
 from etcray.protocol.status import ClusterStatus, decode_status
 
 CHANGE_SECONDS: Final = 600.0
-"""A change that is not done by then is reported; what was begun goes on."""
+"""A change that takes longer is reported as unfinished. Steps already begun continue."""
 LOOK_SECONDS: Final = 0.3
-"""Between two looks at what is being done."""
+"""The interval between progress polls."""
 
 
 class Wanted(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
@@ -38,11 +38,11 @@ class Wanted(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
 
     change: Literal["add", "replace", "remove", "promote", "lead", "resize"]
     member: str = ""
-    """Name or id of whom it is about; not for `add` and `resize`."""
+    """The member's name or ID; not for `add` and `resize`."""
     name: str = ""
     """Of the new member, for `add` and `replace`; empty: one is chosen."""
     learner: bool = False
-    """For `add`: it stays one."""
+    """For `add`: do not promote the new member."""
     voters: int = 0
     """For `resize`: 1, 3, 5 or 7."""
     dry_run: bool = False
@@ -85,8 +85,9 @@ async def foresee(supervisor: SupervisorChannel, goal: Goal) -> Forecast:
 
 
 async def tell(supervisor: SupervisorChannel, reaching: asyncio.Future[str]) -> AsyncGenerator[bytes, None]:
-    """Lines with `doing`, whenever that is something else; the last one has `done`, or why not as `error`. If
-    the client leaves, the change goes on."""
+    """Yield a line with `doing` whenever the progress changes, and a last one with `done` or `error`. The
+    change continues if the client leaves.
+    """
     told = ""
     try:
         while not reaching.done():

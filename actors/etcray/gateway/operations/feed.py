@@ -1,4 +1,4 @@
-"""Looks at the cluster once a second, for all who follow; not at all while nobody does."""
+"""Polls the cluster once a second for all subscribers, and not at all without one."""
 
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ from etcray.protocol.status import ClusterStatus, decode_status
 from etcray.support.log_files import in_order
 
 PERIOD_SECONDS: Final = 1.0
-"""Between two looks."""
+"""The interval between polls."""
 SAMPLES_MAX: Final = 11
-"""What happens in a second is the mean of the last ten."""
+"""Rates are averaged over the ten intervals between these samples."""
 EVENTS_MAX: Final = 500
-"""Of the logs that are kept for who begins to follow; the newest."""
+"""The newest events that are kept for new subscribers."""
 FOLLOWERS_MAX: Final = 64
 """One more is refused: 429."""
 ANSWER_SECONDS: Final = 3.0
-"""The supervisor is taken to be away after that."""
+"""The timeout of the supervisor's status call."""
 
 
 class SupervisorUnreachableError(Exception):
-    """The call failed: the supervisor is dead, or the way to it is."""
+    """A call failed because the supervisor is dead or cannot be reached."""
 
 
 class SupervisorChannel(Protocol):
-    """The way to the supervisor. Every method may raise `SupervisorUnreachableError`."""
+    """The calls of a gateway to the supervisor. Every method may raise `SupervisorUnreachableError`."""
 
     async def status(self) -> bytes:
         """An encoded `ClusterStatus`."""
@@ -49,26 +49,28 @@ class SupervisorChannel(Protocol):
 
 
 Lines = Callable[[], list[str]]
-"""What the logs have since the last call. It waits for disks."""
+"""Returns the log lines written since the last call. It blocks on disk I/O."""
 
 
 class Feed:
-    """Of one gateway."""
+    """The cluster status feed of one gateway."""
 
     def __init__(
         self, context: ServiceContext, tallies: Mapping[str, Tally], counters: Callable[[], GatewayCounters]
     ) -> None:
         self.supervisor: SupervisorChannel | None = None
-        """None: there is none, and nothing to be seen."""
+        """None if the gateway runs without a supervisor."""
         self.logs: Callable[[ClusterStatus, Callable[[], ClusterStatus]], Lines] | None = None
-        """Finds the logs of a cluster that is so, and is later as the function says."""
+        """Takes the current status and a function that returns later ones. Returns a reader of the cluster's
+        logs.
+        """
         self.followers = 0
         self._context = context
         self._tallies = tallies
         self._counters = counters
         self._task: asyncio.Task[None] | None = None
         self._news = asyncio.Event()
-        """Set, and replaced, with each look."""
+        """Set and replaced after each poll."""
         self._looks = 0
         self._overview = b""
         self._samples: deque[Sample] = deque(maxlen=SAMPLES_MAX)
@@ -76,11 +78,12 @@ class Feed:
         self._lines: Lines | None = None
         self._events: deque[dict[str, Any]] = deque(maxlen=EVENTS_MAX)
         self._event_count = 0
-        """All that were ever in there."""
+        """The number of events ever added."""
 
     async def follow(self, *, with_events: bool) -> AsyncGenerator[bytes, None]:
-        """An `Overview` on each line, and with it as `events` what the logs have behind the last line; null
-        for who may not see that."""
+        """Yield one overview per line. Its `events` are the log events since the last line, or null without
+        `with_events`.
+        """
         self.followers += 1
         seen = told = 0
         try:
@@ -105,7 +108,7 @@ class Feed:
                 self._stop()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """By a defect, which those who follow are to hear of."""
+        """Wake the subscribers if the task has failed, so that they raise its exception."""
         if task is self._task:
             self._news.set()
 
@@ -125,7 +128,7 @@ class Feed:
             self._looks += 1
             news, self._news = self._news, asyncio.Event()
             news.set()
-            # The second look comes soon: until then there is nothing to say of what happens in a second.
+            # Poll again soon after the first time, because rates need two samples.
             pause = PERIOD_SECONDS if len(self._samples) > 1 else PERIOD_SECONDS / 4
             await asyncio.sleep(max(0.0, begun + pause - loop.time()))
 
@@ -149,7 +152,7 @@ class Feed:
         await self._read_logs(self._status)
 
     async def _ask(self) -> str:
-        """Why there is nothing new; empty if there is."""
+        """Fetch the supervisor's status. Returns the problem, or an empty string."""
         assert self.supervisor is not None, "followed without a supervisor"
         try:
             async with asyncio.timeout(ANSWER_SECONDS):

@@ -1,5 +1,5 @@
 # etcray: pure
-"""One look at the cluster for JSON: what `etcray status --json` prints, and what happens in a second."""
+"""The cluster overview as JSON: the output of `etcray status --json`, with rates and latencies."""
 
 from __future__ import annotations
 
@@ -17,25 +17,27 @@ from etcray.protocol.status import ClusterStatus, as_json
 from etcray_storage.types import MemberId
 
 CALLS: Final = {path: method.rpc.shown_as for path, method in METHODS.items() if method.rpc.shown_as}
-"""Whose latency is shown, and what they are called there."""
+"""The calls whose latency is shown, with their display names."""
 
 
 class Sample(NamedTuple):
-    """What was seen at one moment."""
+    """The counters at one moment."""
 
     at: float
-    """Seconds of a clock that only goes forward."""
+    """Monotonic time in seconds."""
     members: Mapping[MemberId, MemberStatus]
-    """Those that answered."""
+    """The members that answered."""
     calls: Mapping[str, Durations]
     """This gateway's, by `CALLS`."""
     writes: int = 0
-    """Of the whole cluster since the first sample, as `reads`: also of members that are gone by now."""
+    """Like `reads`, the cluster's total since the first sample, including members that have since gone."""
     reads: int = 0
 
 
 def following(before: Sample | None, now: Sample) -> Sample:
-    """With what happened since the one before. Every member applies all writes, and one answers a read."""
+    """Return the sample with running totals. Every member applies each write, but only one answers each
+    read.
+    """
     if before is None:
         return now
     writes = reads = 0
@@ -62,7 +64,7 @@ class LatencyView(msgspec.Struct, frozen=True, kw_only=True):
 
 
 _FOR_OPERATORS: Final = ("client_tls", "authority", "tuning")
-"""Of a status: who may only look need not know where certificates are."""
+"""Status fields that are hidden from ordinary users, such as the paths of certificates."""
 
 
 def look(
@@ -74,8 +76,9 @@ def look(
     before: Sample,
     now: Sample,
 ) -> dict[str, Any]:
-    """`before`: the oldest sample that still counts; `now` itself if it is the first. `problem`: why this is
-    not how the cluster is now; empty if it is."""
+    """Build the overview. `before`: the oldest sample in the window, or `now` for the first. `problem`: why
+    the status may be outdated; empty if it is current.
+    """
     shown = as_json(status)
     for name in _FOR_OPERATORS:
         del shown[name]
@@ -101,8 +104,7 @@ def look(
 
 
 def _measured(member: MemberId, before: Sample, now: Sample) -> dict[str, float]:
-    """What it takes, and does: every member applies all writes, and answers reads of its own. Nothing if it
-    does not answer."""
+    """Return a member's resource use and request rates; empty if it does not answer."""
     status, old = now.members.get(member), before.members.get(member)
     if status is None or status.counts is None:
         return {}
@@ -137,7 +139,7 @@ def _latency(
 def _timed(
     names: Mapping[MemberId, str], leader: MemberId, sample: Sample
 ) -> dict[tuple[str, str], Durations]:
-    """By stage and what it is of; calls first, then what the leader waits for."""
+    """Return the histograms by stage and subject: calls first, then the leader's stages."""
 
     def name(member: MemberId) -> str:
         return names.get(member, f"{member:x}")

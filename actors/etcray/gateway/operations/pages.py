@@ -28,18 +28,19 @@ from etcray_storage.errors import Code, EtcdError
 
 BODY_BYTES_MAX: Final = 4096
 CHANGES_MAX: Final = 4
-"""Of one gateway at a time; each holds a thread of the supervisor."""
+"""Concurrent changes through one gateway. Each holds a thread of the supervisor."""
 
 LOOKS_ALLOWED: Final = 30
-"""After so many it is asked again whether the follower may."""
+"""A subscriber's permission is checked again after this many updates."""
 
 _LINES: Final = "application/x-ndjson"
 _NO_SUPERVISOR: Final = error_response(501, "unavailable", "this gateway has no supervisor")
 
 
 class ClusterPages:
-    """Of one gateway. While users count, the state of the cluster is for all of them, as etcd's is; its logs,
-    in which there are keys, and changes are for the role root."""
+    """Serves /cluster. With authentication enabled, any user may read the status, as in etcd. Changes, and
+    the logs, which name keys, need the role root.
+    """
 
     def __init__(self, feed: Feed, context: ServiceContext) -> None:
         self.feed = feed
@@ -74,7 +75,7 @@ class ClusterPages:
     async def _while_allowed(
         self, by: By | None, looks: AsyncGenerator[bytes, None]
     ) -> AsyncGenerator[bytes, None]:
-        """Ends when what was allowed at the beginning is not any more; who asks again hears why."""
+        """Yield updates until the user's permissions change. A new request then gets the reason."""
         was_root, sent = await self._is_root(by), 0
         async with aclosing(looks):
             async for look in looks:

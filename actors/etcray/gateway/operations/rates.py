@@ -1,5 +1,5 @@
 # etcray: pure
-"""What happened in the last seconds, from what was counted since the beginning."""
+"""Computes recent rates and latencies from cumulative counters."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from etcray.protocol.counts import Durations
 
 
 class Took(NamedTuple):
-    """How long things of one sort took."""
+    """The latency summary of one operation."""
 
     times: int
     median_ms: float
@@ -17,12 +17,14 @@ class Took(NamedTuple):
 
 
 def per_second(before: float, after: float, seconds: float) -> float:
-    """0 where a process began anew in between, and with it its count."""
+    """Return a counter's rate; 0 if a restart has reset it."""
     return max(0.0, after - before) / seconds if seconds > 0 else 0.0
 
 
 def took(before: Durations | None, after: Durations) -> Took | None:
-    """None if there was nothing. If the process began in between, `before` is None, or has larger counts."""
+    """Summarise the durations between two samples; None if there are none. After a restart `before` is None,
+    or has larger counts.
+    """
     counts = after.counts
     if before is not None:
         between = [new - old for new, old in zip(counts, before.counts, strict=True)]
@@ -35,7 +37,7 @@ def took(before: Durations | None, after: Durations) -> Took | None:
 
 
 def _quantile(first: float, counts: list[int], rank: float) -> float:
-    """Within its range as if all of them were spread over it evenly. The last range has no end."""
+    """Interpolate a quantile linearly within its bucket. The last bucket has no upper bound."""
     below, start, end = 0, 0.0, first
     for place, count in enumerate(counts):
         if below + count >= rank:

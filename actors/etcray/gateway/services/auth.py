@@ -1,7 +1,7 @@
 """etcdserverpb.Auth: users, roles, and logins.
 
-What may be said of users and roles, and by whom, the state machine decides. Here passwords become hashes
-before anything is sent on, so that no log and no file ever has one, and logins become tokens.
+The state machine validates changes and checks permissions. This module hashes passwords before they are
+forwarded, so that no log or file has one, and issues tokens for logins.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _COMMANDS: Final[dict[str, tuple[CommandKind, Any]]] = {
     "RoleGrantPermission": (CommandKind.ROLE_GRANT_PERMISSION, rpc.AuthRoleGrantPermissionRequest),
     "RoleRevokePermission": (CommandKind.ROLE_REVOKE_PERMISSION, rpc.AuthRoleRevokePermissionRequest),
 }
-"""Methods that go on as they are."""
+"""Methods that are forwarded unchanged."""
 _READS: Final[dict[str, tuple[ReadKind, Any]]] = {
     "AuthStatus": (ReadKind.AUTH_STATUS, rpc.AuthStatusRequest),
     "UserGet": (ReadKind.USER_GET, rpc.AuthUserGetRequest),
@@ -134,7 +134,7 @@ class AuthService:
         return await self._propose(CommandKind.USER_CHANGE_PASSWORD, message.SerializeToString(), call)
 
     async def _hide(self, message: Any, call: Call) -> None:
-        """The password becomes a hash; not for somebody who may not do that, because it takes a while."""
+        """Replace the password by its hash. Hashing is slow, so the caller's permission is checked first."""
         password, message.password = message.password, ""
         check_length(password)
         await self._context.demand(call, Right.ADMIN)

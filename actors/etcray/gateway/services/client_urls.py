@@ -1,13 +1,12 @@
-"""Which client URL is which member's.
+"""Assigns client URLs to members.
 
-In etcd every member has client URLs of its own, and tools ask each of them for itself (`etcdctl endpoint
-status --cluster`). Here any gateway serves for all members, and there may be more or fewer of them. So the
-members are dealt out to the gateways, in the order of their names:
+In etcd every member has its own client URLs, and tools query each (`etcdctl endpoint status --cluster`). Here
+any gateway serves all members, and their numbers may differ. So members are assigned to gateways in the order
+of their names:
 
 - With a gateway for each member, a gateway's URL is its member's.
-- Members that share a gateway have one port of their own each (`member_ports`), all but one. That one is the
-  leader, if it is among them, and the gateway's URL is its URL: so whoever follows the list always knows
-  all gateways.
+- Of members that share a gateway, one has the gateway's URL: the leader, if it is among them. The others get
+  a port each (`member_ports`). So a client that follows the member list always knows all gateways.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from etcray_storage.types import MemberId
 
 
 def deal(members: Iterable[tuple[str, MemberId]], gateways: int) -> list[list[MemberId]]:
-    """For whom each gateway stands. Members come with their names; one that has none has not started yet."""
+    """Return the members of each gateway. A member without a name has not started, and is left out."""
     started = [member for name, member in sorted(members) if name]
     if not started:
         return [[] for _ in range(gateways)]
@@ -26,5 +25,5 @@ def deal(members: Iterable[tuple[str, MemberId]], gateways: int) -> list[list[Me
 
 
 def front_of(sharing: Sequence[MemberId], leader: MemberId) -> MemberId:
-    """Whose URL is that of the gateway which these members share."""
+    """Return the member that has the URL of the gateway which these members share."""
     return leader if leader in sharing else sharing[0]

@@ -1,10 +1,8 @@
-"""etcdserverpb.Cluster: the members, and how they change.
+"""etcdserverpb.Cluster: the member list and membership changes.
 
-A change goes through the same proposals as a put, alone in its batch, so it happens exactly once
-whatever becomes of leaders and gateways meanwhile. The rules are not here: what follows from the members
-alone is decided where the change is applied (`machine.members`), what only the leader can know is
-checked by the leader before (`node.reconfiguration`). Here a request is only made complete: URLs are
-looked at, and a new member gets its id.
+A change is proposed like a put, alone in its batch, so it happens exactly once despite failovers. The state
+machine checks the rules that depend only on the member list, and the leader checks the rest before it appends
+the entry. This module only validates URLs and gives a new member its ID.
 """
 
 from __future__ import annotations
@@ -65,7 +63,7 @@ class ClusterService:
         return await self._answer(reply, rpc.MemberRemoveResponse)
 
     async def member_update(self, request: bytes, call: Call) -> bytes:
-        """As in etcd, the URLs are not looked at."""
+        """As in etcd, the URLs are not validated."""
         message = parse_message(rpc.MemberUpdateRequest, request)
         command = MemberUpdate(MemberId(message.ID), tuple(message.peerURLs))
         reply = await self._propose(CommandKind.MEMBER_UPDATE, command, call.by)
@@ -91,8 +89,7 @@ class ClusterService:
         return await self._context.dispatcher.propose(kind, encoded, by)
 
     async def _answer(self, reply: Reply, response_type: Any) -> bytes:
-        """The response, which says nothing of revisions. Members are shown with where this gateway's clients
-        find them."""
+        """Build the response, without a revision, and with the client URLs that this gateway assigns."""
         without_revision = Reply(0, reply.body, reply.member, reply.term)
         response = response_type.FromString(self._context.answer(without_revision))
         urls = await self.client_urls([(member.name, MemberId(member.ID)) for member in response.members])
@@ -102,7 +99,9 @@ class ClusterService:
         return encoded
 
     async def client_urls(self, members: Sequence[tuple[str, MemberId]]) -> dict[MemberId, list[str]]:
-        """See the module of that name. A member without a port of its own has that of the gateway."""
+        """Return the URLs that `client_urls` assigns. A member without its own port gets the gateway's
+        URL.
+        """
         context = self._context
         urls: dict[MemberId, list[str]] = {}
         dealt = deal(members, len(context.endpoints))

@@ -26,7 +26,7 @@ SERVER_VERSION = "3.7.1"
 CLUSTER_VERSION = "3.7.0"
 STORAGE_VERSION = "3.7.0"
 ANYBODY: Final[By] = ("", 0, 0, 0)
-"""Somebody of whom nothing is known."""
+"""An anonymous user."""
 
 
 @final
@@ -61,12 +61,13 @@ class ServiceContext:
         self.endpoints = endpoints
         """The client URLs of all gateways, by their indexes; replaced as a whole when they change."""
         self.place = 0
-        """Of this gateway's URL among them."""
+        """The index of this gateway's URL in `endpoints`."""
         self.defragmented: dict[MemberId, tuple[MemberId, int]] = {}
-        """By member: at whose port that was asked for last, and what was compacted by then."""
+        """By member: the port of its last defragmentation request, and its compact revision then."""
         self._header_member = MemberId(-1)
-        """Who answered last, and in which term: nearly always the same leader, so most of its headers is
-        kept."""
+        """The member that answered last. It rarely changes, so the constant parts of its header are
+        cached.
+        """
         self._header_term = Term(-1)
         self._header_start = b""
         self._header_end = b""
@@ -87,7 +88,7 @@ class ServiceContext:
         return self._header + reply.body
 
     def admit(self, call: Call) -> Awaitable[None] | None:
-        """Find out who calls, and refuse a call that asks for a leader while there is none."""
+        """Identify the caller, and refuse a call that requires a leader while there is none."""
         if call.credential is not None and not self.callers.knows(call):
             return self._identify(call)
         return self._require_leader() if call.wants_leader else None
@@ -102,8 +103,9 @@ class ServiceContext:
             raise error_by_number(NO_LEADER.number)
 
     async def caller_of(self, request: HttpRequest) -> By | None:
-        """Who sends a plain request: by token, or by certificate. None: nobody said who. Raises EtcdError if
-        the cluster has to be asked, and does not answer."""
+        """Identify the user of a plain request by token or certificate; None if anonymous. Raises EtcdError
+        if the members have to be asked and do not answer.
+        """
         call = Call(request.target, request.headers, None, request.peer)
         if not self.callers.knows(call):
             await self.callers.identify(call)
@@ -112,14 +114,15 @@ class ServiceContext:
     def may(
         self, by: By | None, right: Right, key: bytes = b"", range_end: bytes = b""
     ) -> asyncio.Future[Reply]:
-        """For what is no command and no read. Fails with the EtcdError that says no. Where no leader is known
-        any member answers: those who mend a broken cluster need to see its state."""
+        """Check a permission outside a command or read. The future fails with an EtcdError if it is denied.
+        Without a known leader any member answers, so that operators can inspect a broken cluster.
+        """
         question = encode_auth(PermissionCheck(right, key, range_end))
         is_led = self.dispatcher.delivery.leader != NO_MEMBER
         return self.dispatcher.read(ReadKind.MAY, question, by or ANYBODY, serializable=not is_led)
 
     async def demand(self, call: Call, right: Right) -> None:
-        """Raises EtcdError if the caller may not."""
+        """Raises EtcdError if the caller lacks this right."""
         if self.dispatcher.delivery.leader == NO_MEMBER:
             await self.dispatcher.has_leader()  # and find it
         await self.may(call.by, right)
@@ -149,6 +152,6 @@ class ResponseTicket(Ticket):
 
 
 def check_size(request: bytes) -> None:
-    """Refuse what must not enter the log."""
+    """Refuse a request that is too large for the log."""
     if len(request) > LIMITS.request_bytes:
         raise error_by_number(REQUEST_TOO_LARGE.number)

@@ -28,7 +28,7 @@ _NOT_HERE: Final = (
 
 
 def check(request: DowngradeRequest) -> None:
-    """Raises EtcdError for everything but the question whether the target is valid, if it is."""
+    """Raises EtcdError, except for a cancellation or the validation of a valid target."""
     if request.action == DowngradeRequest.CANCEL:
         return  # there is none, which is no error
     found = _TARGET.fullmatch(request.version)

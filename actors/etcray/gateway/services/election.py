@@ -1,7 +1,7 @@
-"""v3electionpb.Election: leader election for clients that can do nothing but call.
+"""v3electionpb.Election: leader election for clients without their own recipe.
 
-Where etcd differs: a campaign whose key was lost while it waited (its lease ended) is answered
-"election: not leader" here; etcd reports it as won.
+Where etcd differs: a campaign whose key was lost while it waited (its lease ended) is answered "election: not
+leader" here; etcd reports it as won.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class ElectionService:
         return answer.header
 
     async def resign(self, request: bytes, call: Call) -> bytes:
-        """Who does not lead any more has nothing to give up, and that is success."""
+        """Give up the leadership. This also succeeds if the caller no longer leads."""
         leader = _leader_of(parse_message(election.ResignRequest, request))
         header = await self._line.leave(leader.key, leader.rev, call)
         return election.ResignResponse(header=header).SerializeToString()
@@ -86,7 +86,7 @@ class ElectionService:
     async def _proclamations(
         self, prefix: bytes, call: Call
     ) -> AsyncGenerator[election.LeaderResponse, None]:
-        """Each revision once, also when a watch had to begin anew behind a compaction."""
+        """Yield each leader value once, even if a watch restarts after a compaction."""
         told = 0
         while True:
             answer = await self._line.oldest(prefix, call)

@@ -74,7 +74,7 @@ class LeaseService:
         return await self._read(ReadKind.LEASE_LEASES, request, call.by)
 
     async def _read(self, kind: ReadKind, request: bytes, by: By | None) -> bytes:
-        """By the leader, because only its clock runs."""
+        """Read from the leader, which alone tracks lease expiry."""
         return self._context.answer(await self._dispatcher.read(kind, request, by, serializable=False))
 
     def _keep_alive(self, call: Call, responses: Responses) -> Conversation:
@@ -85,7 +85,7 @@ class LeaseService:
 
 @final
 class _Renewal(Ticket):
-    """One request. Its answer waits here for those to what came before it."""
+    """One renewal. Its response waits here until all earlier ones are sent."""
 
     __slots__ = ("_renewals", "answer", "error", "is_settled")
 
@@ -124,10 +124,10 @@ class _Renewals(Conversation):
         self._waiting: list[_Renewal] = []
         """Oldest first. A later one may be answered earlier: then it waits for the others."""
         self._is_responding = False
-        """The answers that are there leave soon."""
+        """A call of `_respond` is scheduled."""
         self._has_ended = False
         self._error: EtcdError | None = None
-        """What the client is told behind the answers to what came before."""
+        """Sent after the responses to all earlier requests."""
         self.is_over = False
         if guard is not None:
             guard.enter(responses.fail)
@@ -154,7 +154,7 @@ class _Renewals(Conversation):
             self._respond()
 
     def settled(self) -> None:
-        """One more is. Those that are settled together are answered together."""
+        """Called when a renewal is settled. Renewals that are settled together are answered together."""
         if len(self._waiting) == 1:
             self._respond()
         elif not self._is_responding:
@@ -162,7 +162,7 @@ class _Renewals(Conversation):
             asyncio.get_running_loop().call_soon(self._respond)
 
     def _respond(self) -> None:
-        """With what has its turn now."""
+        """Send the responses that are next in order."""
         self._is_responding = False
         if self.is_over:
             return

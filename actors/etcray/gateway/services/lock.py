@@ -1,4 +1,4 @@
-"""v3lockpb.Lock: a lock for clients that can do nothing but call."""
+"""v3lockpb.Lock: a lock for clients without their own recipe."""
 
 from __future__ import annotations
 

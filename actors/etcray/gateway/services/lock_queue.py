@@ -1,13 +1,11 @@
-"""The recipe behind locks and elections: keys under one prefix, and the oldest one has its turn.
+"""The recipe behind locks and elections: a queue of keys under one prefix, in which the oldest key wins.
 
-Whoever wants a turn creates a key that hangs on its lease. The key's create revision is its place in
-the line: nobody can overtake, and it is the fencing token of whoever holds the turn. To wait means to
-watch only the newest key that is older than one's own, so that a key that goes wakes one waiter and not
-all. A holder that dies loses its key with its lease.
+Each contender creates a key with its lease. The key's create revision is its position in the queue, and the
+holder's fencing token. A waiter watches only the newest key that is older than its own, so a deletion wakes
+one waiter. A holder that dies loses its key with its lease.
 
-Everything goes through the gateway's own services, so requests are checked, batched and retried as
-those of any client. Errors of the store come back with the code Unknown, as with etcd: there they have
-passed through etcd's own client.
+All requests go through the gateway's own services, so they are checked, batched and retried like any
+client's. Store errors get the code Unknown, as in etcd, where they pass through etcd's own client.
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ LOCK_LEASE_SECONDS: Final = 60
 
 
 class Place(NamedTuple):
-    """A key in the line."""
+    """A key in the queue."""
 
     key: bytes
     revision: int
@@ -39,12 +37,12 @@ class Place(NamedTuple):
     """False: the key was there already, from an earlier call with the same lease."""
     value: bytes
     first: bool
-    """It had its turn at once."""
+    """It was at the head of the queue at once."""
     header: rpc.ResponseHeader
 
 
 class LockQueue:
-    """The operations on such lines. Stateless but for what it does in the background."""
+    """The operations on such queues. It has no state but its background tasks."""
 
     def __init__(
         self,
@@ -70,8 +68,9 @@ class LockQueue:
     # --- joining and leaving ----------------------------------------------------------------------
 
     async def join(self, prefix: bytes, lease: int, value: bytes, call: Call) -> Place:
-        """Take a place for this lease, or find the one that it has. A caller that leaves while this is
-        under way does not keep a place that it never heard of."""
+        """Enqueue a key for this lease, or find its existing one. A new key is removed again if the caller is
+        cancelled meanwhile.
+        """
         joining = asyncio.ensure_future(self._join(prefix, lease, value, call))
         try:
             return await asyncio.shield(joining)
@@ -111,7 +110,7 @@ class LockQueue:
         return (await self.commit(txn, call)).header
 
     def _leave_later(self, place: Place, call: Call) -> None:
-        """For a caller that is gone: nobody waits for this."""
+        """Remove the key in the background, for a caller that has gone."""
 
         async def leave() -> None:
             with suppress(EtcdError):
@@ -122,8 +121,9 @@ class LockQueue:
     # --- waiting ----------------------------------------------------------------------------------
 
     async def wait_for_turn(self, prefix: bytes, place: Place, call: Call) -> rpc.ResponseHeader | None:
-        """Return once all places before this one are gone: the header of a read that found this place
-        still there, or None if it was lost meanwhile. Whoever does not wait to the end loses the place."""
+        """Wait until all older keys are gone. Returns the header of a read that found this key, or None if it
+        was lost. The key is removed if the wait is interrupted.
+        """
         if place.first:
             return place.header
         try:
@@ -171,7 +171,7 @@ class LockQueue:
     # --- reading and writing ----------------------------------------------------------------------
 
     async def oldest(self, prefix: bytes, call: Call) -> rpc.RangeResponse:
-        """Who has the turn."""
+        """Read the key at the head of the queue."""
         return await self.range(_by_age(prefix, rpc.RangeRequest.ASCEND), call)
 
     async def write(self, key: bytes, revision: int, value: bytes, lease: int, call: Call) -> rpc.TxnResponse:

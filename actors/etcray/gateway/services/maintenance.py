@@ -56,7 +56,7 @@ _UINT32: Final = (1 << 32) - 1
 
 class MaintenanceService:
     def __init__(self, context: ServiceContext, member: MemberId = NOBODY) -> None:
-        """`member`: whose port this is served at, if it is not the gateway's own."""
+        """`member`: set if this serves that member's port."""
         self._context = context
         self._member = member
 
@@ -110,7 +110,7 @@ class MaintenanceService:
         return rpc.DowngradeResponse(header=header, version=downgrade.VERSION).SerializeToString()
 
     async def hash(self, request: bytes, call: Call) -> bytes:
-        """Of everything that the member has applied, however little of it is left: the state hash."""
+        """Return the member's state hash, which covers everything that it has applied, even if compacted."""
         parse_message(rpc.HashRequest, request)
         await self._context.demand(call, Right.ADMIN)
         status = await self._caught_up()
@@ -153,13 +153,12 @@ class MaintenanceService:
         ).SerializeToString()
 
     async def defragment(self, request: bytes, call: Call) -> bytes:
-        """One member after the other, so that the others serve as ever. Members that cannot be reached
-        are passed over; they have to start anew in any case. The response is empty, and the error
-        of a disk without room has the code Unknown, as in etcd.
+        """Defragment one member at a time, so that the others serve normally. Unreachable members are
+        skipped. As in etcd, the response is empty, and a full disk gives the code Unknown.
 
-        A client that goes from URL to URL (`etcdctl defrag --cluster`) comes to the port that members share
-        and to their own: who was rewritten at one of them has nothing to give back at the other before the
-        next compaction."""
+        `etcdctl defrag --cluster` calls both the shared port and each member's own. A member that was
+        defragmented through one of them is skipped at the other until the next compaction.
+        """
         parse_message(rpc.DefragmentRequest, request)
         await self._context.demand(call, Right.ADMIN)
         done = 0
@@ -201,7 +200,9 @@ class MaintenanceService:
                 yield response
 
     async def move_leader(self, request: bytes, call: Call) -> bytes:
-        """Sent on to whoever leads. Answered, with an empty response as in etcd, once the target leads."""
+        """Forward the request to the leader. Once the target leads, return an empty response, as etcd
+        does.
+        """
         target = MemberId(parse_message(rpc.MoveLeaderRequest, request).targetID)
         await self._context.demand(call, Right.ADMIN)
 
@@ -244,8 +245,9 @@ class MaintenanceService:
         return statuses
 
     async def asked(self, *, with_sharers: bool = False) -> list[api.MemberStatus]:
-        """As `_statuses`, of the member whose URL this port is, or of all who share it. Nobody stands in for
-        a member that is silent, but at an only gateway, which is there for all."""
+        """Return the status of this port's member, or of all that share the port. No other member replaces a
+        silent one, unless this is the only gateway.
+        """
         try:
             return await self._asked(with_sharers, PROBE_SECONDS_MAX)
         except EtcdError:
@@ -280,7 +282,7 @@ class MaintenanceService:
         return status
 
     async def _reachable(self) -> AsyncIterator[AsyncLink]:
-        """The way to each of them."""
+        """Yield the links to this port's members."""
         for status in await self.asked():
             link = self._context.dispatcher.link(status.member)
             if link is not None:

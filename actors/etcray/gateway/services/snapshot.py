@@ -1,8 +1,8 @@
-"""etcdserverpb.Maintenance.Snapshot: a member's file in etcd's own format, in etcd's messages.
+"""etcdserverpb.Maintenance.Snapshot: streams a member's file in etcd's format.
 
-The member makes the file when it is asked for one, so the first message may take a while. Then a piece at a
-time is asked of the member, when the client has room for it: nothing gathers here. The file is let go when
-the client has it, or is gone, also if that is before there was a file.
+The member creates the file on request, so the first message may take a while. Each further piece is fetched
+when the client is ready for it, so the gateway buffers little. The file is released when the client has it or
+has gone, even if it left before the file existed.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from etcray_storage.limits import KIB
 from etcray_storage.proto import rpc_pb2 as rpc
 
 BLOB_BYTES: Final = 32 * KIB
-"""So much of the file is in one message, as in etcd."""
+"""The file's bytes in one message, as in etcd."""
 
 PIECE_BYTES: Final = 32 * BLOB_BYTES
-"""So much of it is asked of a member at once."""
+"""The file's bytes in one call to a member."""
 
 MAKE_SECONDS_MAX: Final = 7_200.0
-"""For a member that makes a file: longer than it gives itself."""
+"""The timeout for creating the file, which exceeds the member's own."""
 
 PIECE_SECONDS_MAX: Final = 10.0
-"""For a piece of a file that is there."""
+"""The timeout for fetching one piece."""
 
 
 async def snapshot_responses(
@@ -66,7 +66,7 @@ def _response(remaining_bytes: int, blob: bytes) -> bytes:
 
 
 async def _make(links: AsyncIterator[AsyncLink]) -> tuple[AsyncLink, BackupPiece]:
-    """The first piece of a new file, and who has it."""
+    """Have a member create a file. Returns its link and the first piece."""
     encoded = api.encode(BackupRequest(0, 0, PIECE_BYTES))
     reason = error_by_number(UNHEALTHY.number)
     async for link in links:
@@ -99,7 +99,7 @@ async def _next_piece(link: AsyncLink, request: BackupRequest) -> BackupPiece:
 
 
 async def _let_go(made: asyncio.Future[tuple[AsyncLink, BackupPiece]]) -> None:
-    """In the background: nobody waits for it."""
+    """Tell the member to release the file."""
     with suppress(EtcdError, MemberUnreachableError, TimeoutError):
         link, piece = await made
         async with asyncio.timeout(PIECE_SECONDS_MAX):

@@ -37,7 +37,7 @@ from etcray_storage.wire import plain_watch
 REVIEWED_AT_ONCE: Final = 256
 """Watchers that are asked about together when permissions have changed."""
 REVIEW_AGAIN_SECONDS: Final = 1.0
-"""If the cluster could not say."""
+"""The pause before a retry, if the members could not check a permission."""
 
 
 def as_go_prints(error: EtcdError) -> str:
@@ -47,7 +47,7 @@ def as_go_prints(error: EtcdError) -> str:
 
 
 def _look(answer: asyncio.Future[Reply]) -> None:
-    """Otherwise asyncio says that nobody has."""
+    """Retrieve the exception, or asyncio would log it."""
     if not answer.cancelled():
         answer.exception()
 
@@ -61,12 +61,12 @@ class WatchService:
         feed.when_auth_changed = self.look_again
         self.open: dict[_Watching, None] = {}
         self.changes = 0
-        """So often were there others who may watch."""
+        """The number of auth changes seen."""
         self._is_looking = False
         self._of_anonymous: asyncio.Future[Reply] | None = None
-        """Whether those may watch who do not say who they are."""
+        """The permission check that anonymous clients share."""
         self._next_batch_id = 0
-        """That question has not left while this is the next one's number."""
+        """That check is still unsent while the delivery's next batch has this number."""
 
     def register(self, router: Router) -> None:
         router.direct_stream("/etcdserverpb.Watch/Watch", self._watch)
@@ -118,7 +118,7 @@ class WatchService:
 @mypyc_attr(acyclic=True)
 @final
 class _Request:
-    """It waits for its turn."""
+    """A queued request of a watch stream."""
 
     __slots__ = ("allowed", "key", "message", "range_end", "since")
 
@@ -127,9 +127,9 @@ class _Request:
         """Empty, if it is no creation."""
         self.range_end = range_end
         self.message = message
-        """None: the key and the range's end are all."""
+        """None for a plain creation, which has only a key and a range end."""
         self.since = since
-        """How often there were others who may watch, when that was asked."""
+        """The number of auth changes when its permission was checked."""
         self.allowed: asyncio.Future[Reply] | None = None
 
 
@@ -155,9 +155,9 @@ class _Watching(Conversation):
         self._service = service
         service.open[self] = None
         self._waiting: list[_Request] = []
-        """Creations whose permission is being asked for, and what came behind them."""
+        """Creations that wait for their permission check, and the requests after them."""
         self._asked: asyncio.Future[Reply] | None = None
-        """The last of these questions: it tells us when it is answered."""
+        """The newest of these checks, which has a callback."""
         self._responses = responses
         self._guard = guard
         self._stream = self._hub.open_stream(lambda: feed.soon(self.responses_taken))
@@ -204,7 +204,7 @@ class _Watching(Conversation):
             self._responses.go_on()
 
     def _go_on(self) -> None:
-        """In the order in which they came."""
+        """Process the queued requests in order, up to the first unfinished permission check."""
         waiting = self._waiting
         answered: asyncio.Future[Reply] | None = None  # many in a row may share it
         refusal: BaseException | None = None
@@ -253,15 +253,15 @@ class _Watching(Conversation):
         return list(self._stream.watchers)
 
     async def may_go_on(self, watch_id: int) -> None:
-        """Raises EtcdError if not, or if nobody can say."""
+        """Raises EtcdError if the watch is no longer permitted, or the check fails."""
         watcher = self._stream.watchers.get(watch_id)
         if watcher is not None:
             user, _, _, refusal = self._by or ANYBODY
-            by = (user, 0, 0, refusal)  # however old his token is by now
+            by = (user, 0, 0, refusal)  # ignore the age of the token
             await self._context.may(by, Right.RANGE, watcher.bucket.key, watcher.bucket.range_end)
 
     def end_for(self, watch_id: int, refusal: EtcdError) -> bool:
-        """False if it is no refusal, but only that nobody could say."""
+        """Cancel a watch that was denied. Returns False if the check itself failed."""
         if refusal.code in (Code.UNAVAILABLE, Code.RESOURCE_EXHAUSTED):
             return False
         self._hub.cancel(self._stream, watch_id, as_go_prints(refusal))

@@ -36,7 +36,9 @@ SUITES: Final = {
     "TLS_RSA_WITH_AES_128_CBC_SHA": "AES128-SHA",
     "TLS_RSA_WITH_AES_256_CBC_SHA": "AES256-SHA",
 }
-"""Of TLS 1.2, by etcd's names, which are Go's; without those that Go calls insecure."""
+"""OpenSSL's names of the TLS 1.2 suites, by Go's names, which etcd uses. Those that Go calls insecure are
+left out.
+"""
 SUITES_ALWAYS: Final = frozenset(
     {"TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"}
 )
@@ -44,7 +46,7 @@ SUITES_ALWAYS: Final = frozenset(
 
 
 class Contents(NamedTuple):
-    """Of a gateway's TLS files. Empty: there is no such file."""
+    """The contents of a gateway's TLS files. Empty if a file is not configured."""
 
     cert: bytes = b""
     key: bytes = b""

@@ -1,7 +1,7 @@
-"""The certificate that a machine makes for its gateways: `--auto-tls`.
+"""Creates the certificate of a machine's gateways for `--auto-tls`.
 
-The cluster's own authority issues it, whose certificate is in the same file: who wants to be certain of the
-servers gives it to clients. The key is readable by its owner only, and never leaves the machine.
+The cluster's CA issues it. The CA's certificate is in the same file, so clients can verify the servers with
+that file. The key is readable only by its owner, and never leaves the machine.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from etcray.support.tls_files import TlsFileError
 from etcray_storage.files.locks import take_lock
 
 NAMES: Final = "names"
-"""A file beside the certificate: for which hosts it is, and from whom."""
+"""A file beside the certificate that records its host names and its CA."""
 ALWAYS: Final = ("localhost", "127.0.0.1", "::1")
 
 
 def ensure(tls: ClientTls, authority: Authority | None, hosts: Iterable[str]) -> None:
-    """Make it, unless there is one for these hosts from this authority. Raises TlsFileError."""
+    """Create the certificate, unless there is one for these hosts from this CA. Raises TlsFileError."""
     if authority is None:
         raise TlsFileError("--auto-tls needs the program openssl where `etcray up` runs: install it there")
     folder = Path(tls.cert_file).parent
@@ -57,7 +57,7 @@ def _make_way(folder: Path, *files: Path) -> None:
 
 @contextmanager
 def _alone_in(folder: Path) -> Iterator[None]:
-    """Several gateways of a machine may begin at once."""
+    """Lock the folder, because several gateways of a machine may start at once."""
     lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         take_lock(lock, wait=True)
@@ -67,7 +67,7 @@ def _alone_in(folder: Path) -> Iterator[None]:
 
 
 def hosts_of(cluster: ClusterSpec, gateway: GatewaySpec) -> list[str]:
-    """By which clients reach the gateways of this one's machine."""
+    """Return the hosts by which clients reach the gateways of this gateway's machine."""
     beside = [other for other in cluster.gateways if other.pin == gateway.pin]
     told = [other.advertised.removeprefix("https://").rpartition(":")[0].strip("[]") for other in beside]
     told += [address.host for address in cluster.extra_addresses]

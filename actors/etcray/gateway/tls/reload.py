@@ -37,18 +37,18 @@ class ServerTls:
         self._paths = [path for part in parts_of(settings) for path in part]
         self._stamps = stamps_of(self._paths)
         self._contents = read_files(settings)
-        """Those in use."""
+        """The contents in use."""
         self._context = server_context(settings, self._contents)
         self._problems: list[str] = []
-        """Why files are not in use as they are on disk."""
+        """Why changed files could not be loaded."""
         self._reloaded: set[str] = set()
-        """Paths for which that is not logged yet."""
+        """Reloaded paths that are not logged yet."""
         self._expiry: list[str] = []
         self._looked_at = self._dated_at = float("-inf")
         self._warned_at: dict[str, float] = {}
 
     def context(self) -> ssl.SSLContext:
-        """For a new connection."""
+        """Return the context for a new connection, after reloading changed files."""
         with self._lock:
             self._reload()
             return self._context

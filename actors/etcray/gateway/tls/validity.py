@@ -49,7 +49,7 @@ def warnings(name: str, content: bytes, label: str, now: float) -> Iterator[str]
 
 
 def _validity(der: bytes, label: str) -> list[float]:
-    """Its begin, and its end if it has one. Raises ValueError or IndexError."""
+    """Return the start of validity, and the end if there is one. Raises ValueError or IndexError."""
     signed = _fields(_fields(der, 1)[0][1], 1)[0][1]
     fields = _fields(signed, 6)
     if label == CERTIFICATE:  # its sequences begin: signature algorithm, issuer, validity

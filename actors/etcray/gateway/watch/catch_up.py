@@ -1,10 +1,10 @@
 # etcray: pure, compiled
-"""Watchers that are behind: what is asked of the past for them, and what becomes of the answers.
+"""Plans the reads of past events for lagging watchers, and delivers their results.
 
-`hub` tells how a watcher comes here and leaves. This module decides what to read. Watchers of one
-range that are near each other share a read. If many ranges are behind at once, after a member switch or a
-reconnection of everybody, all keys are read once for all of them. What is still in the hub's memory is
-not read at all, once a member has confirmed that it is not compacted.
+`hub` describes how a watcher falls behind and catches up. Watchers of one range with nearby positions share a
+read. If many ranges lag at once, as after a member switch or a mass reconnection, all keys are read once for
+all of them. Events that are still in the hub's memory are not read, once a member has confirmed that they are
+not compacted.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Hub(Protocol):
 
 
 class CatchUp:
-    """One read of the past, and for whom it is."""
+    """One read of past events, and its watchers."""
 
     __slots__ = ("bucket", "request", "unchecked", "watchers")
 
@@ -95,7 +95,7 @@ class CatchUps:
             self._floor = dropped.through
 
     def restart(self, revision: int) -> None:
-        """The hub's position jumped: what is remembered does not join what comes next."""
+        """Clear the recent events after the hub's position has jumped."""
         self._recent.clear()
         self._recent_bytes = 0
         self._floor = revision
@@ -132,7 +132,7 @@ class CatchUps:
         return reads
 
     def _gather(self, *, alone: bool) -> CatchUp:
-        """The watcher that has waited longest, and who can share its read."""
+        """Plan a read for the watcher that has waited longest, and for those that can share it."""
         oldest = next(iter(self._waiting))
         last = oldest.position + WATCH_CATCH_UP_WINDOW_REVISIONS
         candidates = oldest.bucket.watchers if alone else self._waiting
@@ -165,8 +165,9 @@ class CatchUps:
     def answered(
         self, catch_up: CatchUp, reply: HistoryReply, encoded: dict[Bucket, Variants] | None = None
     ) -> None:
-        """Whoever is still above the compact revision, but was not served, waits again. `encoded`: responses
-        that were made from this reply beforehand."""
+        """Deliver a reply. Watchers that were neither served nor compacted wait again. `encoded`: responses
+        already built from this reply.
+        """
         assert reply.outcome is Outcome.ANSWERED, f"{reply.outcome} is no answer"
         del self._under_way[catch_up]
         first = catch_up.request.from_revision

@@ -61,17 +61,17 @@ class WatchFeed:
         self._polling = False
         self._poll_member = NOBODY
         self._looking: asyncio.TimerHandle
-        """Of the poll under way."""
+        """The timer that checks the poll in flight."""
         self._failed_at: dict[MemberId, float] = {}
         """When a poll last failed there, or it was silent."""
         self._awaiting: dict[Callable[[], None], None] = {}
-        """Who waits for the hub's position."""
+        """Callbacks that wait for the hub to have a position."""
         self._soon: dict[Callable[[], None], None] = {}
-        """Who has responses to send."""
+        """Callbacks of streams that have responses to send."""
         self._stopped = False
         self._auth_changes = 0
         self.when_auth_changed: Callable[[], None] = lambda: None
-        """Called when users or roles have changed, or whether they count, while somebody watches."""
+        """Called when users, roles or the auth setting have changed, while there are watchers."""
 
     def when_ready(self, call: Callable[[], None]) -> None:
         """Call this once, when the hub knows its position and watchers may be created. It stays so while a
@@ -194,7 +194,7 @@ class WatchFeed:
     def _look_around(
         self, patience: asyncio.Timeout, member: MemberId, leader: MemberId, deadline: float
     ) -> None:
-        """Whether to go on waiting; look again in a moment."""
+        """End the poll if it has timed out or another member leads. Otherwise check again later."""
         delivery = self._dispatcher.delivery
         is_elsewhere = delivery.leader not in (NOBODY, leader, member)
         if is_elsewhere or self._dispatcher.clock() >= deadline:
@@ -231,8 +231,9 @@ class WatchFeed:
         self._schedule()
 
     async def _call_history(self, member: MemberId, request: bytes) -> api.HistoryReply | None:
-        """None if the call failed or took too long; it may go on behind our back. The member that sends the
-        events is given all the time: somebody has to answer where all are slow."""
+        """Returns None if the call failed or timed out; it may still run. The member that supplies live
+        events gets the full timeout, so that one answers even if all are slow.
+        """
         dispatcher = self._dispatcher
         link = dispatcher.link(member)
         if link is None:

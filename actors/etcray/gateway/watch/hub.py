@@ -54,7 +54,7 @@ WATCH_POLL_BYTES: Final = 1 * MIB
 """Events in one answer, about; one larger revision travels alone."""
 
 WATCH_BUFFERED_BYTES_MAX: Final = 256 * MIB
-"""The same over all streams of a gateway: above it no stream may have more than one response waiting."""
+"""Queued responses of all streams. Above it, each stream may queue only one."""
 
 WATCHERS_MAX: Final = 250_000
 """Watchers of one gateway; one more is refused: too many requests."""
@@ -92,7 +92,7 @@ class WatchHub:
         self.schedule = schedule
         self._progress_seconds = progress_seconds
         self.highest_revision: Callable[[], int] = lambda: 0
-        """The highest that the gateway has returned to any client."""
+        """Returns the highest revision that the gateway has returned to any client."""
         self.index = WatchIndex()
         self.catch_ups = CatchUps(self)
         self.identity = Identity(cluster_id, 0, 0)
@@ -170,7 +170,7 @@ class WatchHub:
     def create(
         self, stream: WatchStream, request: WatchCreateRequest, answered_revision: int, now: float
     ) -> None:
-        """Answer a creation, as `create_plain`, with all that a client may wish."""
+        """Create a watcher like `create_plain`, with all options of the request."""
         key, range_end = request.key or b"\0", request.range_end
         watcher = self.create_plain(
             stream, key, range_end, answered_revision, request.start_revision, request.watch_id
@@ -219,7 +219,7 @@ class WatchHub:
         return watcher
 
     def refuse(self, stream: WatchStream, reason: str, answered_revision: int) -> None:
-        """Answer a creation that comes to nothing."""
+        """Respond that a watcher cannot be created."""
         current = max(self.position or 0, answered_revision)
         self._answer(stream, responses.refused(self.identity, current, reason))
 
@@ -256,8 +256,9 @@ class WatchHub:
     # --- events -------------------------------------------------------------------------------
 
     def poll(self) -> WatchPoll | None:
-        """What to ask for next; to be asked by one call at a time. None if there is no stream. The first
-        answer only says where the hub begins: every member's memory begins above revision 0."""
+        """Return the next poll request, or None without streams. Only one poll may be in flight. The first
+        reply only sets the position, because every member's memory begins above revision 0.
+        """
         if not self.streams:
             self._forget()
             return None
@@ -286,7 +287,9 @@ class WatchHub:
             self._receive(Piece(self.position + 1, reply.revision, reply, self.identity))
 
     def _skip(self, revision: int) -> None:
-        """The member no longer has what happened meanwhile: everybody has to read it from the past."""
+        """Skip to this revision: the member no longer has the events in memory, so watchers have to catch
+        up.
+        """
         assert self.position is not None
         first_missed, self.position = self.position + 1, revision
         self.catch_ups.restart(revision)

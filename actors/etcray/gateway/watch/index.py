@@ -1,15 +1,15 @@
 # etcray: pure, compiled
-"""Which watchers an event concerns: buckets of watchers by key range, found by key.
+"""Finds the watchers of a key, in buckets by key range.
 
-All watchers of one range share a bucket, so an event is matched once for all of them. Three structures
-find the buckets of a key:
+All watchers of one range share a bucket, so an event is matched once for all of them. Three structures find
+the buckets of a key:
 
 - single keys: a dict;
-- prefixes (a range that ends right behind its key's last byte, and the range of all keys): a dict for
-  each length of prefix that is in use, and a lookup tries each length. Nearly all real ranges are such;
-- all other ranges: an array sorted by start, in which each place also knows the largest end up to it
-  within a block of 64, so that blocks are skipped. It is rebuilt when enough has changed; what is newer
-  than the array is tried one by one.
+- prefixes (a range that ends right behind its key's last byte, and the range of all keys): a dict for each
+  length of prefix that is in use, and a lookup tries each length. Nearly all real ranges are such;
+- all other ranges: an array sorted by start, in which each place also knows the largest end up to it within a
+  block of 64, so that blocks are skipped. It is rebuilt when enough has changed; what is newer than the array
+  is tried one by one.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ WHOLE_STREAM: Final = -1
 
 @final
 class Identity:
-    """What every header says, besides a revision."""
+    """The constant fields of a response header."""
 
     __slots__ = ("_header", "_revision", "cluster", "member", "term")
 
@@ -68,7 +68,7 @@ class Identity:
 
 
 class Encoded(NamedTuple):
-    """What is the same in a response to several watchers."""
+    """The parts of a response that several watchers share."""
 
     header: bytes
     tail: bytes
@@ -205,7 +205,7 @@ def created(identity: Identity, revision: int, watch_id: int) -> bytes:
 
 
 def refused(identity: Identity, revision: int, reason: str) -> bytes:
-    """The answer to a creation that came to nothing: created and canceled at once."""
+    """Encode the response to a refused creation, which is both created and canceled."""
     head = identity.header(revision) + id_field(WHOLE_STREAM)
     return head + _CREATED + _CANCELED + wire.bytes_field(6, reason.encode())
 

@@ -67,7 +67,7 @@ class Watcher:
         self.watch_id = watch_id
         self.bucket = NO_BUCKET
         self.place = -1
-        """In the bucket's list."""
+        """Its index in the bucket's list."""
         self.position = position
         """No event below this revision may be delivered any more. While the watcher is synced, this
         is only what it was when it became so, or where it wants to start."""
@@ -110,9 +110,9 @@ class WatchStream:
         self.watchers: dict[int, Watcher] = {}
         self.next_id = 0
         self.queue: list[bytes] = []
-        """The head of each response,"""
+        """The head of each queued response."""
         self.tails: list[bytes] = []
-        """and its rest, which is shared by many watchers."""
+        """The rest of each queued response, which many watchers share."""
         self.queued_bytes = 0
         self.parked: dict[Watcher, None] = {}
         """Watchers that found no room; they wait for the client to read."""

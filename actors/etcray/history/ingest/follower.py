@@ -1,18 +1,16 @@
 # etcray: pure
-"""What following the members' revisions decides: whom to ask, for what, how soon. Pure: no clock, no I/O.
+"""Decides which member the history asks for rows, for which rows, and when.
 
-Whom: far behind, rather a member that does not lead, because bulk reads cost it real work. Close behind,
-the leader: a follower learns only with the next message that an entry is committed, up to a heartbeat
-later, and that long every query would wait that asks for the newest state. What the leader pays is one call
-every `PACE_SECONDS`, however many revisions it brings. A member that failed is left alone for a while if
-there are others.
+When it is far behind, it prefers a follower, because bulk reads are costly. When it is nearly current, it
+asks the leader: a follower learns of a commit up to a heartbeat later, which would delay every query for the
+newest state. That costs the leader one call every `PACE_SECONDS`, however many revisions it returns. A member
+that failed is avoided for a while if there are others.
 
-For what: normally for the rows behind the position. Members keep what the history has not read, but not for
-ever, and one that was brought back by a snapshot has only what a compaction left. So if one says that rows in
-between are gone, the others are asked for them, and one that does not answer is waited for. Only if none has
-them there is a gap, and the *base* comes first, from the member that lacks least: what a compaction left of
-the revisions up to its `complete_from`. All of its pieces are that member's, because another one was
-compacted at another revision.
+It normally asks for the rows after its position. Members keep unread rows, but only up to a limit, and one
+that was restored from a snapshot has only the compacted state. If a member lacks rows, the others are asked,
+and one that does not answer is waited for. If none has them, there is a gap. The history then first fetches a
+*base* from the member that lacks the fewest: the compacted state up to its `complete_from`. All pieces of a
+base come from that member, because the others were compacted at other revisions.
 """
 
 from __future__ import annotations
@@ -27,13 +25,13 @@ from etcray_storage.limits import HISTORY_FEED_BYTES, WATCH_POLL_SECONDS
 from etcray_storage.types import NOBODY, MemberId
 
 PACE_SECONDS: Final = 0.2
-"""Between two calls for the newest rows, unless somebody waits for them. Beside what each row costs, a call
-takes up to 3 ms of the leader's CPU."""
+"""The interval between calls for the newest rows, unless a query waits for them. A call takes up to 3 ms of
+the leader's CPU, plus the cost of its rows.
+"""
 AVOID_SECONDS: Final = 5.0
-"""A member that failed is not asked for so long, if another one is there."""
+"""A member that failed is not asked for this long, if there is another."""
 PATIENCE_SECONDS: Final = 30.0
-"""A member that does not answer may have the rows that others lack, and is waited for so long. The one that
-gives a base may be silent for as long."""
+"""How long to wait for a silent member that may have rows which the others lack, or that supplies a base."""
 FAR_BEHIND_REVISIONS: Final = 5_000
 RETRY_SECONDS_MIN: Final = 0.02
 RETRY_SECONDS_MAX: Final = 1.0
@@ -45,25 +43,26 @@ class Step(Enum):
     APPEND = auto()
     """Its rows follow the position."""
     ASK_ANOTHER = auto()
-    """Its rows have a hole, which another member may not have. Drop them."""
+    """Its rows have a gap that another member may not have. Drop them."""
     BEGIN_BASE = auto()
-    """Nobody has them without the hole. Drop them, and begin the base of `Follower.base_revision`."""
+    """No member can fill the gap. Drop the rows, and begin the base of `Follower.base_revision`."""
     ADD_TO_BASE = auto()
     FINISH_BASE = auto()
     """As ADD_TO_BASE, and these were the last."""
     ABANDON_BASE = auto()
-    """The base is not to be had any more: ask again. It is dropped whenever `base_revision` is 0 before its
-    FINISH_BASE."""
+    """The member no longer has the base: ask again. The caller drops a base whenever `base_revision` becomes
+    0 before FINISH_BASE.
+    """
 
 
 class Follower:
-    """The state of following. `position` is the store's, told after each change."""
+    """The state of following. The caller sets `position` after each change of the store."""
 
     def __init__(self, position: int, copy: int = 0) -> None:
         self.position = position
         self._copy = copy
         self.newest = position
-        """What the member that answered last had."""
+        """The revision of the member that answered last."""
         self.base_revision = 0
         """The base that is being fetched; 0: none."""
         self._base_member = NOBODY
@@ -74,20 +73,20 @@ class Follower:
         self._current = NOBODY
         self._failed_at: dict[MemberId, float] = {}
         self._failures = 0
-        """In a row."""
+        """Consecutive failures."""
         self._complete_from: dict[MemberId, int] = {}
-        """From which revision on each member has every row, as it said last."""
+        """By member: the revision from which it has every row, as it last reported."""
         self._lacking_since = math.inf
-        """Since then those that answer lack rows behind the position."""
+        """Since when all answering members have lacked the rows after the position."""
 
     @property
     def lag_revisions(self) -> int:
         return max(0, self.newest - self.position)
 
-    # --- whom to ask ------------------------------------------------------------------------------
+    # --- which member -----------------------------------------------------------------------------
 
     def set_members(self, members: Iterable[MemberId]) -> None:
-        """All of them; one that was created anew is given a chance at once."""
+        """Set all members, and forget their failures, so that a restarted one is tried at once."""
         self._members = sorted(members)
         self._failed_at.clear()
         self._complete_from.clear()
@@ -96,13 +95,13 @@ class Follower:
             self.base_revision = 0
 
     def member_died(self, member: MemberId) -> None:
-        """Ask others, until the members are set again."""
+        """Avoid this member until `set_members` is called again."""
         self._failed_at[member] = math.inf
         if self._leader == member:
             self._leader = NOBODY
 
     def choose(self, now: float) -> MemberId:
-        """Whom to ask next; nobody if there are no members."""
+        """Return the member to ask next, or NOBODY if there is none."""
         if not self._members:
             return NOBODY
         if self.base_revision:
@@ -120,7 +119,9 @@ class Follower:
         return self._current
 
     def _hopeful(self, now: float) -> list[MemberId]:
-        """Who may have the rows behind the position, as long as one that does not answer is waited for."""
+        """The members that may have the rows after the position. Empty once the wait for them has timed
+        out.
+        """
         if now >= self._lacking_since + PATIENCE_SECONDS:
             return []
         return [m for m in self._members if self._complete_from.get(m, 0) <= self.position + 1]
@@ -128,7 +129,7 @@ class Follower:
     def _is_far_behind(self) -> bool:
         return self.lag_revisions > FAR_BEHIND_REVISIONS
 
-    # --- for what ---------------------------------------------------------------------------------
+    # --- which rows -------------------------------------------------------------------------------
 
     def request(self) -> HistoryRowsRequest:
         if self.base_revision:
@@ -138,7 +139,7 @@ class Follower:
         return HistoryRowsRequest(self.position, HISTORY_FEED_BYTES, WATCH_POLL_SECONDS, 0, self._copy)
 
     def tidings(self) -> HistoryRowsRequest:
-        """For the members that are not asked: they keep what follows, and nothing else."""
+        """A request for no rows. It tells the other members which rows they must keep."""
         return HistoryRowsRequest(self.position, 0, 0.0, self.base_revision, self._copy)
 
     def answered(self, member: MemberId, reply: HistoryRowsReply, now: float) -> Step:
@@ -159,7 +160,7 @@ class Follower:
         answering = [m for m in self._members if m in self._complete_from and m not in self._failed_at]
         best = min(answering, key=self._complete_from.__getitem__, default=NOBODY)
         if best == NOBODY or self._complete_from[best] <= self.position + 1:
-            self._lacking_since = now  # this was a late answer of a former member, or another one has them
+            self._lacking_since = now  # a late reply of a removed member, or another member has the rows
             return Step.ASK_ANOTHER
         self._base_member = best
         self.base_revision, self._base_through = self._complete_from[best], 0
@@ -181,17 +182,18 @@ class Follower:
         self._lacking_since = math.inf
         return Step.FINISH_BASE
 
-    # --- how soon ---------------------------------------------------------------------------------
+    # --- when -------------------------------------------------------------------------------------
 
     def pause(self, polled_at: float, now: float) -> float:
-        """Seconds until the next call after an answer; nobody waits for rows."""
+        """Return the seconds until the next call after a reply, if no query waits for rows."""
         if self.base_revision or self.lag_revisions:
             return 0.0
         return max(0.0, polled_at + PACE_SECONDS - now)
 
     def failed(self, member: MemberId, leader: MemberId, now: float) -> float:
-        """A member gave no answer, or a refusal that names its leader. Seconds until the next call: none
-        while there may be others that answer, then longer and longer."""
+        """Record that a member did not answer, or refused and named its leader. Returns the seconds until the
+        next call: minimal while other members are untried, then with exponential backoff.
+        """
         self._failed_at[member] = max(now, self._failed_at.get(member, -math.inf))
         if leader not in (NOBODY, member):
             self._leader = leader

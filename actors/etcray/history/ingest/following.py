@@ -4,9 +4,9 @@
   is the only thread that appends. It requests the next rows once the last are stored, so the disk limits its
   speed, and its memory is bounded. Queries wait here for its position. It also runs erasures, so that no rows
   arrive meanwhile.
-- The *teller* reports the position to the other members, because any of them may become the source. Members
+- The *reporter* sends the position to the other members, because any of them may become the source. Members
   that do not answer block only this thread.
-- The *forgetter* applies retention, which may take minutes.
+- The *retention* thread drops old revisions, which may take minutes.
 
 On a full disk they report the problem and retry. Stale queries still run.
 """
@@ -46,7 +46,7 @@ calls time out at a member that answers small ones."""
 TELL_SECONDS: Final = 2.0
 """The interval at which members consider rewriting their tables."""
 FORGET_SECONDS: Final = 10.0
-"""Between two looks whether something is to be dropped."""
+"""The interval between retention checks."""
 STORAGE_SECONDS: Final = 5.0
 """Between two attempts to write to a full disk."""
 
@@ -62,37 +62,41 @@ class Following:
         copying: Copying | None = None,
         number: int = 0,
     ) -> None:
-        """`number`: by which the members tell this copy from the others."""
+        """`number`: identifies this copy to the members."""
         self._store = store
         self._copying = copying or Copying(store, Peers())
         self._links = links
         self._on_failure = on_failure
         self._follower = Follower(store.position, number)
         self._base: BaseBuilder | None = None
-        """What is stored of the base that the follower fetches."""
+        """The stored part of the base that is being fetched."""
         self._compacted = -1
-        """The newest compaction that the store was told of. It passes over what it knows."""
+        """The newest compaction passed to the store, which ignores those that it already has."""
         self._moved = threading.Condition(threading.Lock())
-        """Guards the follower, and what follows; told of every move."""
+        """Guards the follower and the fields below. Notified whenever the position changes."""
         self._wanted = 0
-        """Some query waits for this revision."""
+        """The highest revision that a query waits for."""
         self._closed = False
         self.problem = ""
-        """What keeps it from following,"""
+        """Why following fails; empty if it works."""
         self.forget_problem = ""
-        """and from dropping what retention does not keep; empty if nothing does."""
+        """Why retention fails; empty if it works."""
         self.open_through = 0
-        """The revision through which everybody could read all keys, as last heard; 0: they could not."""
+        """The revision through which authentication was off, as a member last reported; 0 if it was on."""
         self.source = NOBODY
         self._is_damaged = False
-        """A part could not be read: the follower has the store look for damage."""
+        """A part could not be read, so the follower thread has to verify the store."""
         self._storage_failures = 0
         self._call_seconds = CALL_TIMEOUT_SECONDS
         self._clearings: list[tuple[Future[None], Callable[[], None]]] = []
         """Requests to drop everything, which only the follower may do. One for each caller that waits."""
         self._threads = [
             threading.Thread(target=self._run, args=(turn,), name=name, daemon=True)
-            for name, turn in (("follower", self._turn), ("teller", self._tell), ("forgetter", self._forget))
+            for name, turn in (
+                ("follower", self._turn),
+                ("reporter", self._tell),
+                ("retention", self._forget),
+            )
         ]
 
     def start(self) -> None:
@@ -133,8 +137,9 @@ class Following:
             return self._follower.lag_revisions
 
     def wait_for(self, revision: int, deadline: float, is_cancelled: Callable[[], bool]) -> bool:
-        """Wait until the store holds a revision, and no value that has to be erased; False if it does not by
-        then, or if it closes. Whoever cancels calls `wake`."""
+        """Wait until the store has a revision and no pending erasure. Returns False at the deadline, on
+        close, or when cancelled. A thread that cancels must call `wake`.
+        """
         with self._moved:
             while self._follower.position < revision or self._store.is_erasing:
                 remaining = deadline - time.monotonic()
@@ -147,7 +152,7 @@ class Following:
             return True
 
     def why_not_at(self, revision: int) -> str:
-        """After `wait_for` has failed."""
+        """Explain why `wait_for` has failed."""
         if self._store.is_erasing:
             return f"the history is erasing values{': ' if self.problem else ''}{self.problem}"
         position = self.position
@@ -174,7 +179,7 @@ class Following:
                 self._tell_member(member)
 
     def _tell_member(self, member: MemberId) -> bool:
-        """False if it does not answer."""
+        """Returns False if the member does not answer."""
         with self._moved:
             position = encode(self._follower.tidings())
         try:
@@ -184,7 +189,7 @@ class Following:
         return True
 
     def suspect_damage(self) -> None:
-        """A query could not read a part. What is damaged is dropped, and fetched from the members again."""
+        """Report that a query could not read a part. Damaged parts are dropped and fetched again."""
         self._is_damaged = True
         self.wake()
 
@@ -199,7 +204,7 @@ class Following:
         clearing.result()
 
     def wake(self) -> None:
-        """Have waiting queries look whether they are cancelled."""
+        """Make waiting queries check whether they are cancelled."""
         with self._moved:
             self._moved.notify_all()
 
@@ -234,7 +239,9 @@ class Following:
             self._moved.wait_for(lambda: self._closed, seconds)
 
     def _turn(self) -> None:
-        """What fails halfway has changed nothing, but for a base, which begins anew."""
+        """Run one step. A step that fails halfway changes nothing, except that an unfinished base starts
+        again.
+        """
         try:
             if self._clearings:
                 self._clear()
@@ -364,7 +371,7 @@ class Following:
             self._moved.notify_all()
 
     def _drop_base(self) -> None:
-        """And what was received from another copy."""
+        """Discard an unfinished base, and any files received from another copy."""
         base, self._base = self._base, None
         if base is not None:
             base.abort()
@@ -376,7 +383,7 @@ class Following:
         self._pause(pause, problem)
 
     def _pause(self, seconds: float, problem: str) -> None:
-        """Shorter if somebody waits for rows that may be there already, or for an erasure."""
+        """Sleep, but stop early if a query waits for rows that may exist, or an erasure is due."""
         if problem:
             self.problem = problem
         deadline = time.monotonic() + seconds
@@ -389,7 +396,7 @@ class Following:
 
 
 def _table(rows: bytes) -> pa.Table:
-    """There are several record batches if one cannot hold a revision."""
+    """Decode the rows. A large revision spans several record batches."""
     messages = (one for one in pa.ipc.MessageReader.open_stream(rows) if one.type != "schema")
     return pa.Table.from_batches(
         [pa.ipc.read_record_batch(one, REVISIONS_ARROW) for one in messages], REVISIONS_ARROW

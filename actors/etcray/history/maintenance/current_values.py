@@ -18,7 +18,7 @@ from etcray_storage.proto.rpc_pb2 import RangeRequest
 
 PAGE_SECONDS: Final = 30.0
 PAGE_BYTES: Final = 2 * MIB
-"""The size that pages aim at."""
+"""The target size of a page."""
 PAGE_KEYS_FIRST: Final = 16
 PAGE_KEYS_MAX: Final = 256
 
@@ -52,7 +52,7 @@ def _is_covered(kv: KeyValue, erasures: Sequence[Erasure]) -> bool:
 
 
 def _disjoint(erasures: Sequence[Erasure]) -> list[tuple[bytes, bytes]]:
-    """Their ranges in order. Two of them are either apart, or one contains the other."""
+    """Return the outermost ranges in order. Any two ranges are disjoint, or one contains the other."""
     outer: list[Erasure] = []
     for one in sorted(erasures, key=lambda one: (one.key, not one.is_prefix)):
         if not outer or not outer[-1].overlaps(one.key, one.range_end):

@@ -35,9 +35,9 @@ from etcray_storage.history.store import HistoryStore
 FRESH_SECONDS: Final = 30.0
 """How long the history may take to catch up before an erasure."""
 READERS_SECONDS: Final = 30.0
-"""How long queries and backups that read the old files are waited for."""
+"""How long to wait for queries and backups that read the old files."""
 BUILD_SECONDS: Final = 10.0
-"""How long a copy that is being built is waited for."""
+"""How long to wait for a copy that is being built."""
 LOOK_SECONDS: Final = 0.02
 
 _UNFINISHED: Final = "The erasure is recorded, and the history finishes it as soon as it can"
@@ -72,7 +72,9 @@ def erase_running(
     reads: ClusterReads,
     is_closed: Callable[[], bool],
 ) -> EraseReply:
-    """Covers every write that was acknowledged before the call. Returns when the files are rewritten."""
+    """Erase in an open store, covering every write acknowledged before the call. Returns when the files are
+    rewritten.
+    """
     deadline = time.monotonic() + FRESH_SECONDS
     try:
         revision = reads.present("", stale=False, deadline=deadline, is_cancelled=is_closed).revision

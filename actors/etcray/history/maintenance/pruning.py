@@ -22,7 +22,7 @@ from etcray_storage.history.store import HistoryStore
 def prune_store(
     store: HistoryStore, keep_bytes: int | None, clear: Callable[[], None], is_cancelled: Callable[[], bool]
 ) -> PruneReply:
-    """Keep at most so many bytes; with None, `clear` drops everything."""
+    """Keep at most `keep_bytes`. With None, `clear` drops everything."""
     before, problem = directory_bytes(store.directory), ""
     try:
         if keep_bytes is None:
@@ -55,7 +55,9 @@ def new_pruning(directory: Path, keep_bytes: int | None) -> Pruning:
 def prune_running(
     store: HistoryStore, following: Following, pruning: Pruning, is_cancelled: Callable[[], bool]
 ) -> PruneReply:
-    """A cleared store records that before it follows again, or it would copy everything back from another."""
+    """Prune an open store. A cleared store records the pruning before it follows again, or it would fetch
+    everything back from another copy.
+    """
     record = partial(_record, store.directory, pruning)
     reply = prune_store(store, pruning.keep_bytes, partial(following.clear, record), is_cancelled)
     if not reply.problem:

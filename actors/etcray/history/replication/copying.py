@@ -22,10 +22,10 @@ from etcray_storage.history.receiving import DamagedTransferError, Receiver, ext
 from etcray_storage.history.store import HistoryStore
 
 PATIENCE_SECONDS: Final = 60.0
-"""How long another copy is waited for while it starts, does not answer, or has values to erase."""
+"""How long to wait for another copy that is starting, silent, or erasing values."""
 RETRY_SECONDS: Final = 0.5
 DAMAGE_SECONDS: Final = 5.0
-"""For a source to check its files, after it has sent a damaged one."""
+"""The time that a source gets to check its files after it has sent a damaged one."""
 
 
 class Copying:
@@ -43,13 +43,15 @@ class Copying:
         self._receiver: Receiver | None = None
         self._source = ""
         self._removals: object = None
-        """As of when the receiver began: received files may hold what a later request removes."""
+        """The erasures and prunings when the transfer began. Received files may hold data that a later one
+        removes.
+        """
         self._waits_since = math.inf
         self._waits_for = ""
 
     @property
     def doing(self) -> str:
-        """Empty if it follows the members."""
+        """A description of the current activity; empty while it follows the members."""
         receiver, source = self._receiver, self._source
         if not self.may_follow:
             return "comparing itself with the other copies"
@@ -59,7 +61,7 @@ class Copying:
         return self._waits_for
 
     def catch_up(self) -> bool:
-        """The members cannot continue this copy. False if no other copy can either."""
+        """Look for a copy that has the rows which the members lack. Returns False if there is none."""
         self._is_needed = True
         self._choose()
         if not self._is_needed:

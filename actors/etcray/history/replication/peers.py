@@ -19,7 +19,7 @@ from etcray_storage.history.pruning import Pruning
 
 CALL_SECONDS: Final = 10.0
 NOTE_SECONDS: Final = 2.0
-"""A gateway's audit records wait so long for each other copy."""
+"""How long forwarding audit records waits for each other copy."""
 
 Response = TypeVar("Response")
 
@@ -28,7 +28,7 @@ class Describe(msgspec.Struct, frozen=True, tag=True):
     """Answered by a `Description`."""
 
     revision: int = 0
-    """The copy waits a moment until it has this one."""
+    """The copy waits briefly for this revision before it answers."""
 
 
 class Description(msgspec.Struct, frozen=True):
@@ -65,7 +65,7 @@ decode_peer_request = msgspec.msgpack.Decoder(PeerRequest).decode
 
 
 class Peers:
-    """As the supervisor last named them. Thread-safe. Calls raise PeerUnreachableError."""
+    """The other copies, as the supervisor last listed them. Thread-safe. Calls raise PeerUnreachableError."""
 
     def __init__(self, authority: Authority | None = None, *, are_known: bool = True) -> None:
         self._authority = authority

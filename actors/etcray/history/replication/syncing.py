@@ -25,7 +25,7 @@ from etcray_storage.history.receiving import extent_in, make_offer, read_piece
 from etcray_storage.history.store import HistoryStore
 
 SYNC_SECONDS: Final = 10.0
-"""Between two comparisons, unless the set of copies changes."""
+"""The interval between comparisons. A change in the set of copies triggers one at once."""
 REVISION_SECONDS: Final = 2.0
 """How long a description waits for the revision that was asked for."""
 CLOSE_SECONDS: Final = 5.0
@@ -49,9 +49,9 @@ class Syncing:
         self._on_failure = on_failure
         self.note: Note = nothing
         self.problem = ""
-        """Why it could not repeat what another copy has done."""
+        """Why this copy could not repeat another's erasure or pruning."""
         self._position = store.position
-        """At the last comparison."""
+        """The store's position at the last comparison."""
         self._syncing = threading.Lock()
         self._closing = threading.Event()
         self._woken = threading.Event()
@@ -84,7 +84,7 @@ class Syncing:
             return problem or unreachable
 
     def answer(self, request: Describe | ListParts | ReadPart | ReportDamage) -> bytes:
-        """To another copy."""
+        """Answer a request of another copy."""
         store = self._store
         response: object = None
         if isinstance(request, Describe):

@@ -1,8 +1,7 @@
-"""The link of an event loop over sockets: one connection, with many calls in flight.
+"""The asyncio link of `direct`: one connection, with many calls in flight.
 
-It is dialled when somebody calls, and again by the first call after it broke. Calls that were on their way
-then fail, and so do those that find no room because the member has not answered: whoever called decides what
-to do.
+The first call dials, and so does the first call after the connection broke. Calls in flight fail when it
+breaks, and new calls fail while too many are unanswered. Retrying is up to the caller.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ class AsyncDirectLink:
         self._connection: _Connection | None = None
         self._dialling: asyncio.Task[_Connection] | None = None
         self._newest: _Connection | None = None
-        """Also while it is dialled."""
+        """The newest connection, including one that is still being dialled."""
         self._is_closed = False
 
     def redirect(self, address: StreamAddress) -> None:
@@ -63,13 +62,13 @@ class AsyncDirectLink:
         return is_here(self._address)
 
     def close(self) -> None:
-        """Calls that are on their way fail, and so do later ones."""
+        """Calls in flight and later calls fail."""
         self._is_closed = True
         if self._newest is not None:
             self._newest.cut()
 
     def call(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
-        """On an open connection it leaves at once, and no task has to run first."""
+        """On an open connection the request is written at once, without a task."""
         connection = self._connection
         if connection is None or connection.is_cut:
             return self._connect_and_call(kind, request)
@@ -82,7 +81,7 @@ class AsyncDirectLink:
         return await (await self._connect()).call(kind, request)
 
     async def _connect(self) -> _Connection:
-        """One dials, whoever else comes meanwhile waits for it; nobody's giving up ends it."""
+        """Concurrent callers share one attempt to dial. Cancelling a caller does not cancel the attempt."""
         if self._connection is not None and not self._connection.is_cut:
             return self._connection  # another call has dialled since this one was made
         if self._dialling is None:
@@ -136,7 +135,7 @@ class _Connection(asyncio.Protocol):
         self._claim = Claim(credentials.cluster, member, ROLE, os.urandom(NONCE_BYTES))
         self._number = 0
         self._calls: dict[int, asyncio.Future[bytes]] = {}
-        """By number: those that are not answered, also if nobody waits for them any more."""
+        """Unanswered calls by number, including cancelled ones."""
         self.is_cut = False
         self.admitted: asyncio.Future[None] = self._loop.create_future()
         """Done when calls may be made, or the connection ended."""
@@ -170,16 +169,17 @@ class _Connection(asyncio.Protocol):
                 future.set_exception(error)
         if not self.admitted.done():
             self.admitted.set_exception(error)
-            self.admitted.exception()  # it may be that nobody waits for it
+            self.admitted.exception()  # mark it as retrieved: it may have no waiter
 
     # --- what the loop calls ----------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's are of no class of asyncio's
+        # uvloop's transports do not inherit from asyncio's
+        self._transport = cast(asyncio.Transport, transport)
         if self.is_cut:
             self._transport.abort()
             return
-        # A duplicate, because what uvloop hands out is no socket of Python's.
+        # Use a duplicate, because uvloop does not return a real socket object.
         descriptor = os.dup(transport.get_extra_info("socket").fileno())
         with socket.socket(fileno=descriptor) as duplicate:
             prepare(duplicate)
@@ -216,7 +216,7 @@ class _Connection(asyncio.Protocol):
         if future is None:
             raise FrameError(f"a response to call {frame.number}, which was not made")
         if future.done():
-            return  # nobody waits for it any more
+            return  # cancelled
         if frame.kind == Kind.ANSWER:
             future.set_result(frame.payload)
         else:

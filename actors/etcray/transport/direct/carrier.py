@@ -25,7 +25,7 @@ class DirectCarrier:
         self._server: StreamServer | None = None
 
     def listen(self, service: Service) -> StreamServer:
-        """On TCP too, if any actor is on another host, or a gateway may be."""
+        """Listen on a Unix socket, and also on TCP if an actor is, or may come to be, on another host."""
         cluster, member = self._cluster, self._member
         assert member is not None, "only a member listens"
         self._server = StreamServer(service, self._credentials, socket_path(member.id, member.data_directory))
@@ -41,7 +41,7 @@ class DirectCarrier:
             self._listen_on_tcp(server)
 
     def _listen_on_tcp(self, server: StreamServer) -> None:
-        """On the address by which this Ray node is known."""
+        """Listen at the address of the member's Ray node."""
         if self._member is not None and self._member.pin is not None:
             server.listen_on_tcp(self._member.pin.address, self._cluster.transport_ports)
 

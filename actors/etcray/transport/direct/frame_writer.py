@@ -1,8 +1,8 @@
-"""The sending side of a connection that is shared by threads which must not wait.
+"""The non-blocking sending side of a connection that several threads share.
 
-A frame is handed to the kernel at once, by whichever thread has it. What the kernel does not take waits, in
-order, and a thread of its own brings it out; it ends when nothing is left. The other end's pace is bounded
-from both sides: too many bytes that wait, or none taken for too long, cut the connection.
+The sending thread writes a frame to the socket at once. Bytes that the kernel does not take are queued in
+order, and a temporary thread drains the queue. The connection is closed if the queue grows too large, or
+makes no progress for too long.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ from etcray.transport.direct.tls import TlsSocket, Wire, raw_of
 from etcray_storage.limits import MIB
 
 STREAM_BACKLOG_BYTES_MAX: Final = 64 * MIB
-"""Bytes that a connection's other end has not taken; above it the connection is cut. A single larger frame
-may wait alone."""
+"""Queued bytes above which the connection is closed. A single larger frame may be queued alone."""
 
 STREAM_STALLED_SECONDS: Final = 5.0
-"""A connection whose other end takes nothing for this long, although something waits, is cut."""
+"""A connection is closed if the peer takes no queued byte for this long."""
 
 
 class FrameWriter:
-    """Thread-safe. Whoever reads from the socket learns of its end, and closes it.
+    """Thread-safe. The socket's reader notices when the connection ends, and calls `close`.
 
-    The socket must have no time-out: Python would wait that long for room before each write, whatever its
-    flags say."""
+    The socket must have no timeout: Python would wait that long for buffer space before each write, even with
+    MSG_DONTWAIT.
+    """
 
     def __init__(
         self,
@@ -42,25 +42,27 @@ class FrameWriter:
         on_drained: Callable[[], None] = lambda: None,
         stalled_seconds: float = STREAM_STALLED_SECONDS,
     ) -> None:
-        """`on_drained` is called, without any lock, whenever nothing waits any more."""
+        """`on_drained` is called, without any lock, each time the queue becomes empty."""
         self._connection = raw_of(connection)
         self._encrypt = connection.encrypt if isinstance(connection, TlsSocket) else None
         self._on_drained = on_drained
         self._stalled_seconds = stalled_seconds
         self._lock = threading.Lock()
-        """Held over a write that does not wait, so for microseconds."""
+        """Held during non-blocking writes."""
         self._backlog: deque[memoryview] = deque()
-        """While it is not empty, one drainer runs, and nobody else writes."""
+        """While it is not empty, one drain thread runs, and no other thread writes."""
         self._backlog_bytes = 0
         self._is_cut = False
 
     @property
     def is_backed_up(self) -> bool:
-        """The other end has not taken everything yet."""
+        """Whether bytes are queued."""
         return bool(self._backlog)
 
     def send(self, kind: Kind, number: int, payload: bytes) -> None:
-        """Never waits. A broken connection takes it and says nothing: its reader finds out."""
+        """Send without blocking. On a broken connection the frame is dropped silently; the reader notices the
+        break.
+        """
         head = header(kind, number, len(payload))
         with self._lock:
             if self._is_cut:
@@ -96,7 +98,7 @@ class FrameWriter:
             self._cut()
 
     def close(self) -> None:
-        """By the reader, once: the socket is gone afterwards."""
+        """Close the socket. Only the reader calls this, once."""
         with self._lock:
             self._cut()
             self._connection.close()
@@ -109,7 +111,7 @@ class FrameWriter:
             self._connection.shutdown(socket.SHUT_RDWR)
 
     def _keep(self, head: bytes, payload: bytes, sent: int) -> None:
-        """What follows the bytes that are sent. Large payloads are not copied."""
+        """Queue the bytes after the first `sent`, without copying them."""
         for rest in (memoryview(head)[sent:], memoryview(payload)[max(0, sent - len(head)) :]):
             if len(rest):
                 self._backlog.append(rest)
@@ -122,8 +124,8 @@ class FrameWriter:
                 return
             poll.register(self._connection.fileno(), select.POLLOUT)
         while True:
-            # Without the lock. If the socket is closed meanwhile, its number may be another file's: then
-            # the writer is cut, which is looked at before anything is written.
+            # Poll without the lock. If the socket is closed meanwhile, its descriptor may be reused, so
+            # `_is_cut` is checked before any write.
             is_ready = clock.wait(lambda seconds: bool(poll.poll(seconds * 1_000)), self._stalled_seconds)
             with self._lock:
                 if self._is_cut:
@@ -136,7 +138,7 @@ class FrameWriter:
         self._on_drained()
 
     def _write_backlog(self) -> bool:
-        """What the kernel takes now. False if the connection is broken."""
+        """Write as much as the kernel takes. Returns False if the connection is broken."""
         try:
             while self._backlog:
                 sent = self._connection.send(self._backlog[0], socket.MSG_DONTWAIT)

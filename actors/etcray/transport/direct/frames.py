@@ -1,8 +1,8 @@
 # etcray: pure
-"""Frames: how a stream of bytes is cut into messages. Pure.
+"""Splits a byte stream into frames.
 
-A frame is a header of nine bytes (little-endian: length of the payload, kind, number) and the payload. The
-number ties an answer to its call; it is 0 where there is nothing to tie.
+A frame is a header of nine bytes (little-endian: payload length, kind, number) and the payload. The number
+matches a reply to its call, and is 0 in other frames.
 """
 
 from __future__ import annotations
@@ -27,34 +27,33 @@ class Frame(NamedTuple):
 
 
 class FrameError(Exception):
-    """What came is no frame, or one above the limit: the connection is of no further use."""
+    """A frame is invalid or too large. The connection must be closed."""
 
 
 def header(kind: Kind, number: int, payload_bytes: int) -> bytes:
-    """What precedes the payload."""
     return _HEADER.pack(payload_bytes, kind, number)
 
 
 class FrameDecoder:
-    """Takes bytes as they come, in any pieces, and gives whole frames."""
+    """Takes bytes in pieces of any size, and returns complete frames."""
 
     def __init__(self, payload_bytes_max: int) -> None:
         self.payload_bytes_max = payload_bytes_max
         """May be raised between two frames."""
         self._parts: list[bytes] = []
-        """Of the payload that is not complete; or, if `_head` is None, of a header."""
+        """The pieces of an incomplete payload; of an incomplete header if `_head` is None."""
         self._head: tuple[int, int] | None = None
         """Kind and number of that payload's frame."""
         self.missing = 0
-        """Bytes of that payload; 0 if there is none."""
+        """Bytes still missing from that payload; 0 if there is none."""
 
     @property
     def is_empty(self) -> bool:
-        """No part of a frame is left."""
+        """Whether no partial frame is buffered."""
         return not self._parts
 
     def feed(self, data: bytes) -> list[Frame]:
-        """The frames that these bytes complete. Raises FrameError; the decoder is of no use then."""
+        """Return the frames that these bytes complete. After a FrameError the decoder is unusable."""
         frames: list[Frame] = []
         if self._head is not None:
             if len(data) < self.missing:

@@ -1,13 +1,13 @@
 # etcray: pure
-"""Both ends of a connection prove that they belong to the same cluster. Pure: nonces are given.
+"""The handshake in which both ends prove that they belong to the same cluster. The caller supplies nonces.
 
-    listener -> dialler   CHALLENGE   a nonce
-    dialler -> listener   PROOF       who it is, whom it means, a nonce of its own; HMAC over all of it
-    listener -> dialler   WELCOME     HMAC over the same, with another label
+1. CHALLENGE, from the listener: a nonce.
+2. PROOF, from the dialler: its role, the member that it wants, its own nonce, and an HMAC of all that.
+3. WELCOME, from the listener: an HMAC of the same, with another label.
 
-The key is made from the cluster's token, which only its own processes have. Each proof covers the other
-end's fresh nonce, so none can be used twice, and the labels keep one from being sent back as the other. A
-dialler that was let in by something that does not know the token finds out before it says a word.
+The key is derived from the cluster's token. Each proof covers the other end's fresh nonce, so it cannot be
+replayed, and the labels keep a proof from being reflected. A dialler detects a listener without the token
+before it sends any request.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class HandshakeError(Exception):
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True):
-    """Who dials, and whom it means."""
+    """The dialler's cluster and role, and the member that it wants to reach."""
 
     cluster: ClusterId
     recipient: MemberId
@@ -51,33 +51,33 @@ _decode_proof: Final = msgspec.msgpack.Decoder(_Proof).decode
 
 
 class Credentials(msgspec.Struct, frozen=True):
-    """What a process of the cluster knows."""
+    """The secrets with which a process of the cluster authenticates."""
 
     cluster: ClusterId
     key: bytes
     authority: Authority | None = None
-    """Whom both ends belong to, if they speak TLS between hosts."""
+    """The cluster's CA, if connections between hosts use TLS."""
 
     def __repr__(self) -> str:
-        """Without the key."""
+        """Omits the key."""
         return f"Credentials({self.cluster:x})"
 
 
 def credentials_of(cluster: ClusterSpec) -> Credentials:
-    """Of the cluster's own processes. Another epoch of a cluster is another cluster."""
+    """Derive the credentials from a spec. Each epoch of a cluster has its own."""
     label = f"etcray stream/{cluster.cluster_id:x}".encode()
     key = hmac.digest(cluster.token.encode(), label, hashlib.sha256)
     return Credentials(cluster.cluster_id, key, None if cluster.client_tls is None else cluster.authority)
 
 
 def challenge(nonce: bytes) -> bytes:
-    """The listener's first word."""
+    """Return the listener's first message."""
     assert len(nonce) == NONCE_BYTES, f"invalid nonce of {len(nonce)} bytes"
     return _GREETING + nonce
 
 
 def prove(credentials: Credentials, challenged: bytes, claim: Claim) -> bytes:
-    """The dialler's answer. Raises HandshakeError for what is no challenge."""
+    """Return the dialler's proof. Raises HandshakeError if the challenge is invalid."""
     nonce = challenged[len(_GREETING) :]
     if not challenged.startswith(_GREETING) or len(nonce) != NONCE_BYTES:
         raise HandshakeError("the listener is not an etcray member, or speaks another protocol version")
@@ -85,7 +85,7 @@ def prove(credentials: Credentials, challenged: bytes, claim: Claim) -> bytes:
 
 
 def admit(credentials: Credentials, member: MemberId, nonce: bytes, proof: bytes) -> tuple[Claim, bytes]:
-    """Who dialled, and the welcome to send. Raises HandshakeError."""
+    """Check a proof. Returns the dialler's claim and the welcome to send. Raises HandshakeError."""
     try:
         claim, mac = msgspec.structs.astuple(_decode_proof(proof))
     except msgspec.DecodeError as error:

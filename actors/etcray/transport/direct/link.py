@@ -1,8 +1,8 @@
-"""The link of threads over sockets: one stream for Raft messages, and other connections for calls.
+"""The blocking link of `direct`: one stream for Raft messages, and separate connections for calls.
 
-Envelopes are written by whichever thread has them, and nobody waits for a reply: the peer sends that over its
-own link. The link's thread dials, waits for the connection to end, and dials again. Calls have connections of
-their own (`member_calls`), so heartbeats do not wait behind the pieces of a snapshot.
+Any thread writes envelopes, and none waits for a reply: the peer replies over its own link. The link's thread
+dials, waits for the connection to end, and dials again. Calls use other connections (`member_calls`), so that
+heartbeats do not wait behind snapshot chunks.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ RETRY_PAUSE_SECONDS: Final = 0.05
 """Between two attempts to reach a peer."""
 
 READ_BYTES: Final = 4 * 1024
-"""A peer says little on this stream: that this member was removed, and its status."""
+"""The peer sends only rejections and status replies on this stream."""
 
 LOOK_SECONDS: Final = 1.0
 """How often a stream checks whether its peer was removed."""
@@ -50,7 +50,7 @@ class DirectLink:
         role = "history" if observer is None else "member"
         self._calls = MemberCalls(credentials, member, role, lambda: self._address)
         self._writer: FrameWriter | None = None
-        """While there is a connection."""
+        """None while there is no connection."""
         self._ended = threading.Event()
         self._thread: threading.Thread | None = None
         if observer is not None:
@@ -84,7 +84,7 @@ class DirectLink:
         return self._calls.call(kind, request, seconds)
 
     def close(self) -> None:
-        """Never called on the link's own thread."""
+        """Must not be called on the link's own thread."""
         self._ended.set()
         writer = self._writer
         if writer is not None:
@@ -108,7 +108,9 @@ class DirectLink:
             self._calls.close()
 
     def _connect_and_read(self, observer: Observer) -> bool:
-        """Until there is no connection. True if that is news: there was one, or somebody wants one."""
+        """Dial, and read until the connection ends. Returns whether to report a loss: a connection broke, or
+        messages wait for one.
+        """
         address = self._address
         try:
             connection = dial(address, self._credentials, self.member, "member")
@@ -140,7 +142,7 @@ class DirectLink:
                     else:
                         round_trips.heard(frame)
         except (OSError, FrameError):
-            pass  # as if it had ended
+            pass  # treat it as closed
         finally:
             self._writer = None
             observer.reached(False)
@@ -155,12 +157,12 @@ class _RoundTrips:
         self._writer = writer
         self._observer = observer
         self._number = 0
-        """Of the last call."""
+        """The number of the last call."""
         self._asked_at = -ASK_SECONDS
         self._is_answered = True
 
     def ask(self) -> None:
-        """If it is time, and the last call is answered."""
+        """Send a status call if one is due and the last was answered."""
         now = time.monotonic()
         if self._is_answered and now >= self._asked_at + ASK_SECONDS:
             self._number += 1

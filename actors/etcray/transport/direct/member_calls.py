@@ -1,7 +1,7 @@
-"""Blocking calls of a member, one after the other on a connection: for threads that wait for their answer.
+"""Blocking calls to a member.
 
-Each call has a connection to itself while it lasts, so there is nothing to tell apart. A call that is not
-answered in time closes its connection: nothing is left behind that could answer somebody else.
+Each call has a connection to itself, so replies need no matching. A call that times out closes its
+connection, so a late reply cannot reach another caller.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from etcray_storage.limits import STREAM_ANSWER_BYTES_MAX
 from etcray_storage.types import MemberId
 
 IDLE_MAX: Final = 2
-"""Connections to one member that wait for the next call."""
+"""Idle connections kept for each member."""
 
 READ_BYTES: Final = 256 * 1024
 _NUMBER: Final = 1
 
 
 class MemberCalls:
-    """The way to one member. Thread-safe."""
+    """A pool of connections to one member. Thread-safe."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class MemberCalls:
         self._idle: list[Wire] = []
 
     def call(self, kind: Kind, request: bytes, seconds: float) -> bytes:
-        """The member's answer. Raises MemberUnreachableError, also if the member could not answer."""
+        """Return the member's reply. Raises MemberUnreachableError, also if its handler failed."""
         connection = self._take()
         try:
             frame = self._exchange(connection, kind, request, time.monotonic() + seconds)
@@ -63,7 +63,7 @@ class MemberCalls:
         return frame.payload
 
     def close(self) -> None:
-        """Of idle connections; calls that are under way end by themselves."""
+        """Close the idle connections. Running calls continue."""
         with self._lock:
             idle, self._idle = self._idle, []
         for connection in idle:
@@ -104,7 +104,7 @@ class MemberCalls:
 
 
 def _is_quiet(connection: Wire) -> bool:
-    """Whether an idle connection is still of use: its end would show as something to read."""
+    """Whether an idle connection is still open. A closed one is readable."""
     try:
         connection.settimeout(0.0)
         connection.recv(1, socket.MSG_PEEK)

@@ -1,16 +1,17 @@
-"""A member's listener: what comes in by streams, and the answers.
+"""The listener of the transport `direct`.
 
-Each connection has a thread that reads. A peer's messages go to the core right there, and what came
-together is written to the log by the same thread; if the disk is slow, the log's own thread does it, and
-the next envelope is not kept waiting. A gateway's batch is proposed and written in the same way, its leases
-are renewed and its watch waits, and none of these holds a thread: the call is a generator
-(`member.waiters`), kept in a table until what it waits for is resolved, and whoever resolves that sends the
-answer. Other calls may block or take long, and run on workers.
+Each connection has a reader thread. It passes a peer's messages to the Raft core, and writes the resulting
+entries to the log in one batch. If the disk is slow, the log's own thread writes instead, so that the next
+envelope does not wait. A gateway's batch is proposed and written in the same way.
 
-Who resolves a waiter may hold locks (`Waiter.then`), so only waits for answers to a batch, and for events,
-are continued on the spot: what follows them takes no lock but the applier's condition or the ring's. What
-follows a read index is continued by a worker; or, if it is brief and a peer's answer has resolved it, by that
-connection's thread, when it is through with the answer and holds no lock any more.
+Proposals, lease renewals and watches hold no thread while they wait. Each is a generator (`support.waiters`),
+kept in a table; the thread that resolves its waiter sends the reply. Other calls may block, and run on a
+thread pool.
+
+A thread that resolves a waiter may hold locks (`Waiter.then`). So only waits for a batch's results and for
+events resume on that thread: their remaining steps take no lock but the applier's condition or the ring's. A
+wait for a read index resumes on the pool. If its remaining steps are brief and a peer's reply resolved it, it
+resumes on that connection's thread instead, after the reply is processed and all locks are released.
 """
 
 from __future__ import annotations
@@ -43,28 +44,30 @@ from etcray_storage.errors import DataDirectoryError
 from etcray_storage.limits import STREAM_CALLS_MAX, STREAM_REQUEST_BYTES_MAX
 
 STREAM_HANDSHAKE_SECONDS: Final = 2.0
-"""How long somebody may take to prove that he belongs to the cluster."""
+"""How long a caller may take to prove that it belongs to the cluster."""
 
 STREAM_CONNECTIONS_MAX: Final = 256
-"""Connections to one member; one more is closed at once."""
+"""Connections to one listener. Further ones are closed at once."""
 
 STREAM_WORKERS_MAX: Final = 64
-"""Threads of a member for calls that block: at most so many run at once, the others wait."""
+"""Threads for calls that block. Further calls wait."""
 
 FAILURE_BYTES_MAX: Final = 1_024
 READ_BYTES: Final = 64 * 1024
 SWEEP_SECONDS: Final = 0.25
-"""How often calls are looked for that have waited too long; a watch without news is one of them."""
+"""How often waiting calls are checked for timeouts, such as watch polls without events."""
 
 PEER_WRITE_SECONDS_MAX: Final = 0.02
-"""A peer's thread writes the log while that takes no longer: meanwhile it does not hear the peer."""
+"""A peer's reader thread writes the log only while writes take no longer than this, because it cannot read
+meanwhile.
+"""
 GATEWAY_WRITE_SECONDS_MAX: Final = 0.001
-"""The same for a gateway's, whose reads would wait."""
+"""The same limit for a gateway's reader thread, whose reads would be delayed."""
 
 
 @final
 class _Call:
-    """From its frame to its answer."""
+    """One call, from its request frame to its reply."""
 
     __slots__ = ("_connection", "_number", "deadline")
 
@@ -72,7 +75,7 @@ class _Call:
         self._connection = connection
         self._number = number
         self.deadline = 0.0
-        """Of what it waits for."""
+        """When its current wait times out."""
 
     def answer(self, reply: bytes) -> None:
         self._connection.answer(Kind.ANSWER, self._number, reply)
@@ -82,7 +85,7 @@ class _Call:
         self._connection.answer(Kind.FAILED, self._number, told)
 
     def work(self, call: Callable[[bytes], bytes], request: bytes) -> None:
-        """For a worker."""
+        """Run a blocking handler on a pool thread, and send its reply."""
         try:
             reply = call(request)
         except Exception as error:
@@ -91,7 +94,7 @@ class _Call:
             self.answer(reply)
 
     def answering(self, steps: Steps[Any]) -> Steps[None]:
-        """The same steps, and the answer behind the last."""
+        """Run the steps, then send their result."""
         self.answer(api.encode((yield from steps)))
 
 
@@ -102,13 +105,12 @@ class _Suspension:
         self._workers = workers
         self._numbers = count(1)
         self._waiting: dict[int, tuple[_Call, Steps[None]]] = {}
-        """Whoever takes one out goes on with it: so it goes on once."""
+        """A thread removes a call before it resumes it, so each call resumes only once."""
         self.ready: dict[int, list[int]] = {}
-        """For the thread of each connection: numbers of calls that go on when it is through with what it
-        read."""
+        """By reader thread: the calls to resume once that thread has processed its frames."""
 
     def go_on(self, call: _Call, steps: Steps[None]) -> None:
-        """Up to the next wait, or to the answer."""
+        """Run the call until its next wait or its reply."""
         try:
             wait = next(steps, None)
         except Exception as error:
@@ -138,12 +140,12 @@ class _Suspension:
             self._workers.submit(self._resume, number)
 
     def resume_all(self, ready: list[int]) -> None:
-        """And those that become ready meanwhile."""
+        """Resume the calls in the list, including those that are added meanwhile."""
         while ready:
             self._resume(ready.pop(0))
 
     def sweep(self, now: float) -> None:
-        """Go on with those whose time is over. On a thread that holds no lock."""
+        """Resume the calls that have timed out. The calling thread must hold no lock."""
         for number, (call, _) in self._waiting.copy().items():
             if call.deadline <= now:
                 self._resume(number)
@@ -153,7 +155,7 @@ class StreamServer:
     """Listens from its creation until `close`."""
 
     def __init__(self, served: Service, credentials: Credentials, path: Path) -> None:
-        """`path` of the Unix socket; whoever listened there before does not any more."""
+        """`path`: of the Unix socket. An existing socket there is replaced."""
         self._served = served
         self._credentials = credentials
         self._path = path
@@ -164,7 +166,7 @@ class StreamServer:
         self._listeners: list[socket.socket] = []
         self._closed = threading.Event()
         self.address = StreamAddress(hostname=socket.gethostname(), unix_path=str(path))
-        """Replaced when it begins to listen for other hosts, too."""
+        """Replaced when it starts to listen on TCP."""
         self._unix = listen_unix(path)
         self._accept_on(self._unix)
         self._listen_problem = ""
@@ -176,14 +178,15 @@ class StreamServer:
             if self.address.port or self.is_closed:
                 return
             if self._credentials.authority is not None:
-                context_of(self._credentials.authority, listens=True)  # if it is of no use, that is said here
+                # fail here if the certificate is unusable
+                context_of(self._credentials.authority, listens=True)
             listener = listen_tcp(host, ports)
             port = int(listener.getsockname()[1])
             self.address = msgspec.structs.replace(self.address, host=host, port=port)
         self._accept_on(listener)
 
     def close(self) -> None:
-        """Cut all connections. Calls that are under way get no answer. Idempotent."""
+        """Close all connections. Running calls get no reply. Idempotent."""
         self._closed.set()
         with self._lock:
             listeners, self._listeners = self._listeners, []
@@ -208,7 +211,7 @@ class StreamServer:
             try:
                 connection, _ = listener.accept()
             except OSError as error:
-                # Closed or replaced; otherwise out of descriptors, and there may be some later.
+                # The listener was closed or replaced, or the process is out of descriptors for now.
                 if self._closed.wait(0.1) or listener not in self._listeners:
                     return
                 sys.stderr.write(f"member {self._served.member:x} cannot accept: {error}\n")
@@ -230,7 +233,9 @@ class StreamServer:
                 self._listen_again()
 
     def _listen_again(self) -> None:
-        """The host's housekeeping has deleted the socket, so no restarted actor could connect."""
+        """Recreate the socket after a cleaner of temporary files deleted it, or no restarted actor could
+        connect.
+        """
         with self._lock:
             if self.is_closed:
                 return
@@ -250,11 +255,11 @@ class StreamServer:
     # --- for its connections ------------------------------------------------------------------
 
     def wire(self, connection: socket.socket) -> Wire:
-        """The same, or with TLS."""
+        """Wrap the connection in TLS if it needs that."""
         return secured(connection, self._credentials, listens=True)
 
     def admit(self, connection: Wire) -> None:
-        """The handshake. Raises HandshakeError, FrameError, OSError."""
+        """Run the handshake. Raises HandshakeError, FrameError or OSError."""
         deadline = time.monotonic() + STREAM_HANDSHAKE_SECONDS
         if isinstance(connection, TlsSocket):
             connection.shake(STREAM_HANDSHAKE_SECONDS)
@@ -268,7 +273,7 @@ class StreamServer:
         connection.settimeout(None)
 
     def take(self, frame: Frame, connection: _Connection) -> None:
-        """What is in one frame. Raises FrameError for what makes no sense."""
+        """Dispatch one frame. Raises FrameError if it is invalid."""
         if frame.kind == Kind.MESSAGES:
             try:
                 back = self._served.hear(frame.payload)
@@ -292,7 +297,7 @@ class StreamServer:
             self._served.settle(write_seconds_max)
 
     def fail(self, error: BaseException) -> None:
-        """A connection's thread ended of a defect."""
+        """Report an unexpected exception in a reader thread."""
         if not self.is_closed:
             self._served.fail(error)
 
@@ -327,7 +332,7 @@ class _Connection:
         except HandshakeError as error:
             sys.stderr.write(f"a connection was refused: {error}\n")
         except (OSError, FrameError):
-            pass  # it ended, or is of no further use
+            pass  # closed by the peer, or unusable
         except BaseException as error:
             self._server.fail(error)
             raise
@@ -348,13 +353,15 @@ class _Connection:
             suspension.resume_all(ready)
 
     def _receive(self, missing: int) -> bytes:
-        """The rest of a large frame at once: behind each read this thread has to wait for Python's lock."""
+        """Read the rest of a large frame in one call, because this thread waits for the GIL after each
+        read.
+        """
         if missing > READ_BYTES:
             return self._connection.recv(missing, socket.MSG_WAITALL)
         return self._connection.recv(READ_BYTES)
 
     def _take_all(self, frames: list[Frame]) -> None:
-        """What came together is written together."""
+        """Dispatch the frames of one read, then write their log entries in one batch."""
         write_seconds_max = 0.0
         try:
             for frame in frames:
@@ -378,6 +385,6 @@ class _Connection:
         self._server.take(frame, self)
 
     def answer(self, kind: Kind, number: int, payload: bytes) -> None:
-        """From any thread."""
+        """Send a reply. Thread-safe."""
         self._calls.discard(number)
         self._writer.send(kind, number, payload)

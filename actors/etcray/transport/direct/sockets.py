@@ -1,8 +1,8 @@
-"""Where a member listens, and how to reach it there.
+"""Opens listening sockets, and dials members.
 
-On its own host a member is reached by a Unix socket, in a directory of the user's own: that of the run
-records, unless its path is too long for a socket. The socket's name follows from the member and its
-directory, so whichever process has the directory takes the name over from the one before.
+On its own host a member is reached by a Unix socket in a private directory: that of the run records, or a
+temporary one if that path is too long. The socket's name is derived from the member and its data directory,
+so a restarted process takes over the same name.
 """
 
 from __future__ import annotations
@@ -38,22 +38,24 @@ from etcray_storage.limits import STREAM_CONNECT_SECONDS, STREAM_HANDSHAKE_BYTES
 from etcray_storage.types import MemberId
 
 UNIX_PATH_BYTES_MAX: Final = 107
-"""The kernel's, without the byte that ends it."""
+"""The kernel's limit, without the terminating NUL."""
 
 SEND_BUFFER_BYTES: Final = 512 * 1024
-"""Asked of the kernel, which may give less: an ordinary frame is sent in one piece."""
+"""Large enough to send an ordinary frame in one piece. The kernel may grant less."""
 
 TCP_LOST_MILLISECONDS: Final = 2_000
-"""After so long without an acknowledgement the kernel ends a connection: both ends can dial anew."""
+"""The kernel closes a connection after this long without an acknowledgement, so that the caller dials
+again.
+"""
 
 DIAL_FAILURE_SECONDS: Final = 10.0
-"""For how long a failed attempt is reported, if no other follows."""
+"""How long the last failed attempt is reported."""
 
 
 def socket_path(member: MemberId, data_directory: str) -> Path:
-    """Where the member of that directory listens on its host. The path's directory exists afterwards.
-
-    Raises DataDirectoryError if no directory will do."""
+    """Return the path of a member's Unix socket, and create its directory. Raises DataDirectoryError if no
+    directory is usable.
+    """
     digest = hashlib.sha256(f"{member:x} {data_directory}".encode()).hexdigest()
     name = f"{digest[:20]}.sock"
     chosen = run_file.run_directory().absolute() / "streams"
@@ -67,7 +69,9 @@ def socket_path(member: MemberId, data_directory: str) -> Path:
 
 
 def _make_private(directory: Path) -> None:
-    """In a directory that others may write to, somebody else may have been first."""
+    """Create the directory, and check its owner: in a shared parent, another user may have created it
+    first.
+    """
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         found = directory.stat(follow_symlinks=False)
@@ -80,7 +84,7 @@ def _make_private(directory: Path) -> None:
 
 
 def listen_unix(path: Path) -> socket.socket:
-    """Take the name over, whoever had it. Raises OSError, DataDirectoryError."""
+    """Listen at the path, replacing any existing socket. Raises OSError or DataDirectoryError."""
     _make_private(path.parent)
     path.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -94,7 +98,7 @@ def listen_unix(path: Path) -> socket.socket:
 
 
 def listen_tcp(host: str, ports: tuple[int, int] | None = None) -> socket.socket:
-    """On the first free port of the range, or on one that the system chooses. Raises ListenError."""
+    """Listen on the first free port of the range, or on one that the system chooses. Raises ListenError."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     first, last = ports or (0, 0)
     for port in range(first, last + 1):
@@ -109,14 +113,14 @@ def listen_tcp(host: str, ports: tuple[int, int] | None = None) -> socket.socket
 
 
 class DialFailure:
-    """Why a member on another host could not be reached lately, for people."""
+    """The reason why a member on another host was recently unreachable, for `etcray status`."""
 
     def __init__(self) -> None:
         self._text = ""
         self._until = 0.0
 
     def note(self, address: StreamAddress, error: BaseException | None) -> None:
-        """After each attempt to dial."""
+        """Record the result of an attempt to dial."""
         if error is None or is_here(address) or not address.port:
             self._text = ""
             return
@@ -135,7 +139,7 @@ def is_here(address: StreamAddress) -> bool:
 
 
 def prepare(connection: socket.socket) -> None:
-    """What every connection needs, at both ends."""
+    """Set the socket options that both ends of a connection need."""
     with suppress(OSError):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
     if connection.family != socket.AF_UNIX:
@@ -151,7 +155,9 @@ def dial(
     role: str,
     seconds: float = STREAM_CONNECT_SECONDS,
 ) -> Wire:
-    """A blocking connection to that member, with the handshake done, or MemberUnreachableError in time."""
+    """Connect to a member and complete the handshake. Returns a blocking connection, or raises
+    MemberUnreachableError within `seconds`.
+    """
     deadline = time.monotonic() + seconds
     connection: Wire | None = None
     try:
@@ -183,15 +189,16 @@ def dial(
 
 
 def secured(connection: socket.socket, credentials: Credentials, *, listens: bool) -> Wire:
-    """With TLS, which has to `shake` hands, if it leaves the host and the cluster has an authority."""
+    """Wrap a TCP connection in TLS if the cluster uses it. The caller still has to call `shake`."""
     if connection.family == socket.AF_UNIX or credentials.authority is None:
         return connection
     return TlsSocket(connection, credentials.authority, listens=listens)
 
 
 def read_frame(connection: Wire, kind: Kind, deadline: float) -> bytes:
-    """The payload of one frame of the handshake, of which nothing follows unasked. Raises OSError,
-    FrameError."""
+    """Read one handshake frame and return its payload. No other frame may follow it unasked. Raises OSError
+    or FrameError.
+    """
     decoder = FrameDecoder(STREAM_HANDSHAKE_BYTES_MAX)
     frames: list[Frame] = []
     while not frames:

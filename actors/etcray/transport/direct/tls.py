@@ -1,8 +1,9 @@
 """TLS for a connection between hosts that several threads share.
 
-OpenSSL's own sockets are for one thread at a time. Here it never sees a socket: what it makes of the bytes is
-written by whoever has them, in order, under the lock of the `frame_writer`, and one thread reads. Both ends
-show the certificate that the cluster made for itself, and believe no other.
+An OpenSSL socket may be used by only one thread at a time, so OpenSSL works on memory buffers here. Senders
+encrypt and write under the lock of the `frame_writer`, which keeps records in order; one thread reads. Both
+ends present the certificate of the cluster's CA. They trust only that CA, and so also the `--auto-tls`
+certificates that it has issued.
 """
 
 from __future__ import annotations
@@ -22,21 +23,23 @@ from etcray.support.tls_session import TlsSession
 
 READ_BYTES: Final = 64 * 1024
 ANY_TIME: Final = 0x200000
-"""X509_V_FLAG_NO_CHECK_TIME: a host whose clock is wrong belongs to the cluster all the same."""
+"""X509_V_FLAG_NO_CHECK_TIME, so that a host with a wrong clock can still connect."""
 
 
 class TlsSocket:
-    """What the transport needs of a socket."""
+    """The socket methods that the transport uses, with TLS."""
 
     def __init__(self, connection: socket.socket, authority: Authority, *, listens: bool) -> None:
         self.raw: Final = connection
         self._session = TlsSession(context_of(authority, listens=listens), server_side=listens)
         self._lock = threading.Lock()
-        """Held over a call to OpenSSL, so for microseconds."""
+        """Held during each call to OpenSSL."""
         self._is_over = False
 
     def shake(self, seconds: float) -> None:
-        """Before anything else. Raises OSError, also if the other end is somebody else."""
+        """Complete the handshake; call this first. Raises OSError, also if the peer's certificate is not
+        trusted.
+        """
         deadline = time.monotonic() + seconds
         is_done = False
         while not is_done:
@@ -44,7 +47,7 @@ class TlsSocket:
             try:
                 is_done = self._session.handshake()
             finally:
-                if records := self._session.outgoing.read():  # why not, if it failed
+                if records := self._session.outgoing.read():  # includes the alert after a failure
                     self.raw.sendall(records)
             if not is_done:
                 if not (data := self.raw.recv(READ_BYTES)):
@@ -52,7 +55,7 @@ class TlsSocket:
                 self._session.feed(data)
 
     def encrypt(self, data: bytes) -> bytes:
-        """What has to be sent in place of it, and in this order. Raises OSError."""
+        """Return the records for this data. They must be sent in order. Raises OSError."""
         with self._lock:
             return self._session.encrypt(data)
 
@@ -60,7 +63,9 @@ class TlsSocket:
         self.raw.sendall(self.encrypt(data))
 
     def recv(self, size: int, flags: int = 0) -> bytes:
-        """Everything that came together. With MSG_PEEK only tells whether something came."""
+        """Return all plaintext that has arrived, whatever `size` is. With MSG_PEEK the result only shows
+        whether anything has arrived.
+        """
         if flags & socket.MSG_PEEK:
             return self.raw.recv(size, flags)
         while not (data := self._decrypt()) and not (self._is_over or self._session.is_at_end):
@@ -84,7 +89,7 @@ class TlsSocket:
 
 
 Wire = socket.socket | TlsSocket
-"""A connection to a member, or from somebody."""
+"""A connection, with or without TLS."""
 
 
 def raw_of(connection: Wire) -> socket.socket:
@@ -93,15 +98,15 @@ def raw_of(connection: Wire) -> socket.socket:
 
 @cache
 def context_of(authority: Authority, *, listens: bool) -> ssl.SSLContext:
-    """That of all connections."""
+    """Return the SSL context that all connections of one side share."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if listens else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # addresses change; nobody else has the key
+    context.check_hostname = False  # addresses change, and only the cluster has the CA's key
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags = ssl.VerifyFlags(context.verify_flags | ANY_TIME)
     context.load_verify_locations(cadata=authority.cert)
     if listens:
-        context.num_tickets = 0  # nothing is ever sent unasked
+        context.num_tickets = 0  # an idle connection must have nothing to read
     with _readable_once(authority.cert) as cert, _readable_once(authority.key) as key:
         context.load_cert_chain(cert, key)
     return context
@@ -109,8 +114,9 @@ def context_of(authority: Authority, *, listens: bool) -> ssl.SSLContext:
 
 @contextmanager
 def _readable_once(text: str) -> Iterator[str]:
-    """The path of a pipe that holds it: Python loads keys from paths only, and a pipe keeps them off the
-    disk. A key or certificate is far smaller than a pipe's buffer."""
+    """Yield the path of a pipe that holds the text. Python loads keys only from paths, and a pipe keeps them
+    off the disk. A key or certificate is far smaller than a pipe's buffer.
+    """
     reader, writer = os.pipe()
     try:
         with open(writer, "w") as pipe:
