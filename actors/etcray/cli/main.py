@@ -20,6 +20,7 @@ from etcray.cli.keys import lease, lock, maps, queue
 from etcray.cli.operations import backup_commands, delete, member, recover
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import Address, Answering, ConfigFile, Json, Running
+from etcray.cli.summaries import GROUPS
 from etcray.config.sources import WORDS, UpCommand
 from etcray.errors import ClusterError, OptionsError
 from etcray.support.clean_output import ray_messages_on_stderr
@@ -44,6 +45,16 @@ class AllCommands(TyperGroup):
             found = typer.main.get_command(entry.load())
             found.name = cmd_name
         return found
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        names = self.list_commands(ctx)
+        grouped = {name for group in GROUPS.values() for name in group}
+        others = {name: self.get_command(ctx, name).get_short_help_str() for name in set(names) - grouped}
+        width = max(map(len, names))
+        for title, group in {**GROUPS, "Other commands": dict(sorted(others.items()))}.items():
+            if rows := [(name.ljust(width), summary) for name, summary in group.items() if name in names]:
+                with formatter.section(title):
+                    formatter.write_dl(rows)
 
 
 def added_commands() -> dict[str, Any]:

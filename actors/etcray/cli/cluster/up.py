@@ -51,6 +51,8 @@ ERROR_LINES_MAX: Final = 20
 EXIT_USAGE: Final = 2
 
 _STEP: Final = re.compile(r"\d\d:\d\d:\d\d ")
+_HEADLINE: Final = re.compile(_STEP.pattern + r"cluster \S+ \([0-9a-f]+\) .*; (\S+ leads|no leader)")
+_WARNING: Final = re.compile(_STEP.pattern + r"\s*(warning|alarm)", re.IGNORECASE)
 _ERROR: Final = "Error: "
 
 
@@ -254,12 +256,14 @@ def _wait_for_record(child: subprocess.Popen[bytes], name: str, log: Path, begin
 
 class _ChildOutput:
     """Copies a child's lines to standard error, from its first step up to its error message. What comes
-    before the first step is about the options, and this process has printed it too."""
+    before the first step is about the options, and this process has printed it too. Of the status that the
+    child prints once the cluster serves, only warnings are copied."""
 
     def __init__(self) -> None:
         self._unfinished = ""
         self._is_copying = False
         self._has_failed = False
+        self._is_serving = False
         self._withheld: deque[str] = deque(maxlen=ERROR_LINES_MAX)
 
     def add(self, text: str, *, is_last: bool = False) -> None:
@@ -271,10 +275,11 @@ class _ChildOutput:
             elif _STEP.match(line) and not self._has_failed:
                 self._is_copying = True
                 self._withheld.clear()
-            if self._is_copying:
-                print(line, file=sys.stderr, flush=True)
-            else:
+            self._is_serving |= bool(_HEADLINE.match(line))
+            if not self._is_copying:
                 self._withheld.append(line.removeprefix(_ERROR))
+            elif not self._is_serving or _WARNING.match(line):
+                print(line, file=sys.stderr, flush=True)
 
     @property
     def problem(self) -> str:
