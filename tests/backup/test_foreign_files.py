@@ -166,7 +166,6 @@ def test_the_staging_directory_of_a_restore(tmp_path: Path) -> None:
     assert files_in(tmp_path) == planted
 
 
-@pytest.mark.skipif(not authority.can_make(), reason="openssl is not installed")
 def test_the_directory_of_auto_tls(tmp_path: Path) -> None:
     cert, key = tmp_path / ".tls" / "cert.pem", tmp_path / ".tls" / "key.pem"
     tls, issuer = ClientTls(cert_file=str(cert), key_file=str(key)), authority.found("jobs")

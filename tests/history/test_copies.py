@@ -343,7 +343,6 @@ def test_only_the_active_copy_makes_backups_and_every_copy_gets_its_audit_record
     assert sorted(left) == ["parts/mine.txt", "requests/tail.arrow"]
 
 
-@pytest.mark.skipif(not authority.can_make(), reason="openssl is not on PATH")
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_with_tls_for_clients_no_key_passes_between_copies_in_the_clear(copies, has_tls):
     if has_tls:
@@ -360,7 +359,6 @@ def test_with_tls_for_clients_no_key_passes_between_copies_in_the_clear(copies, 
     assert len(all_rows(copies.store(B))) == 1
 
 
-@pytest.mark.skipif(not authority.can_make(), reason="openssl is not on PATH")
 def test_a_link_survives_a_restart_of_its_peer_and_another_clusters_link_is_refused():
     own, large = authority.found("own"), bytes(range(256)) * 10_000
     servers = [PeerServer(own, lambda request: request[::-1])]

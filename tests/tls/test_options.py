@@ -120,23 +120,6 @@ def test_advertised_urls_use_https(server: Identity) -> None:
     assert [gateway.endpoint for gateway in closed] == list(client_urls(closed))
 
 
-def test_unprotected_access_gets_a_warning(server: Identity) -> None:
-    members = tuple(
-        MemberSpec(
-            id=MemberId(number),
-            name=f"member{number}",
-            data_directory="/data",
-            pin=NodePin(hostname=f"host{number}", address=f"10.0.0.{number}"),
-        )
-        for number in (1, 2)
-    )
-    tls = ClientTls(cert_file=server.cert, key_file=server.key)
-    spec = ClusterSpec(
-        name="a", token="", cluster_id=ClusterId(1), members=members, gateways=(), client_tls=tls
-    )
-    assert ["not encrypted" in line for line in notes(spec)] == [True]
-
-
 def test_an_unprotected_joined_ray_gets_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ray_private, "has_token_authentication", lambda: True)
     monkeypatch.setenv("RAY_USE_TLS", "0")
@@ -152,7 +135,7 @@ def test_an_unprotected_joined_ray_gets_a_warning(monkeypatch: pytest.MonkeyPatc
     assert "no token" in ray_protection.exposure(asks_for_token=False, is_encrypted=True)
 
 
-def test_a_cluster_keeps_its_certificate_authority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cluster_keeps_its_certificate_authority() -> None:
     tls = ClientTls(cert_file="", key_file="")
     spec = ClusterSpec(name="a", token="", cluster_id=ClusterId(1), members=(), gateways=())
     assert authority_for(spec) is None
@@ -162,8 +145,6 @@ def test_a_cluster_keeps_its_certificate_authority(tmp_path: Path, monkeypatch: 
     assert made.key not in repr(made)
     for one in (spec, closed):
         assert authority_for(msgspec.structs.replace(one, authority=made)) is made
-    monkeypatch.setenv("PATH", str(tmp_path))
-    assert authority_for(closed) is None
 
 
 def test_commands_go_over_tls(

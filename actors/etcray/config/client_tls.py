@@ -140,7 +140,7 @@ def secured(
 
 def authority_for(spec: ClusterSpec) -> Authority | None:
     """The cluster's own CA, created when TLS is first enabled. Raises OptionsError."""
-    if spec.client_tls is None or spec.authority is not None or not authority.can_make():
+    if spec.client_tls is None or spec.authority is not None:
         return spec.authority
     try:
         return authority.found(spec.name)
@@ -162,12 +162,6 @@ def notes(spec: ClusterSpec, options: ClientTlsOptions = NOTHING_SAID) -> Iterat
         except TlsFileError as error:
             warnings = [str(error)]
         yield from (f"warning: {warning}" for warning in warnings)
-    machines = {member.pin.address for member in spec.members if member.pin is not None}
-    if spec.client_tls is not None and spec.authority is None and len(machines) > 1:
-        yield (
-            "warning: traffic between members is authenticated but not encrypted; to encrypt it, install "
-            "openssl on this machine and restart"
-        )
 
 
 def files_for_own_clients(status: ClusterStatus) -> dict[str, Any]:

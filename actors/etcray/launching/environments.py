@@ -38,12 +38,14 @@ PACKAGES: Final = ("etcray", "etcray_storage")
 DEPENDENCIES: Final = {
     "bcrypt": "bcrypt",
     "cloudpickle": "cloudpickle",
+    "cryptography": "cryptography",
     "duckdb": "duckdb",
     "hpack": "hpack",
     "httpunk": "httpunk",
     "librt": "librt.strings",
     "msgspec": "msgspec",
     "mypy-extensions": "mypy_extensions",
+    "psutil": "psutil",
     "protobuf": "google.protobuf",
     "pyarrow": "pyarrow",
     "sortedcontainers": "sortedcontainers",
@@ -207,7 +209,7 @@ def _zipped(files: Mapping[str, Path]) -> bytes:
 def _pins() -> list[str]:
     """Requirements for pip: the versions that this process has."""
     pins = []
-    for name in (*DEPENDENCIES, "pyjwt", "cryptography"):
+    for name in (*DEPENDENCIES, "pyjwt"):
         try:
             pins.append(f"{name}=={metadata.version(name)}")
         except metadata.PackageNotFoundError:

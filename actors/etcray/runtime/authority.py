@@ -1,86 +1,73 @@
-"""The authority that a cluster is for itself: a certificate and its key, made once, as its token is.
+"""The cluster's own certificate authority: a certificate and its key, created once.
 
-Its actors show it to each other where they talk over a network, and it issues what `--auto-tls` asks for.
-Made by the program `openssl`, in directories that only their owner can read.
+Actors present it to each other on a network, and it issues the certificates of `--auto-tls`. `cryptography`
+is imported on use, because most clusters have no TLS.
 """
 
 from __future__ import annotations
 
-import secrets
-import shutil
-import subprocess
-import tempfile
+import ipaddress
+import os
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from etcray.protocol.spec import Authority
 from etcray.support.tls_files import TlsFileError
 
-DAYS: Final = 36_500
-OPENSSL_SECONDS_MAX: Final = 60.0
-
-_SETTINGS: Final = """[req]
-distinguished_name = name
-x509_extensions = authority
-[name]
-[authority]
-basicConstraints = critical, CA:TRUE
-keyUsage = critical, digitalSignature, keyCertSign, cRLSign
-subjectKeyIdentifier = hash
-[machine]
-basicConstraints = critical, CA:FALSE
-keyUsage = critical, digitalSignature
-subjectKeyIdentifier = hash
-authorityKeyIdentifier = keyid
-subjectAltName = {names}
-"""
-_NEW_KEY: Final = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
-
-
-def can_make() -> bool:
-    """Whether the program is here."""
-    return shutil.which("openssl") is not None
+VALIDITY: Final = timedelta(days=36_500)
+CLOCK_SKEW: Final = timedelta(hours=1)
+"""A new certificate is valid since so long ago, for machines whose clocks are behind."""
 
 
 def found(name: str) -> Authority:
-    """A new one, for the cluster of that name. Raises TlsFileError."""
-    with tempfile.TemporaryDirectory(prefix="etcray-") as folder:
-        settings, cert, key = (Path(folder, file) for file in ("settings", "cert", "key"))
-        settings.write_text(_SETTINGS.format(names="DNS:localhost"))
-        subject = ("-subj", f"/O=etcray/CN={name}", "-days", str(DAYS), "-config", str(settings))
-        _openssl("req", "-x509", *_NEW_KEY, *subject, "-keyout", str(key), "-out", str(cert))
-        return Authority(cert.read_text(), key.read_text())
+    """A new authority for the cluster of that name. Raises TlsFileError."""
+    return Authority(*_create(name, None, ""))
 
 
 def issue(authority: Authority, names: str, cert: Path, key: Path) -> None:
-    """For a machine of these names, as openssl writes them. The authority's own certificate follows in the
-    file, so that whoever believes the file believes the authority. Raises TlsFileError."""
-    with tempfile.TemporaryDirectory(prefix="etcray-") as folder:
-        names_of_files = ("settings", "request", "cert", "key")
-        settings, request, own_cert, own_key = (Path(folder, file) for file in names_of_files)
-        settings.write_text(_SETTINGS.format(names=names))
-        own_cert.write_text(authority.cert)
-        own_key.write_text(authority.key)
-        configured = ("-config", str(settings), "-subj", "/O=etcray")
-        _openssl("req", *_NEW_KEY, *configured, "-keyout", str(key), "-out", str(request))
-        issuer = ("-CA", str(own_cert), "-CAkey", str(own_key), "-set_serial", str(secrets.randbits(120) + 1))
-        extended = ("-extfile", str(settings), "-extensions", "machine", "-days", str(DAYS))
-        _openssl("x509", "-req", "-in", str(request), *issuer, *extended, "-out", str(cert))
-    with cert.open("a") as file:
-        file.write(authority.cert)
+    """Write a machine's certificate and a new key file. `names` is like `DNS:localhost,IP:127.0.0.1`. The
+    authority's certificate follows in the file, so clients can use it as their CA file. Raises OSError."""
+    certificate, private_key = _create("", authority, names)
+    with open(key, "x", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
+        file.write(private_key)
+    cert.write_text(certificate + authority.cert)
 
 
-def _openssl(*arguments: str) -> None:
-    program = shutil.which("openssl")
-    if program is None:
-        raise TlsFileError("openssl was not found: install it")
-    done = subprocess.run(
-        [program, *arguments],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=OPENSSL_SECONDS_MAX,
-        umask=0o077,
-    )
-    if done.returncode:
-        raise TlsFileError(f"openssl failed to create a certificate: {done.stderr.strip().splitlines()[-1]}")
+def _create(common_name: str, issuer: Authority | None, names: str) -> tuple[str, str]:
+    """A certificate and its key in PEM. Without an issuer it is a self-signed authority."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+
+    key, now, is_ca = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC), issuer is None
+    try:
+        subject = x509.Name.from_rfc4514_string(f"CN={common_name},O=etcray" if is_ca else "O=etcray")
+        # Digital signatures; for an authority also certificates and revocation lists.
+        usage = x509.KeyUsage(True, False, False, False, False, is_ca, is_ca, False, False)
+        builder = (
+            x509.CertificateBuilder(subject_name=subject, public_key=key.public_key())
+            .serial_number(x509.random_serial_number())
+            .not_valid_before(now - CLOCK_SKEW)
+            .not_valid_after(now + VALIDITY)
+            .add_extension(x509.BasicConstraints(is_ca, None), critical=True)
+            .add_extension(usage, critical=True)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        )
+        signer: Any = key
+        if issuer is not None:
+            subject = x509.load_pem_x509_certificate(issuer.cert.encode()).subject
+            signer = serialization.load_pem_private_key(issuer.key.encode(), None)
+            hosts = [
+                x509.IPAddress(ipaddress.ip_address(host)) if kind == "IP" else x509.DNSName(host)
+                for kind, _, host in (name.partition(":") for name in names.split(","))
+            ]
+            key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
+            builder = builder.add_extension(x509.SubjectAlternativeName(hosts), critical=False)
+            builder = builder.add_extension(key_id, critical=False)
+        certificate = builder.issuer_name(subject).sign(signer, hashes.SHA256())
+    except ValueError as error:
+        raise TlsFileError(f"cannot create a certificate: {error}") from error
+    pem, pkcs8 = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
+    private_key = key.private_bytes(pem, pkcs8, serialization.NoEncryption())
+    return certificate.public_bytes(pem).decode(), private_key.decode()

@@ -87,18 +87,13 @@ def stat_fields(process_id: int) -> list[str]:
 
 
 def descendants(process_id: int) -> list[int]:
-    """All processes below this one, as far as /proc tells."""
-    children: dict[int, list[int]] = {}
-    for path in Path("/proc").glob("[0-9]*"):
-        if fields := stat_fields(int(path.name)):
-            children.setdefault(int(fields[1]), []).append(int(path.name))
-    found: list[int] = []
-    waiting = [process_id]
-    while waiting:
-        below = children.get(waiting.pop(), [])
-        found += below
-        waiting += below
-    return found
+    """All processes below this one."""
+    import psutil
+
+    try:
+        return [child.pid for child in psutil.Process(process_id).children(recursive=True)]
+    except psutil.Error:
+        return []
 
 
 class Process:

@@ -26,7 +26,7 @@ ALWAYS: Final = ("localhost", "127.0.0.1", "::1")
 def ensure(tls: ClientTls, authority: Authority | None, hosts: Iterable[str]) -> None:
     """Create the certificate, unless there is one for these hosts from this CA. Raises TlsFileError."""
     if authority is None:
-        raise TlsFileError("--auto-tls needs the program openssl where `etcray up` runs: install it there")
+        raise TlsFileError("the cluster has no certificate authority for --auto-tls: start it again")
     folder = Path(tls.cert_file).parent
     names = ",".join(sorted({_name(host) for host in (*ALWAYS, os.uname().nodename, *hosts) if host}))
     note = f"{names}\n{authority.cert}"
