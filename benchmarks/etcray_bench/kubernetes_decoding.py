@@ -1,6 +1,6 @@
 """How many Kubernetes objects a second one SQL query decodes.
 
-    python -m etcray_bench.kubernetes_decoding tests/kubernetes/recorded.jsonl
+    python -m etcray_bench.kubernetes_decoding tests/storage/kubernetes/recorded.jsonl
 
 The object is the largest in the file: a Deployment that a real API server stored. Queries run in a real
 worker over Parquet parts, so reading the rows and parsing the JSON are included.

@@ -24,8 +24,8 @@ from etcray.runtime import ray_connection, ray_runtime, run_file
 from etcray.support import release
 from etcray.support.job_paths import lasting, to_read
 from etcray.support.processes import process_started
-from tests.cli.test_configuration import options
-from tests.metrics.served_cluster import ServedCluster
+from tests.config.test_configuration import options
+from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.transport.conftest import own_run_directory
 from tests.waiting import wait_for
 

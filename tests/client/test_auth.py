@@ -30,7 +30,7 @@ from etcray.protocol.spec import ClientAuth
 from etcray_bench.etcd import EtcdCluster
 from tests.client.conftest import Maker, bare
 from tests.gateway.serving import ServingGateway
-from tests.tls.authority import openssl
+from tests.gateway.tls.authority import openssl
 
 PASSWORD = "open sesame, and be quiet"
 

@@ -23,7 +23,7 @@ from etcray_storage.proto.rpc_pb2 import (
     WatchRequest,
     WatchResponse,
 )
-from tests.watch.validators import Recording
+from tests.gateway.watch.validators import Recording
 
 WHOLE_STREAM: Final = -1
 RECONNECT_SECONDS: Final = 0.05

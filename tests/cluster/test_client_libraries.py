@@ -19,7 +19,7 @@ import pytest
 from etcray import Client, Cluster
 from etcray.protocol.spec import ClientAuth, ClientTls
 from tests.gateway.serving import ServingGateway
-from tests.tls.authority import Authority
+from tests.gateway.tls.authority import Authority
 
 pytestmark = pytest.mark.slow
 

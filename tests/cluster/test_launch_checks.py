@@ -32,7 +32,7 @@ from etcray.supervisor.placement.matching import (
 )
 from etcray.support.processes import process_started
 from etcray_storage.errors import DataDirectoryError, QuarantinedError
-from tests.service.test_identity import with_other_node
+from tests.launching.test_identity import with_other_node
 
 
 def make_spec(directory: Path, name: str = "here", count: int = 3) -> ClusterSpec:

@@ -8,7 +8,7 @@ import urllib.request
 import pytest
 
 from etcray import Cluster
-from tests.metrics.reading import read_page
+from tests.gateway.metrics.reading import read_page
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster

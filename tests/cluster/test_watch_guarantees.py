@@ -31,8 +31,8 @@ from tests.cluster.workload import (
     check_truth,
 )
 from tests.cluster.writers import is_gone, kill, leader_of, wait_until_healed
+from tests.gateway.watch.validators import Recording, is_wanted, validate, validate_prev_kv_complete
 from tests.waiting import wait_for_async
-from tests.watch.validators import Recording, is_wanted, validate, validate_prev_kv_complete
 
 pytestmark = pytest.mark.cluster
 

@@ -29,22 +29,22 @@ TESTS: Final = (
         f"tests/gateway/test_{name}.py"
         for name in ("grpc", "http2", "lease", "proposals", "streams", "watch")
     ),
-    *(f"tests/watch/test_{name}.py" for name in ("event_ring", "hub", "index")),
+    *(f"tests/gateway/watch/test_{name}.py" for name in ("event_ring", "hub", "index")),
     "tests/member/test_driver.py",
-    "tests/kubernetes/test_decoding.py",
-    *(f"tests/storage/test_{name}.py" for name in ("machine", "machine_sessions", "mvcc_key_index", "range")),
-    *(f"tests/storage/test_{name}.py" for name in ("columns", "plain", "txn", "wire")),
+    "tests/storage/kubernetes/test_decoding.py",
+    *(f"tests/storage/machine/test_{name}.py" for name in ("machine", "machine_sessions", "plain", "txn")),
+    *(f"tests/storage/mvcc/test_{name}.py" for name in ("columns", "mvcc_key_index", "range")),
+    "tests/storage/test_wire.py",
 )
 """Those of what is compiled."""
 
 MORE_TESTS: Final = (
-    "tests/bench",
-    "tests/watch",
+    "tests/benchmarks/load",
+    "tests/gateway/watch",
     "tests/gateway/test_header_compression.py",
-    *(
-        f"tests/storage/test_{name}.py"
-        for name in ("log_crash", "log_model", "machine_property", "state_hash", "tables")
-    ),
+    *(f"tests/storage/log/test_log_{name}.py" for name in ("crash", "model")),
+    *(f"tests/storage/machine/test_{name}.py" for name in ("machine_property", "state_hash")),
+    "tests/storage/mvcc/test_tables.py",
 )
 """With the load generator's, which is compiled on demand."""
 

@@ -8,7 +8,7 @@ import pytest
 from tests.etcd_tools import require_etcd, require_etcdctl
 from tests.examples.blocks import example
 from tests.examples.machine import ADDRESS, Machine
-from tests.tls.authority import Authority, joined
+from tests.gateway.tls.authority import Authority, joined
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
@@ -40,7 +40,7 @@ def test_a_cluster_is_launched_from_python(machine):
     assert machine.python(example("/README.md", "nodes=3")).endswith("running\n")
 
 
-@pytest.mark.long("20 s of work; tests/objects/test_map.py runs the same job with fewer items")
+@pytest.mark.long("20 s of work; tests/maps/test_map.py runs the same job with fewer items")
 def test_the_resumable_job_goes_on_after_a_power_loss(tmp_path):
     job = example("/README.md", "cluster.map")
     with Machine(tmp_path) as machine:
@@ -54,7 +54,7 @@ def test_the_resumable_job_goes_on_after_a_power_loss(tmp_path):
         assert machine.python(job).endswith(f"{sum(n * n for n in range(2_000))}\n")
 
 
-@pytest.mark.long("starts a cluster twice, as tests/backup does")
+@pytest.mark.long("starts a cluster twice, as tests/storage/backup does")
 def test_backup_and_point_in_time_restore(machine):
     assert "cluster default: revisions 1 to 2" in machine.run(example("backup.md", "backup --check"))
     assert "greeting\nhello\n" in machine.run(example("backup.md", '--at "'))
@@ -102,7 +102,9 @@ def test_migration(machine):
     assert list(last) == list(json.loads(example("migration.md", '"clients_can_move"')))
 
 
-@pytest.mark.long("starts a cluster for one example; tests/migration/test_follow.py tests the follower")
+@pytest.mark.long(
+    "starts a cluster for one example; tests/operations/migration/test_follow.py tests the follower"
+)
 def test_following(machine):
     start_old_etcd(machine)
     machine.run(example("migration.md", "--follow"))

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.examples.blocks import example
-from tests.postgres.serving import program
+from tests.gateway.postgres.serving import program
 
 pytestmark = pytest.mark.cluster
 

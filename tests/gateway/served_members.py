@@ -6,9 +6,9 @@ import random
 
 from etcray.gateway.server import GatewayServer
 from etcray.protocol.spec import Timing
-from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Links
 from etcray.transport.memory import MemoryAddress
+from etcray.transport.selection import transport_of
 from tests.loop_thread import LoopThread
 from tests.member.local_cluster import LocalCluster, make_spec
 from tests.transport.stream_cluster import StreamCluster, address_of
@@ -50,7 +50,7 @@ class Served:
         return [member for member in self.board.members if member != self.leader().spec.id]
 
     async def _open(self):
-        self._links = Links(carrier_of(self.spec).async_link)
+        self._links = Links(transport_of(self.spec).async_link)
         self._links.set_addresses({member: self.address_for_gateway(member) for member in self.board.members})
         links = {member: RecordedLink(self, member, link) for member, link in self._links.by_member.items()}
         self.server = GatewayServer(self.spec.cluster_id, links, [], random.Random(1))

@@ -8,7 +8,7 @@ import pytest
 from etcray_storage.proto.rpc_pb2 import DowngradeRequest, DowngradeResponse, StatusRequest, StatusResponse
 from tests.gateway.serving import ServingGateway
 from tests.recorded import answers_of_etcd
-from tests.snapshots.states import Endpoint
+from tests.storage.bbolt.states import Endpoint
 
 VALIDATE, ENABLE = DowngradeRequest.VALIDATE, DowngradeRequest.ENABLE
 

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from etcray.gateway.dispatch.gathering import HOLD_SECONDS_MAX, PATIENCE_MAX, PATIENCE_MIN, Gathering
+from etcray.gateway.dispatch.gathering import (
+    HOLD_FRACTION_MAX,
+    HOLD_FRACTION_MIN,
+    HOLD_SECONDS_MAX,
+    Gathering,
+)
 
 FURTHER_MIN = 64
 
@@ -41,20 +46,20 @@ def patience_after(policy: Gathering, counts: list[int], *, pending: int = 0) ->
 
 def test_patience_grows_while_all_clients_come_back_and_halves_when_some_do_not() -> None:
     policy = gathering()
-    assert patience_after(policy, [30] * 20) == pytest.approx(PATIENCE_MAX)
-    assert patience_after(policy, [29]) == pytest.approx(PATIENCE_MAX / 2)
-    assert patience_after(policy, [29] * 2) > PATIENCE_MAX / 2
+    assert patience_after(policy, [30] * 20) == pytest.approx(HOLD_FRACTION_MAX)
+    assert patience_after(policy, [29]) == pytest.approx(HOLD_FRACTION_MAX / 2)
+    assert patience_after(policy, [29] * 2) > HOLD_FRACTION_MAX / 2
 
 
 def test_nobody_waits_for_clients_that_come_by_chance() -> None:
     policy = gathering()
     patience_after(policy, [30] * 20)
-    assert patience_after(policy, [15] * 10, pending=15) == pytest.approx(PATIENCE_MIN)
+    assert patience_after(policy, [15] * 10, pending=15) == pytest.approx(HOLD_FRACTION_MIN)
 
 
 def test_one_client_that_comes_every_third_time_does_not_teach_patience() -> None:
     policy = gathering()
-    assert patience_after(policy, [31, 30, 30] * 20) < 2 * PATIENCE_MIN
+    assert patience_after(policy, [31, 30, 30] * 20) < 2 * HOLD_FRACTION_MIN
 
 
 def test_many_clients_are_parted_into_two_equal_halves() -> None:

@@ -12,7 +12,7 @@ import pytest
 from httpunk._httpunk import H2FrameRstStream
 
 from etcray.gateway.grpc.calls import Call
-from etcray.gateway.grpc.direct_stream import Conversation, Responses
+from etcray.gateway.grpc.direct_stream import Responses, StreamSession
 from etcray.gateway.grpc.unary_call import Responder
 from etcray.protocol.http2_frames import FLOW_CONTROL_ERROR, WINDOW_UPDATE
 from etcray_bench import failures
@@ -58,7 +58,7 @@ class EchoService:
         raise ZeroDivisionError(f"a defect, met with {len(request)} bytes")
 
 
-class DirectEcho(Conversation):
+class DirectEcho(StreamSession):
     """The same, without a task."""
 
     def __init__(self, service: EchoService, responses: Responses) -> None:

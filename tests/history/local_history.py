@@ -14,7 +14,7 @@ import msgspec
 import pyarrow as pa
 
 from etcray.gateway.api.sql import HistoryUnreachableError
-from etcray.history.ingest.following import Following
+from etcray.history.following import Following
 from etcray.history.links import MemberLinks
 from etcray.history.service import HistoryService
 from etcray.member.member import Member

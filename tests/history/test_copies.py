@@ -7,9 +7,9 @@ import msgspec
 import pytest
 
 from etcray.cli.history import erase
-from etcray.history import opened, service
-from etcray.history.ingest import follower, following
-from etcray.history.replication import copying, syncing
+from etcray.history import follower, following, opened, service
+from etcray.history.maintenance import syncing
+from etcray.history.replication import copying
 from etcray.history.replication.peer_link import PeerLink, PeerServer, PeerUnreachableError
 from etcray.history.service import HistoryService
 from etcray.member.feeds import row_feed

@@ -13,7 +13,7 @@ from etcray_storage.history.erasures import NO_LIMIT
 from etcray_storage.history.retention import Retention
 from tests.history.model import Model, all_rows, expected_rows, open_store
 from tests.history.searching import files_with, secret
-from tests.history.test_store_crash import StoreImages
+from tests.storage.history.test_store_crash import StoreImages
 
 OLD, OLDER, CURRENT = secret("old"), secret("older"), secret("current")
 

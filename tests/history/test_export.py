@@ -28,10 +28,10 @@ from etcray_storage.history import erasing
 from etcray_storage.history.retention import Retention
 from etcray_storage.query import schema
 from etcray_storage.query.pool import QueryPool
+from tests.gateway.postgres.serving import serving
 from tests.history.model import KEY_COLUMNS, Model, open_store
 from tests.history.test_users import served  # noqa: F401
-from tests.kubernetes.samples import field, stored
-from tests.postgres.serving import serving
+from tests.storage.kubernetes.samples import field, stored
 
 pytestmark = pytest.mark.slow
 

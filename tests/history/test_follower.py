@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from etcray.history.ingest.follower import (
+from etcray.history.follower import (
     AVOID_SECONDS,
     FAR_BEHIND_REVISIONS,
     PACE_SECONDS,
-    PATIENCE_SECONDS,
     RETRY_SECONDS_MAX,
+    WAIT_SECONDS_MAX,
     Follower,
     Step,
 )
@@ -120,7 +120,7 @@ def test_a_member_that_does_not_answer_is_waited_for_before_a_base_begins() -> N
     assert follower.answered(A, lacking, 0.0) is Step.ASK_ANOTHER
     follower.member_died(C)
     now = 0.0
-    while now < PATIENCE_SECONDS:
+    while now < WAIT_SECONDS_MAX:
         assert follower.choose(now) == B, "the others are known to lack them, or are dead"
         now += max(0.5, follower.failed(B, NOBODY, now))
     assert follower.choose(now) == A
@@ -132,8 +132,8 @@ def test_rows_of_a_member_that_comes_back_in_time_leave_no_gap() -> None:
     assert follower.answered(A, reply(A, 100, 60, compact=50, complete=40), 0.0) is Step.ASK_ANOTHER
     assert follower.answered(B, reply(B, 100, 60, compact=50, complete=40), 0.0) is Step.ASK_ANOTHER
     follower.failed(C, NOBODY, 0.1)
-    assert follower.choose(PATIENCE_SECONDS - 0.1) == C
-    assert follower.answered(C, reply(C, 100, 60, compact=50), PATIENCE_SECONDS - 0.1) is Step.APPEND
+    assert follower.choose(WAIT_SECONDS_MAX - 0.1) == C
+    assert follower.answered(C, reply(C, 100, 60, compact=50), WAIT_SECONDS_MAX - 0.1) is Step.APPEND
 
 
 def test_rows_that_all_members_lack_are_replaced_by_the_base_of_the_one_that_lacks_least() -> None:
@@ -146,8 +146,8 @@ def test_rows_that_all_members_lack_are_replaced_by_the_base_of_the_one_that_lac
     assert (follower.choose(0.0), request.after_revision, request.base_revision) == (B, 0, 30)
     assert follower.answered(B, reply(B, 100, 20, compact=50, complete=30), 0.0) is Step.ADD_TO_BASE
     assert follower.request().after_revision == 20
-    tidings = follower.tidings()
-    assert (tidings.bytes_max, tidings.base_revision) == (0, 30)
+    position_report = follower.position_report()
+    assert (position_report.bytes_max, position_report.base_revision) == (0, 30)
     assert follower.answered(B, reply(B, 120, 30, compact=70, complete=30), 0.0) is Step.FINISH_BASE
     follower.position = 30
     request = follower.request()
@@ -159,13 +159,13 @@ def test_a_base_whose_member_is_silent_for_long_or_removed_is_given_up() -> None
         follower = follower_of(position=10)
         follower.set_members([A])
         assert follower.answered(A, reply(A, 100, 60, compact=50, complete=40), 7.0) is Step.BEGIN_BASE
-        follower.failed(A, NOBODY, 7.0 + PATIENCE_SECONDS - 0.1)
-        assert follower.choose(7.0 + PATIENCE_SECONDS) == A
+        follower.failed(A, NOBODY, 7.0 + WAIT_SECONDS_MAX - 0.1)
+        assert follower.choose(7.0 + WAIT_SECONDS_MAX) == A
         assert follower.base_revision == 40
         if is_removed:
             follower.set_members([B])
         else:
-            follower.failed(A, NOBODY, 7.0 + PATIENCE_SECONDS)
+            follower.failed(A, NOBODY, 7.0 + WAIT_SECONDS_MAX)
         assert follower.base_revision == 0
         assert follower.request().base_revision == 0
 

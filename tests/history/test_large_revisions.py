@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from etcray.history.ingest import following
+from etcray.history import following
 from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.member.feeds import row_feed
 from etcray.transport.link import MemberUnreachableError
@@ -17,12 +17,12 @@ from etcray_storage.history import merge, parts
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import ROWS_SCHEMA, HistoryBatch
 from etcray_storage.limits import MIB
-from tests.backup.test_backups import back_up
-from tests.backup.test_restoring import restore
 from tests.history import local_history
 from tests.history.model import ask, open_store, rows_of
 from tests.history.served import serving
 from tests.member.local_cluster import LocalCluster
+from tests.storage.backup.test_backups import back_up
+from tests.storage.backup.test_restoring import restore
 
 pytestmark = pytest.mark.slow
 

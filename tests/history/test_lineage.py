@@ -13,7 +13,7 @@ from etcray_storage.history.retention import Retention
 from etcray_storage.lineage import ALL_REVISIONS, IMPORT_MARKER, NO_TIME_MS, Lineage
 from tests.history.model import Model, ask, open_store, pairs_of, rows_of
 from tests.history.test_changes import drain
-from tests.history.test_store import warning_of
+from tests.storage.history.test_store import warning_of
 
 
 def descendant(parent, name, revision):

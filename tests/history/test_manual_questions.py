@@ -19,11 +19,11 @@ from etcray.cli.history.tables import render
 from etcray.cli.main import app
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
 from tests.examples.blocks import examples
+from tests.gateway.postgres.serving import serving
 from tests.history.model import Model, open_store
 from tests.history.test_export import shell
-from tests.kubernetes.scenario import recorded
 from tests.manual.markdown import DOCS
-from tests.postgres.serving import serving
+from tests.storage.kubernetes.scenario import recorded
 
 STORY: Final[list[tuple[str, dict[str, str | None]]]] = [
     ("11:58:03", {"/jobs/17/state": '{"state": "queued"}', "/jobs/17/owner": "ann"}),

@@ -19,9 +19,9 @@ from etcray.errors import CommandFailedError
 from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.operations.migration.migrator import Migration
 from etcray.protocol.erasing import EraseRequest
-from tests.backup.test_restoring import restore
 from tests.gateway.serving import ServingGateway
 from tests.history.served import serving
+from tests.storage.backup.test_restoring import restore
 
 pytestmark = pytest.mark.slow
 

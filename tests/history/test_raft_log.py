@@ -22,8 +22,8 @@ from etcray_storage.types import Index
 from etcray_storage.versions import LOG_COLUMNS
 from tests.history.local_history import ask_sql, rows_from, serving_history
 from tests.member.local_cluster import STEADY, LocalCluster, put_batch
+from tests.storage.log.test_log_segments import formats_in_mark
 from tests.storage.log_workload import all_entries, fill, record, small
-from tests.storage.test_log_segments import formats_in_mark
 from tests.waiting import wait_for
 
 SESSION = 0xABC

@@ -14,8 +14,7 @@ from etcray.config import history_options
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import merged
 from etcray.errors import OptionsError
-from etcray.history import cluster_reads
-from etcray.history.ingest import following
+from etcray.history import cluster_reads, following
 from etcray.history.maintenance import current_values
 from etcray.history.maintenance.erasing import erase_directory
 from etcray.history.service import HistoryService
@@ -27,13 +26,13 @@ from etcray_storage.backup.manifests import read_backups
 from etcray_storage.errors import DataDirectoryError, StorageFullError
 from etcray_storage.history import erasing
 from etcray_storage.history.erasing import request_erasure
-from tests.backup.test_restoring import restore
 from tests.cluster.test_launch_checks import make_spec
 from tests.history.local_history import LocalLink, ask_sql, rows_from, serving_history
 from tests.history.searching import files_with, secret
 from tests.history.served import serving
 from tests.history.test_erasing import rotated
 from tests.member.local_cluster import LocalCluster
+from tests.storage.backup.test_restoring import restore
 from tests.waiting import wait_for
 
 OLD, NEW = secret("old"), secret("new")

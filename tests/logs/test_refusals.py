@@ -19,7 +19,7 @@ from etcray.gateway.refusals import REFUSALS_SECONDS, Refusals
 from etcray.protocol.spec import ClientTls
 from etcray_storage.errors import Code
 from tests.gateway.serving import ServingGateway
-from tests.tls.authority import Authority
+from tests.gateway.tls.authority import Authority
 
 
 class Log:

@@ -22,8 +22,8 @@ from etcray.gateway.server import GatewayServer
 from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import MemberStatus
+from tests.gateway.metrics.reading import read_page
 from tests.manual.markdown import code, line, table
-from tests.metrics.reading import read_page
 
 DESCRIPTIONS = {
     "/health": "200 if there is a leader, no alarm is active and a read succeeds; otherwise 503. "

@@ -11,7 +11,7 @@ import pytest
 from etcray.member.member import Member
 from etcray.protocol.envelope import Envelope
 from etcray.protocol.spec import ClusterSpec, MinimumState
-from etcray.supervisor.membership.minimum_state import raised
+from etcray.supervisor.minimum_state import raised
 from etcray_storage.errors import QuarantinedError
 from etcray_storage.files.data_directory import read_identity
 from tests.member.local_cluster import LocalCluster

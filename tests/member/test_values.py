@@ -22,7 +22,7 @@ from etcray_storage.errors import (
     StorageFatalError,
     error_by_number,
 )
-from etcray_storage.mvcc.snapshots.snapshot_stream import PartKind, parts_of
+from etcray_storage.mvcc.tables.snapshots.snapshot_stream import PartKind, parts_of
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.proto.kv_pb2 import KeyValue
 from etcray_storage.proto.rpc_pb2 import (

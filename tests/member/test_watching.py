@@ -24,9 +24,9 @@ from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.proto.kv_pb2 import Event
 from etcray_storage.proto.rpc_pb2 import CompactionRequest, WatchCreateRequest, WatchResponse
 from etcray_storage.types import MemberId
+from tests.gateway.watch.validators import Recording, validate
 from tests.member.local_cluster import STEADY, LocalCluster, put_batch
 from tests.waiting import wait_for
-from tests.watch.validators import Recording, validate
 
 SESSION = 77
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
-_ACCESS = "tests/storage/test_access.py"
-_AUTH = "tests/storage/test_auth.py"
+_ACCESS = "tests/storage/machine/test_access.py"
+_AUTH = "tests/storage/machine/test_auth.py"
 _PASSWORDS = "tests/gateway/test_passwords.py"
-_HOLES = "tests/storage/test_auth_vulnerabilities.py"
+_HOLES = "tests/storage/machine/test_auth_vulnerabilities.py"
 
 MUTANTS = (
     Mutant(
@@ -98,7 +98,7 @@ MUTANTS = (
         "a proxy's certificate is the user of a JSON request",
         "A12",
         (Edit("JsonGateway._call", "is_named=False", "is_named=True"),),
-        ("tests/tls/test_users.py::test_a_certificate_does_not_authenticate_a_json_request",),
+        ("tests/gateway/tls/test_users.py::test_a_certificate_does_not_authenticate_a_json_request",),
     ),
     Mutant(
         "password guesses are not charged",

@@ -163,7 +163,7 @@ MUTANTS = (
         "R12",
         (
             Edit(
-                "Questions.take",
+                "RequestBatcher.take",
                 "flight = self._in_flight.pop(batch_id, None)",
                 "flight = self._in_flight.get(batch_id)",
             ),
@@ -204,7 +204,7 @@ MUTANTS = (
                 '    return any(op.HasField("request_range") for ops in',
             ),
         ),
-        ("tests/storage/test_validate.py::test_only_ranges_make_a_txn_read_only",),
+        ("tests/storage/machine/test_validate.py::test_only_ranges_make_a_txn_read_only",),
     ),
     Mutant(
         "the code of an error is another one",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
-_READABLE = "tests/history/test_readable.py"
+_READABLE = "tests/storage/query/test_readable.py"
 
 MUTANTS = (
     Mutant(

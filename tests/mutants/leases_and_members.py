@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
-_LEASES = "tests/storage/test_leases.py"
-_MEMBERS = "tests/storage/test_members.py"
-_ALARMS = "tests/storage/test_machine_alarms.py"
+_LEASES = "tests/storage/machine/test_leases.py"
+_MEMBERS = "tests/storage/machine/test_members.py"
+_ALARMS = "tests/storage/machine/test_machine_alarms.py"
 
 MUTANTS = (
     Mutant(
@@ -21,7 +21,7 @@ MUTANTS = (
         ),
         (
             _LEASES + "::test_a_revoke_deletes_the_keys_in_order_and_in_one_revision",
-            "tests/storage/test_machine_determinism.py",
+            "tests/storage/machine/test_machine_determinism.py",
         ),
     ),
     Mutant(

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
-_TEST_LOG = "tests/storage/test_log.py"
-_TEST_CRASH = "tests/storage/test_log_crash.py"
-_TEST_SEGMENTS = "tests/storage/test_log_segments.py"
-_TEST_WRITER = "tests/storage/test_log_writer.py"
-_TEST_DIRECTORY = "tests/storage/test_data_directory.py"
+_TEST_LOG = "tests/storage/log/test_log.py"
+_TEST_CRASH = "tests/storage/log/test_log_crash.py"
+_TEST_SEGMENTS = "tests/storage/log/test_log_segments.py"
+_TEST_WRITER = "tests/storage/log/test_log_writer.py"
+_TEST_DIRECTORY = "tests/storage/files/test_data_directory.py"
 _TEST_RECOVERY = "tests/member/test_recovery.py"
-_TEST_VERIFICATION = "tests/storage/test_verification.py"
+_TEST_VERIFICATION = "tests/storage/mvcc/test_verification.py"
 
 MUTANTS = (
     Mutant(
@@ -149,7 +149,7 @@ MUTANTS = (
             ),
         ),
         (
-            "tests/storage/test_log_preallocation.py::test_an_old_journal_is_reused_once_and_begins_with_zeros",
+            "tests/storage/log/test_log_preallocation.py::test_an_old_journal_is_reused_once_and_begins_with_zeros",
         ),
     ),
     Mutant(

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
-_SESSIONS = "tests/storage/test_machine_sessions.py"
-_TXN = "tests/storage/test_txn.py"
-_PLAIN = "tests/storage/test_plain.py"
-_HASH = "tests/storage/test_state_hash.py"
-_VALIDATE = "tests/storage/test_validate.py"
+_SESSIONS = "tests/storage/machine/test_machine_sessions.py"
+_TXN = "tests/storage/machine/test_txn.py"
+_PLAIN = "tests/storage/machine/test_plain.py"
+_HASH = "tests/storage/machine/test_state_hash.py"
+_VALIDATE = "tests/storage/machine/test_validate.py"
 
 MUTANTS = (
     Mutant(
@@ -190,7 +190,7 @@ MUTANTS = (
         "unknown sort orders reach the state machine",
         "F2",
         (Edit("check_range", "not 0 <= request.sort_order <= _SORT_ORDER_MAX or ", ""),),
-        ("tests/storage/test_range.py::test_unknown_sort_enums_are_an_error_answer",),
+        ("tests/storage/mvcc/test_range.py::test_unknown_sort_enums_are_an_error_answer",),
     ),
     Mutant(
         "what is no request raises in apply",
@@ -202,7 +202,7 @@ MUTANTS = (
                 "    except (UnicodeDecodeError, msgspec.DecodeError):\n",
             ),
         ),
-        ("tests/storage/test_machine.py::test_no_bytes_of_a_client_can_stop_the_machine",),
+        ("tests/storage/machine/test_machine.py::test_no_bytes_of_a_client_can_stop_the_machine",),
     ),
     Mutant(
         "a refused command moves the revision",
@@ -214,7 +214,7 @@ MUTANTS = (
                 "        if True:\n            self.revision += 1\n",
             ),
         ),
-        ("tests/storage/test_machine.py::test_delete_of_nothing_keeps_the_revision",),
+        ("tests/storage/machine/test_machine.py::test_delete_of_nothing_keeps_the_revision",),
     ),
     Mutant(
         "the clock goes back",
@@ -226,7 +226,7 @@ MUTANTS = (
                 "        self.time_ms = time_ms\n",
             ),
         ),
-        ("tests/storage/test_machine.py::test_time_never_goes_back_not_even_over_a_restart",),
+        ("tests/storage/machine/test_machine.py::test_time_never_goes_back_not_even_over_a_restart",),
     ),
     Mutant(
         "the clock is forgotten in a restart",
@@ -238,7 +238,7 @@ MUTANTS = (
                 "        self._taken_ms = int.from_bytes",
             ),
         ),
-        ("tests/storage/test_machine.py::test_time_never_goes_back_not_even_over_a_restart",),
+        ("tests/storage/machine/test_machine.py::test_time_never_goes_back_not_even_over_a_restart",),
     ),
     Mutant(
         "the state hash does not cover deletions",

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
-_INDEX = "tests/storage/test_mvcc_key_index.py"
-_RANGE = "tests/storage/test_range.py"
-_MACHINE = "tests/storage/test_machine.py"
-_TABLES = "tests/storage/test_tables.py"
-_SNAPSHOT = "tests/storage/test_snapshot.py"
+_INDEX = "tests/storage/mvcc/test_mvcc_key_index.py"
+_RANGE = "tests/storage/mvcc/test_range.py"
+_MACHINE = "tests/storage/machine/test_machine.py"
+_TABLES = "tests/storage/mvcc/test_tables.py"
+_SNAPSHOT = "tests/storage/mvcc/test_snapshot.py"
 _DURABLE = (
-    "tests/storage/test_tables_crash.py"
+    "tests/storage/mvcc/test_tables_crash.py"
     "::test_file_is_durable_before_it_gets_its_name_and_the_name_before_anybody_relies_on_it"
 )
 
@@ -37,7 +37,7 @@ MUTANTS = (
                 "            self._live.add(key)\n",
             ),
         ),
-        ("tests/storage/test_mvcc_key_index.py::test_a_page_of_the_past_is_a_part_of_the_whole",),
+        ("tests/storage/mvcc/test_mvcc_key_index.py::test_a_page_of_the_past_is_a_part_of_the_whole",),
     ),
     Mutant(
         "all changes of a transaction have the same sub-revision",
@@ -49,7 +49,7 @@ MUTANTS = (
                 "self.revision + 1, 0, ",
             ),
         ),
-        ("tests/storage/test_txn.py::test_one_revision_for_all_changes_numbered_by_sub_revision",),
+        ("tests/storage/machine/test_txn.py::test_one_revision_for_all_changes_numbered_by_sub_revision",),
     ),
     Mutant(
         "the compacted revision itself cannot be read",
@@ -146,7 +146,7 @@ MUTANTS = (
             ),
         ),
         (
-            "tests/storage/test_tables_space.py::test_tombstone_at_the_compact_revision_stays_and_older_ones_go",
+            "tests/storage/mvcc/test_tables_space.py::test_tombstone_at_the_compact_revision_stays_and_older_ones_go",
         ),
     ),
     Mutant(
@@ -159,13 +159,13 @@ MUTANTS = (
                 "        return compact_revision\n",
             ),
         ),
-        ("tests/storage/test_tables_space.py::test_what_a_copy_has_not_read_stays_until_it_has",),
+        ("tests/storage/mvcc/test_tables_space.py::test_what_a_copy_has_not_read_stays_until_it_has",),
     ),
     Mutant(
         "a member that was restarted does not know any more which rows it kept",
         "M1",
         (Edit("read_complete_from", "SELECT min(rowid) FROM meta", "SELECT max(rowid) FROM meta"),),
-        ("tests/storage/test_tables_space.py::test_what_a_copy_has_not_read_stays_until_it_has",),
+        ("tests/storage/mvcc/test_tables_space.py::test_what_a_copy_has_not_read_stays_until_it_has",),
     ),
     Mutant(
         "a limit gives one pair more",
@@ -225,7 +225,7 @@ MUTANTS = (
                 "key, pair, pair)",
             ),
         ),
-        ("tests/watch/test_history.py::test_past_is_complete_in_order_and_with_previous_pairs",),
+        ("tests/gateway/watch/test_history.py::test_past_is_complete_in_order_and_with_previous_pairs",),
     ),
     Mutant(
         "rows are written without the applied index that goes with them",
@@ -238,7 +238,7 @@ MUTANTS = (
             ),
         ),
         (
-            "tests/storage/test_tables_crash.py::test_rows_and_their_applied_index_are_stored_together_or_not_at_all",
+            "tests/storage/mvcc/test_tables_crash.py::test_rows_and_their_applied_index_are_stored_together_or_not_at_all",
         ),
     ),
     Mutant(
@@ -342,7 +342,7 @@ MUTANTS = (
         "the hash of keys does not cover versions",
         "M11",
         (Edit("hash_revisions", "(main, sub, create, version, lease,", "(main, sub, create, 0, lease,"),),
-        ("tests/storage/test_kv_hash.py::test_every_column_counts",),
+        ("tests/storage/mvcc/test_kv_hash.py::test_every_column_counts",),
     ),
     Mutant(
         "the hash of keys changes with a compaction",
@@ -354,7 +354,7 @@ MUTANTS = (
                 "needed_revisions(engine, meta.compact_revision, through)",
             ),
         ),
-        ("tests/storage/test_kv_hash.py::test_revision_keeps_its_hash_when_it_is_compacted",),
+        ("tests/storage/mvcc/test_kv_hash.py::test_revision_keeps_its_hash_when_it_is_compacted",),
     ),
     Mutant(
         "a staged row is not found while it is being written",
@@ -380,7 +380,9 @@ MUTANTS = (
         "a file that does not open counts as damaged, whatever the reason",
         "S3",
         (Edit("file_errors.refusal", "    if is_damage(error):\n", "    if True:\n"),),
-        ("tests/storage/test_file_errors.py::test_a_file_that_somebody_reads_is_waited_for_and_he_is_named",),
+        (
+            "tests/storage/files/test_file_errors.py::test_a_file_that_somebody_reads_is_waited_for_and_he_is_named",
+        ),
     ),
     Mutant(
         "a checkpoint that finds no room leaves tables that nobody can read",
@@ -392,13 +394,15 @@ MUTANTS = (
                 "            if False:\n",
             ),
         ),
-        ("tests/storage/test_tables_full_disk.py::test_a_disk_that_fills_up_in_the_middle_ends_nothing",),
+        (
+            "tests/storage/mvcc/test_tables_full_disk.py::test_a_disk_that_fills_up_in_the_middle_ends_nothing",
+        ),
     ),
     Mutant(
         "a rewrite takes the last room on the disk",
         "S6",
         (Edit("disk_space.check_free_space", "    if free < needed:\n", "    if False:\n"),),
-        ("tests/storage/test_tables_full_disk.py::test_a_rewrite_without_room_leaves_some_to_others",),
+        ("tests/storage/mvcc/test_tables_full_disk.py::test_a_rewrite_without_room_leaves_some_to_others",),
     ),
     Mutant(
         "what a rewrite copies ends with its beginning",
@@ -410,7 +414,7 @@ MUTANTS = (
                 "reached = self._meta",
             ),
         ),
-        ("tests/storage/test_tables_space.py::test_rewrite_takes_along_what_is_written_meanwhile",),
+        ("tests/storage/mvcc/test_tables_space.py::test_rewrite_takes_along_what_is_written_meanwhile",),
     ),
     Mutant(
         "a response gets its values in another order than its references",

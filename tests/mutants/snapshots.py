@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
-_BBOLT = "tests/snapshots/test_bbolt.py::test_"
-_RESTORE = "tests/snapshots/test_restore.py::test_"
+_BBOLT = "tests/storage/bbolt/test_bbolt.py::test_"
+_RESTORE = "tests/storage/bbolt/test_restore.py::test_"
 
 MUTANTS = (
     Mutant(
         "members that have not seen the snapshot may begin without it",
         "R14,B7",
         (Edit("founded_by_first", "founders=(founder,)", "founders=()"),),
-        ("tests/snapshots/test_launching.py::test_members_without_the_file_never_lead",),
+        ("tests/storage/bbolt/test_launching.py::test_members_without_the_file_never_lead",),
     ),
     Mutant(
         "a branch with a single child, which bbolt ends at when it removes keys",
@@ -60,6 +60,6 @@ MUTANTS = (
         "a client that left early keeps a file on the member's disk",
         "G10",
         (Edit("snapshot_responses", "        dispatcher.start(_let_go(made))\n", "        pass\n"),),
-        ("tests/snapshots/test_gateway.py::test_a_client_that_leaves_before_there_is_a_file_holds_none",),
+        ("tests/storage/bbolt/test_gateway.py::test_a_client_that_leaves_before_there_is_a_file_holds_none",),
     ),
 )

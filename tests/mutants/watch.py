@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
-_TEST_RING = "tests/watch/test_event_ring.py::test_"
-_TEST_HISTORY = "tests/watch/test_history.py::test_"
-_TEST_HUB = "tests/watch/test_hub_random.py"
+_TEST_RING = "tests/gateway/watch/test_event_ring.py::test_"
+_TEST_HISTORY = "tests/gateway/watch/test_history.py::test_"
+_TEST_HUB = "tests/gateway/watch/test_hub_random.py"
 _TEST_WATCH = "tests/gateway/test_watch.py::test_"
 
 MUTANTS = (
@@ -178,7 +178,7 @@ MUTANTS = (
                 "self._responses(group, group_size, group_first, self.through, watcher.fragment)",
             ),
         ),
-        ("tests/watch/test_responses.py::test_header_never_promises_more_than_was_sent_so_far",),
+        ("tests/gateway/watch/test_responses.py::test_header_never_promises_more_than_was_sent_so_far",),
     ),
     Mutant(
         "progress is reported for watchers that are behind",
@@ -202,7 +202,7 @@ MUTANTS = (
                 "all(w.synced for w",
             ),
         ),
-        ("tests/watch/test_hub.py::test_watcher_of_a_future_revision_gets_nothing_before_it",),
+        ("tests/gateway/watch/test_hub.py::test_watcher_of_a_future_revision_gets_nothing_before_it",),
     ),
     Mutant(
         "an idle watcher hears of no progress",
@@ -214,7 +214,9 @@ MUTANTS = (
                 "        if wanting:\n",
             ),
         ),
-        ("tests/watch/test_hub.py::test_idle_watcher_gets_progress_notifications_while_others_write",),
+        (
+            "tests/gateway/watch/test_hub.py::test_idle_watcher_gets_progress_notifications_while_others_write",
+        ),
     ),
     Mutant(
         "a watcher that found no room is forgotten",
@@ -266,7 +268,7 @@ MUTANTS = (
                 "        if False:\n",
             ),
         ),
-        ("tests/watch/test_hub.py::test_id_that_is_taken_is_refused_and_its_watch_goes_on",),
+        ("tests/gateway/watch/test_hub.py::test_id_that_is_taken_is_refused_and_its_watch_goes_on",),
     ),
     Mutant(
         "a client's own earlier write is news",
@@ -302,7 +304,7 @@ MUTANTS = (
                 "        if size < WATCH_FRAGMENT_BYTES:\n",
             ),
         ),
-        ("tests/watch/test_responses.py::test_header_never_promises_more_than_was_sent_so_far",),
+        ("tests/gateway/watch/test_responses.py::test_header_never_promises_more_than_was_sent_so_far",),
     ),
     Mutant(
         "a range's end belongs to it",
@@ -314,6 +316,6 @@ MUTANTS = (
                 "(self.range_end == UNBOUNDED or key <= self.range_end)",
             ),
         ),
-        ("tests/watch/test_index.py",),
+        ("tests/gateway/watch/test_index.py",),
     ),
 )

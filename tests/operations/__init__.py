@@ -1,1 +1,1 @@
-"""The /cluster routes, with real members and a supervisor that only plans changes."""
+"""Operations on an existing cluster."""

@@ -20,9 +20,9 @@ from etcray_storage.log import SEGMENT_FORMAT_COLUMNS, CompactedError, Record
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.memory.key_index import reference_of
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem
-from etcray_storage.mvcc.snapshots.snapshot import SnapshotFile
 from etcray_storage.mvcc.tables.events import EventRows, in_range, take_piece
 from etcray_storage.mvcc.tables.schema import Meta
+from etcray_storage.mvcc.tables.snapshots.snapshot import SnapshotFile
 from etcray_storage.types import (
     Entry,
     HardState,

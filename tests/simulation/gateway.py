@@ -101,7 +101,7 @@ class Gateway:
         for send in self.delivery.sends(now):
             self._perform(send)
         if self.delivery.should_probe(now):
-            self._look_around()
+            self._check_leader()
         wakeup = self.delivery.next_wakeup(now)
         if wakeup is not None and not self._is_ticking:
             self._is_ticking = True
@@ -164,7 +164,7 @@ class Gateway:
             self._settle(self.serializable_reads.answered(now, send.batch_id, reply))
         self._schedule()
 
-    def _look_around(self) -> None:
+    def _check_leader(self) -> None:
         for host in self._hosts.hosts.values():
             process = host.process
             if process is not None:

@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Iterable, Iterator
 
 from etcray_storage.errors import StorageCorruptError
-from etcray_storage.mvcc.snapshots.snapshot_stream import Built, Part, PartKind
+from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Built, Part, PartKind
 from etcray_storage.types import SnapshotMeta
 from tests.simulation.disk import DurableTables
 from tests.simulation.files import Path, Tables, decode_stored

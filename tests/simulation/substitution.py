@@ -29,10 +29,10 @@ from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.files.disk_space import Ballast
 from etcray_storage.log import Log
 from etcray_storage.machine.machine import StateMachine
-from etcray_storage.mvcc.snapshots.install import prepare_install
-from etcray_storage.mvcc.snapshots.snapshot import SnapshotReceiver
-from etcray_storage.mvcc.snapshots.snapshot_stream import StreamReceiver, parts_of
 from etcray_storage.mvcc.tables.pieces import read_ahead
+from etcray_storage.mvcc.tables.snapshots.install import prepare_install
+from etcray_storage.mvcc.tables.snapshots.snapshot import SnapshotReceiver
+from etcray_storage.mvcc.tables.snapshots.snapshot_stream import StreamReceiver, parts_of
 from etcray_storage.mvcc.tables.tables import Tables
 from tests.simulation import files, leader_log, primitives, snapshot_files
 

@@ -25,8 +25,7 @@ from etcray_storage.commands import (
 from etcray_storage.proto import rpc_pb2
 from etcray_storage.proto.auth_pb2 import Permission
 from etcray_storage.types import EntryKind
-
-from .machine_driver import MachineDriver
+from tests.storage.machine_driver import MachineDriver
 
 READ: Final = Permission.READ
 WRITE: Final = Permission.WRITE

@@ -11,10 +11,10 @@ from etcray_storage import wire
 from etcray_storage.mvcc.columns import Rows, RowWriter
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.rows import SUPERSEDED, LoadedRows, Point, RevisionRow, StateItem
-from etcray_storage.mvcc.snapshots.install import prepare_install
-from etcray_storage.mvcc.snapshots.snapshot_stream import Part, StreamReceiver
 from etcray_storage.mvcc.tables.generations import Builder, publish
 from etcray_storage.mvcc.tables.schema import EMPTY, insert_meta
+from etcray_storage.mvcc.tables.snapshots.install import prepare_install
+from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Part, StreamReceiver
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.types import Index, MemberId, Membership, Term
 

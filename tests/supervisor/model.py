@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from etcray.protocol.goals import Goal, HandOver, Propose, StartActor, StopActor
 from etcray.protocol.spec import derive_member_id
-from etcray.supervisor.membership.facts import Facts, Node, ObservedMember
+from etcray.supervisor.facts import Facts, Node, ObservedMember
 from etcray.supervisor.membership.reconciler import Plan, plan
 from etcray.supervisor.placement.spread import node_for
 from etcray_storage.commands import MemberAdd, MemberPromote, MemberPublish, MemberRemove, MemberUpdate

@@ -18,7 +18,7 @@ from etcray.protocol.spec import HistorySpec, MinimumState, NodePin, Timing, dec
 from etcray.runtime import ray_runtime, state_file
 from etcray.supervisor import lifecycle as lifecycle_module
 from etcray.supervisor.lifecycle import Lifecycle
-from etcray.supervisor.membership.minimum_state import raised
+from etcray.supervisor.minimum_state import raised
 from etcray.supervisor.placement import disks
 from etcray.supervisor.placement.disks import DiskSearch
 from etcray.supervisor.placement.locating import SearchingError, locate
@@ -166,14 +166,14 @@ def test_a_copy_is_not_used_while_the_leader_hears_from_the_original(ray):
     ray.write("a")
     closed = Member(ray.spec, "m2").status()
 
-    def hear(seconds_ago: float) -> None:
+    def handle_result(seconds_ago: float) -> None:
         peers = (PeerView(ray.spec.members[0].id, 5, seconds_ago, False),)
         ray.members[1].status = msgspec.structs.replace(closed, peers=peers)
 
-    hear(0.1)
+    handle_result(0.1)
     with pytest.raises(LookupError, match="the leader still hears from it"):
         ray.locate()
-    hear(10.0)
+    handle_result(10.0)
     assert ray.locate() == "a"
 
 
@@ -258,7 +258,7 @@ def test_the_keeper_passes_over_a_refused_clone_and_stores_where_the_original_op
     for pause in ("LOOP_INTERVAL_SECONDS", "NODE_PAUSE_SECONDS"):
         monkeypatch.setattr(lifecycle_module, pause, 0.01)
     member = ray.members[0]
-    lifecycle = Lifecycle([member], {MemberRecord: lambda: SlowActor}, lambda: ray.spec, lambda news: None)
+    lifecycle = Lifecycle([member], {MemberRecord: lambda: SlowActor}, lambda: ray.spec, lambda result: None)
     state = lifecycle.supervision.states["m1"]
 
     def until(is_true: Callable[[], object], what: str) -> None:

@@ -12,7 +12,7 @@ from etcray.protocol.goals import Remove
 from etcray.protocol.member import encode
 from etcray.protocol.spec import MinimumState, NodePin, Timing, decode_spec
 from etcray.runtime import ray_runtime
-from etcray.supervisor.lifecycle import Lifecycle, News
+from etcray.supervisor.lifecycle import CallResult, Lifecycle
 from etcray.supervisor.membership.controller import FOUNDERS_SECONDS, MembershipController, PendingGoal
 from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.records import members_of, records_of
@@ -38,7 +38,9 @@ class Founders:
         self.store = SpecStore(
             msgspec.structs.replace(spec, members=tuple(pinned), replace_after_seconds=REPLACE_AFTER)
         )
-        self.lifecycle = Lifecycle(records_of(self.store.spec), {}, lambda: self.store.spec, self._hear)
+        self.lifecycle = Lifecycle(
+            records_of(self.store.spec), {}, lambda: self.store.spec, self._handle_result
+        )
         self.now, self.calls = self.lifecycle.clock(), []
         self.lifecycle.clock = lambda: self.now
         self.lifecycle.call = lambda record, call, *_: self.calls.append(call)
@@ -53,10 +55,12 @@ class Founders:
             self.lifecycle.supervision.created(member.name, self.now)
         for member in self.members[:2]:
             self.tell(member, "open")
-        self.lifecycle._hear(News("m3", 1, "open", None, DataDirectoryError("read-only file system")))
+        self.lifecycle._handle_result(
+            CallResult("m3", 1, "open", None, DataDirectoryError("read-only file system"))
+        )
 
-    def _hear(self, news):
-        self.membership.hear(news)
+    def _handle_result(self, result):
+        self.membership.handle_result(result)
 
     def tell(self, member, call):
         plain = {"is_learner": False, "is_replica": False, "peer_urls": (), "client_urls": ()}
@@ -71,7 +75,7 @@ class Founders:
             membership=Membership(frozenset(one.id for one in listed)),
         )
         generation = self.lifecycle.supervision.states[member.name].generation
-        self.lifecycle._hear(News(member.name, generation, call, encode(status), None))
+        self.lifecycle._handle_result(CallResult(member.name, generation, call, encode(status), None))
 
     def after(self, seconds):
         self.now += seconds

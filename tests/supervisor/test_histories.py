@@ -20,7 +20,7 @@ from etcray.protocol.history import CopyStatus, HistoryStatus, QueryReply, Query
 from etcray.protocol.spec import HistorySpec, NodePin, Timing
 from etcray.supervisor import lifecycle as lifecycle_module
 from etcray.supervisor.history.controller import HistoryController
-from etcray.supervisor.lifecycle import Lifecycle, News
+from etcray.supervisor.lifecycle import CallResult, Lifecycle
 from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.records import members_of, records_of
 from etcray.supervisor.report import make_report
@@ -51,7 +51,7 @@ class Played:
         history = HistorySpec(directory=str(directory / A), pin=pin("n1"))
         self.store = SpecStore(msgspec.structs.replace(spec, members=tuple(members), history=history))
         self.lifecycle = Lifecycle(
-            records_of(self.store.spec), {}, lambda: self.store.spec, lambda news: None
+            records_of(self.store.spec), {}, lambda: self.store.spec, lambda result: None
         )
         self.now, self.revision = self.lifecycle.clock(), 10
         self.lifecycle.clock = lambda: self.now
@@ -95,7 +95,7 @@ class Played:
                 self._answer(name, answer)
             self.histories.turn()
             for name, call in self.calls:
-                self.histories.hear(News(name, 1, call, None, None))
+                self.histories.handle_result(CallResult(name, 1, call, None, None))
                 if call == "discard":
                     del self.answers[name]
             self.calls.clear()

@@ -84,7 +84,7 @@ class Played:
         monkeypatch.setattr(lifecycle_module, "LOOP_INTERVAL_SECONDS", 0.01)
         self.records = MemberRecord("c", self.spec.members[0], 0)
         classes = {MemberRecord: lambda: SlowActor}
-        self.lifecycle = Lifecycle([self.records], classes, lambda: self.spec, lambda news: None)
+        self.lifecycle = Lifecycle([self.records], classes, lambda: self.spec, lambda result: None)
 
     def _create(self, *_: Any, **__: Any) -> SlowActor:
         self.created.append(SlowActor(encode(self.closed)))

@@ -20,7 +20,7 @@ from etcray.protocol.goals import (
     StopActor,
     Update,
 )
-from etcray.supervisor.membership.facts import ObservedMember
+from etcray.supervisor.facts import ObservedMember
 from etcray.supervisor.membership.reconciler import Plan, plan
 from etcray_storage.commands import CommandKind, MemberPublish
 from etcray_storage.types import NOBODY, MemberId

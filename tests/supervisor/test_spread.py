@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from etcray.protocol.goals import HandOver, Lead, Replace, Resize
-from etcray.supervisor.membership.facts import Node
+from etcray.supervisor.facts import Node
 from etcray.supervisor.membership.forecast import foresee
 from etcray.supervisor.membership.reconciler import Plan, plan
 from etcray.supervisor.placement.spread import quorum_warning

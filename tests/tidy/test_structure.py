@@ -189,14 +189,9 @@ def imports_between_packages(imports: Mapping[str, Set[str]]) -> dict[str, set[s
     return found
 
 
-WITH_PACKAGE_CYCLES = (
-    "etcray.gateway.",
-    "etcray.history.",
-    "etcray.member.",
-    "etcray.supervisor.",
-    "etcray_storage.mvcc.",
-)
-"""The subpackages of these still import from each other in a cycle. Do not add to this list."""
+WITH_PACKAGE_CYCLES = ("etcray.member.",)
+"""`member.consensus` holds the whole path of a put. So it has both `calls`, which uses the other folders, and
+the driver and the applier, which they use. Its modules have no cycle."""
 
 
 def test_there_is_no_cycle_between_packages() -> None:

@@ -14,7 +14,7 @@ from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Timing
 from etcray.raft.messages import AppendResponse
 from etcray.transport import calls
-from etcray.transport.calls import CallCarrier, envelope_in_reply, envelope_in_request
+from etcray.transport.calls import CallTransport, envelope_in_reply, envelope_in_request
 from etcray.transport.link import MemberUnreachableError
 from etcray.transport.ray import ABANDONED_CALLS_MAX, PIECE_BYTES, RayAddress, joined
 from tests.member import local_cluster
@@ -106,7 +106,7 @@ class Observer:
 
 def test_one_envelope_is_in_flight_and_its_reply_is_received():
     callee, observer = Silent(), Observer()
-    with closing(CallCarrier(60.0).link(2, callee, observer)) as link:
+    with closing(CallTransport(60.0).link(2, callee, observer)) as link:
         link.send(b"first", reply_to=1)
         assert not link.is_ready
         link.send(b"lost", reply_to=1)
@@ -119,7 +119,7 @@ def test_one_envelope_is_in_flight_and_its_reply_is_received():
 
 def test_a_silent_peer_is_reported_and_tried_again():
     callee, observer = Silent(), Observer()
-    with closing(CallCarrier(0.05).link(2, callee, observer)) as link:
+    with closing(CallTransport(0.05).link(2, callee, observer)) as link:
         link.send(b"envelope", reply_to=1)
         wait_for(lambda: ("flush",) in observer.events or None, "a link that is ready")
         assert callee.begun.get().abandoned.is_set()
@@ -130,7 +130,7 @@ def test_a_silent_peer_is_reported_and_tried_again():
 
 def test_the_next_process_of_a_peer_does_not_wait_for_a_call_to_the_one_before():
     before, observer = Silent(), Observer()
-    with closing(CallCarrier(3_600.0).link(2, before, observer)) as link:
+    with closing(CallTransport(3_600.0).link(2, before, observer)) as link:
         link.send(b"envelope", reply_to=1)
         link.redirect(Silent())
         wait_for(lambda: link.is_ready or None, "a link that is ready")
@@ -139,7 +139,7 @@ def test_the_next_process_of_a_peer_does_not_wait_for_a_call_to_the_one_before()
 
 def test_a_gateway_calls_each_process_of_a_member_before_a_client_needs_it():
     first, second = Handle(), Handle()
-    link = CallCarrier(1.0).async_link(2, RayAddress(first, "node"))
+    link = CallTransport(1.0).async_link(2, RayAddress(first, "node"))
     for handle in (first, second, second):
         link.redirect(RayAddress(handle, "node"))
     assert (len(first.arguments), len(second.arguments)) == (1, 1)

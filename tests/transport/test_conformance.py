@@ -13,10 +13,10 @@ from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import member_actor_name
 from etcray.runtime import ray_runtime, state_file
-from etcray.transport.carriers import carrier_of
 from etcray.transport.link import MemberUnreachableError
 from etcray.transport.memory import MemoryAddress
 from etcray.transport.ray import PIECE_BYTES, RayAddress
+from etcray.transport.selection import transport_of
 from etcray_bench import failures
 from etcray_storage.commands import Batch, encode_batch
 from tests.member.local_cluster import LocalCluster, put_batch, range_request, value_of
@@ -89,7 +89,7 @@ def own_run_directory():
 
 @pytest.fixture
 def links(members):
-    carrier = carrier_of(members.spec)
+    carrier = transport_of(members.spec)
     made = {one.id: carrier.link(one.id, members.address(one.id)) for one in members.spec.members}
     yield made
     for link in made.values():
@@ -150,7 +150,7 @@ def test_a_call_that_waits_holds_up_no_other(members, links):
     poll = api.encode(api.WatchPoll(status(links[member]).revision, False, 1_000, 10.0))
 
     async def watch_and_ask():
-        with closing(carrier_of(members.spec).async_link(member, members.address(member))) as link:
+        with closing(transport_of(members.spec).async_link(member, members.address(member))) as link:
             watching = asyncio.ensure_future(link.call(Kind.WATCH, poll))
             cancelled = asyncio.ensure_future(link.call(Kind.WATCH, poll))
             statuses = await asyncio.gather(*(link.call(Kind.STATUS, b"") for _ in range(20)))
@@ -170,7 +170,7 @@ def test_a_closed_link_calls_nobody(members, links):
         status(link)
 
     async def call_closed():
-        link = carrier_of(members.spec).async_link(member, members.address(member))
+        link = transport_of(members.spec).async_link(member, members.address(member))
         link.close()
         await link.call(Kind.STATUS, b"")
 

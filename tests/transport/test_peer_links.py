@@ -17,9 +17,9 @@ from etcray.protocol.envelope import decode_envelope
 from etcray.protocol.member import StreamAddress
 from etcray.protocol.methods import Kind
 from etcray.raft.messages import AppendRequest, Message, TimeoutNow
-from etcray.transport.direct.carrier import DirectCarrier
 from etcray.transport.direct.frame_writer import FrameWriter
 from etcray.transport.direct.frames import FrameDecoder
+from etcray.transport.direct.transport import DirectTransport
 from etcray_storage.limits import OUTBOX_MESSAGES_MAX
 from etcray_storage.types import ClusterId, Entry, EntryKind, Incarnation, Index, MemberId, Term
 from tests.transport.stream_cluster import make_stream_spec
@@ -39,7 +39,7 @@ def ends(monkeypatch: pytest.MonkeyPatch, tmp_path) -> Iterator[Ends]:
     ours, theirs = socket.socketpair()
     theirs.settimeout(30.0)
     monkeypatch.setattr("etcray.transport.direct.link.dial", lambda *_: ours)
-    streams = PeerLinks(DirectCarrier(make_stream_spec(tmp_path)), lambda _: None)
+    streams = PeerLinks(DirectTransport(make_stream_spec(tmp_path)), lambda _: None)
     streams.set_addresses({OTHER: StreamAddress(hostname="", unix_path="")})
     fence = Fence(ClusterId(1), ME, Incarnation(1), lambda _: False, lambda: SelfReport(Index(0), 0, 0))
     failures: list[BaseException] = []

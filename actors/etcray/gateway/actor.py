@@ -39,8 +39,8 @@ from etcray.runtime.log_places import Everywhere
 from etcray.support.event_log import EventLog, beside, note_logged_errors, own_output
 from etcray.support.release import VERSION
 from etcray.support.tls_files import TlsFileError
-from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Address, Links
+from etcray.transport.selection import transport_of
 from etcray_storage.errors import ListenError
 from etcray_storage.types import MemberId
 
@@ -93,7 +93,7 @@ class GatewayActor:
         self._cluster: ClusterSpec = decode_spec(spec)
         self._spec: GatewaySpec = next(g for g in self._cluster.gateways if g.index == index)
         self._server: GatewayServer | None = None
-        self._links = Links(carrier_of(self._cluster).async_link)
+        self._links = Links(transport_of(self._cluster).async_link)
         """The links to the members."""
         self._history: RayHistoryChannel | None = None
         self._log = EventLog(beside(cluster_directory(self._cluster), self._spec.name), self._spec.name)

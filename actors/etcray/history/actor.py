@@ -16,9 +16,9 @@ from etcray.protocol.erasing import decode_erase_request
 from etcray.protocol.spec import decode_spec
 from etcray.runtime.ray_runtime import problem_of
 from etcray.support.release import VERSION
-from etcray.transport.carriers import carrier_of
 from etcray.transport.large_replies import Assembly, LargeReplies, call_in_pieces
 from etcray.transport.link import Address, Links
+from etcray.transport.selection import transport_of
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class HistoryActor:
 
         cluster = decode_spec(spec)
         self._service: HistoryService = HistoryService(cluster)
-        self._links = Links(carrier_of(cluster).link)
+        self._links = Links(transport_of(cluster).link)
         """The links to the members."""
         self.large_replies = LargeReplies()
         """For `call_in_pieces`."""

@@ -176,8 +176,8 @@ class ClusterReads:
             if remaining <= 0:
                 break
             member = self._choose(avoided)
-            patience = READ_TIMEOUT_SECONDS if linearizable else STALE_TIMEOUT_SECONDS
-            reply = self._ask(member, encoded, min(remaining, patience))
+            timeout = READ_TIMEOUT_SECONDS if linearizable else STALE_TIMEOUT_SECONDS
+            reply = self._ask(member, encoded, min(remaining, timeout))
             if reply is not None and reply.outcome is Outcome.ANSWERED:
                 with self._lock:
                     self._leader = reply.leader

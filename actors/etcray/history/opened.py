@@ -12,13 +12,13 @@ from typing import Final
 import pyarrow as pa
 
 from etcray.history.cluster_reads import ClusterReads
-from etcray.history.ingest.following import Following
+from etcray.history.following import Following
 from etcray.history.links import MemberLinks
 from etcray.history.maintenance.backups import Backups
 from etcray.history.maintenance.erasing import follow_spec
+from etcray.history.maintenance.syncing import Syncing
 from etcray.history.replication.copying import Copying
 from etcray.history.replication.peers import Peers
-from etcray.history.replication.syncing import Syncing
 from etcray.protocol.history import RequestsNote
 from etcray.protocol.history_copies import copy_name, copy_number
 from etcray.protocol.spec import ClusterSpec
@@ -86,7 +86,7 @@ class Opened:
         self._is_in_trouble = False
         self._damage_count = 0
         """The damage reports that were already logged."""
-        self.log.start(self._look)
+        self.log.start(self._poll)
 
     def close(self) -> None:
         self.backups.close()
@@ -116,7 +116,7 @@ class Opened:
             return empty_sides().requests
         return self.requests.snapshot()._replace(are_kept=self.keeps_requests)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Log damage, backups, and problems that last."""
         for damage in self.store.damage[self._damage_count :]:
             self._damage_count += 1

@@ -26,7 +26,6 @@ from typing import Final
 import msgspec
 
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
-from etcray.history.ingest.source import SourceThread
 from etcray.history.links import MemberLinks
 from etcray.history.maintenance.erasing import erase_running, finish_erasures, follow_spec
 from etcray.history.maintenance.pruning import new_pruning, prune_running
@@ -34,6 +33,7 @@ from etcray.history.member_logs import LogFetch
 from etcray.history.opened import Opened
 from etcray.history.replication.peer_link import Exchange, PeerServer
 from etcray.history.replication.peers import NoteRequests, Peers, decode_peer_request
+from etcray.history.source import SourceThread
 from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import (
     EVERYTHING,

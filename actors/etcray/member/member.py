@@ -40,8 +40,8 @@ from etcray.protocol.methods import Kind
 from etcray.protocol.spec import ClusterSpec
 from etcray.support.waiters import Steps, run
 from etcray.transport.calls import WRITE_SECONDS_MAX, CallServer
-from etcray.transport.carriers import carrier_of
 from etcray.transport.link import Address, Listener, MemberUnreachableError
+from etcray.transport.selection import transport_of
 from etcray_storage.errors import STORAGE_FAILURES, DataDirectoryError, EtcdError, StorageFullError
 from etcray_storage.files.disk_space import free_bytes
 from etcray_storage.mvcc.rows import TablesClosedError
@@ -91,7 +91,7 @@ class Member:
                 sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
                 self._job = opening = Job()
                 opening.begin("locks its data directory")
-                links = PeerLinks(carrier_of(self.cluster, self.spec), self._receive)
+                links = PeerLinks(transport_of(self.cluster, self.spec), self._receive)
                 opened = OpenMember(
                     self.cluster, self.spec, self._ray_node, self._measure_free, opening, links
                 )

@@ -22,5 +22,5 @@ first compares all keys and writes the differences, each at its own revision.
     spool      the temporary file that sorts changes by revision
     follower   the sessions, and the lag
 
-The active history actor runs the follower (`etcray.history.ingest.source`).
+The active history actor runs the follower (`etcray.history.source`).
 """

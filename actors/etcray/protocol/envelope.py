@@ -61,7 +61,7 @@ class SnapshotChunkReply(msgspec.Struct, frozen=True, array_like=True, gc=False)
 
 
 class StreamChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One piece of one part of a snapshot stream (`etcray_storage.mvcc.snapshots.snapshot_stream`)."""
+    """One piece of one part of a snapshot stream (`etcray_storage.mvcc.tables.snapshots.snapshot_stream`)."""
 
     cluster: ClusterId
     sender: MemberId

@@ -46,7 +46,7 @@ class _There:
         self._reader = ray_runtime.actor_on(node, EventLogReader)
         self._asked: Any = None
         self._asked_at = 0.0
-        self._patience = NODE_SECONDS
+        self._wait_seconds = NODE_SECONDS
 
     def ask(self) -> None:
         """Unless an answer is still to come."""
@@ -56,8 +56,8 @@ class _There:
 
     def answer(self) -> list[str]:
         """Nothing from a node that is gone, or takes too long."""
-        answers = ray_runtime.wait_for([self._asked], self._patience)
-        self._patience = LATE_SECONDS
+        answers = ray_runtime.wait_for([self._asked], self._wait_seconds)
+        self._wait_seconds = LATE_SECONDS
         if not answers:
             return []
         self._asked = None

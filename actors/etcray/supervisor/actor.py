@@ -14,7 +14,7 @@ from etcray.protocol.spec import cluster_directory, decode_spec, encode_spec
 from etcray.protocol.status import ClusterStatus, encode_status
 from etcray.supervisor.gateways.controller import GatewayController
 from etcray.supervisor.history.controller import HistoryController
-from etcray.supervisor.lifecycle import Lifecycle, News
+from etcray.supervisor.lifecycle import CallResult, Lifecycle
 from etcray.supervisor.membership.controller import MembershipController, PendingGoal
 from etcray.supervisor.membership.forecast import foresee
 from etcray.supervisor.placement.autoscaling import Autoscaling
@@ -64,7 +64,7 @@ class Supervisor:
                 HistoryRecord: history_class,
             },
             lambda: self._spec_store.spec,
-            self._hear,
+            self._handle_result,
             self._log.note,
         )
         self._machines = machines = Machines()
@@ -174,10 +174,10 @@ class Supervisor:
             self._log.write()
             os._exit(EXIT_DEFECT)
 
-    def _hear(self, news: News) -> None:
-        self._membership.hear(news)
-        self._settings.hear(news)
-        self._histories.hear(news)  # last: it may dismiss the actor
+    def _handle_result(self, result: CallResult) -> None:
+        self._membership.handle_result(result)
+        self._settings.handle_result(result)
+        self._histories.handle_result(result)  # last: it may dismiss the actor
 
     def _make_report(self) -> ClusterStatus:
         membership = self._membership

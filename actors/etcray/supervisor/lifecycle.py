@@ -1,7 +1,7 @@
 """Keeps actors alive: creates, opens, connects and polls them, and cleans up after them. `supervision`
 decides when, and `locating` where.
 
-One thread does all of it. It never waits for a call: results come back as `News` through a queue. Results
+One thread does all of it. It never waits for a call: each `CallResult` comes through a queue. Results
 from an actor that has been replaced since are dropped by their generation.
 
 When a member dies:
@@ -28,7 +28,7 @@ from etcray.protocol.tuning import Durability
 from etcray.runtime import ray_runtime
 from etcray.runtime.ray_runtime import Failure, failure_of, problem_of
 from etcray.supervisor.gateways.gateway_plan import urls_in_member_order
-from etcray.supervisor.membership.minimum_state import raised
+from etcray.supervisor.minimum_state import raised
 from etcray.supervisor.placement.locating import SearchingError, locate
 from etcray.supervisor.placement.matching import pin_of
 from etcray.supervisor.records import (
@@ -81,7 +81,7 @@ Classes = dict[type[ActorRecord], ActorFactory]
 
 
 @dataclass(frozen=True, slots=True)
-class News:
+class CallResult:
     """How a call to an actor ended."""
 
     name: str
@@ -103,10 +103,10 @@ class Lifecycle:
         record: Iterable[ActorRecord],
         classes: Classes,
         cluster: Callable[[], ClusterSpec],
-        on_news: Callable[[News], None],
+        on_result: Callable[[CallResult], None],
         note: Note = nothing,
     ) -> None:
-        """`cluster` gives the spec as it is now. `on_news` hears of the calls made with `call` by others,
+        """`cluster` gives the spec as it is now. `on_result` hears of the calls made with `call` by others,
         and of "open", after the lifecycle itself."""
         self.records: dict[str, ActorRecord] = {one.name: one for one in record}
         self.clock = TickClock(time.monotonic, 2 * LOOP_INTERVAL_SECONDS)
@@ -118,10 +118,10 @@ class Lifecycle:
         """As people know it."""
         self._classes = classes
         self._cluster = cluster
-        self._on_news = on_news
+        self._on_result = on_result
         self._note = note
         self._processes = ProcessWatch()
-        self._news: queue.SimpleQueue[News] = queue.SimpleQueue()
+        self._results: queue.SimpleQueue[CallResult] = queue.SimpleQueue()
         self._introduction = 0
         """Raised whenever there is somebody else to know of; whoever was introduced at a lower number has yet
         to be told."""
@@ -197,15 +197,15 @@ class Lifecycle:
             self._ask(name, record, now)
 
     def wait(self) -> None:
-        """Until there is something to do; then hear what happened."""
+        """Until there is something to do; then handle the results."""
         next_due = self.supervision.next_due()
         pause = LOOP_INTERVAL_SECONDS
         if next_due is not None:
             pause = min(pause, next_due - self.clock())
         for name in self._processes.wait(pause):
             self._on_death(self.records[name], f"process {self.records[name].process_id} ended")
-        while not self._news.empty():
-            self._hear(self._news.get())
+        while not self._results.empty():
+            self._handle_result(self._results.get())
 
     def wake(self) -> None:
         """End a `wait` early. From any thread."""
@@ -329,48 +329,48 @@ class Lifecycle:
             self.call(record, "status", record.handle.status, *([STATUS_INTERVAL_SECONDS] if waits else []))
 
     def call(self, record: ActorRecord, call: str, method: Any, *arguments: Any) -> None:
-        """Call an actor; how it ends comes back as news."""
+        """Call an actor; the outcome comes back as a `CallResult`."""
         name = record.name
         generation = self.supervision.states[name].generation
 
         def on_end(future: Any) -> None:
             error = future.exception()
             answer = None if error is not None else future.result()
-            self._news.put(News(name, generation, call, answer, error))
+            self._results.put(CallResult(name, generation, call, answer, error))
             self._processes.wake()
 
         method.remote(*arguments).future().add_done_callback(on_end)
 
-    # --- news ---------------------------------------------------------------------------------
+    # --- results --------------------------------------------------------------------------------
 
-    def _hear(self, news: News) -> None:
-        if not self.supervision.is_current(news.name, news.generation):
+    def _handle_result(self, result: CallResult) -> None:
+        if not self.supervision.is_current(result.name, result.generation):
             return
-        record = self.records[news.name]
-        if news.call == "status":
+        record = self.records[result.name]
+        if result.call == "status":
             record.status_calls -= 1
-        elif news.call == "introduce":
+        elif result.call == "introduce":
             record.introductions_awaited -= 1
-        if news.error is None:
-            self.supervision.succeeded(news.name, news.call)
-        if news.error is not None:
-            self._on_error(news, record, news.error)
-        elif news.call == "locate":
-            record.process_id, record.ray_node, record.version = news.answer
+        if result.error is None:
+            self.supervision.succeeded(result.name, result.call)
+        if result.error is not None:
+            self._on_error(result, record, result.error)
+        elif result.call == "locate":
+            record.process_id, record.ray_node, record.version = result.answer
             record.placed_on = record.ray_node
             is_here = record.is_placed_on(self.node)
-            if is_here and not self._processes.watch(news.name, record.process_id):
+            if is_here and not self._processes.watch(result.name, record.process_id):
                 self._on_death(record, f"process {record.process_id} ended")
-        elif news.call == "open":
-            record.opened(news.answer)
+        elif result.call == "open":
+            record.opened(result.answer)
             self._settle(record)
-            self.supervision.opened(news.name, self.clock())
+            self.supervision.opened(result.name, self.clock())
             self.introduce_soon()
         else:
-            if news.call == "status":
-                self._answered(record, news.answer)
-            self.supervision.answered(news.name, self.clock())
-        self._on_news(news)
+            if result.call == "status":
+                self._answered(record, result.answer)
+            self.supervision.answered(result.name, self.clock())
+        self._on_result(result)
 
     def _settle(self, record: ActorRecord) -> None:
         """It has opened, perhaps on another machine than before."""
@@ -395,12 +395,12 @@ class Lifecycle:
         if _sockets_of(record) != before:
             self.introduce_soon()  # it listens for other hosts now, too
 
-    def _on_error(self, news: News, record: ActorRecord, error: BaseException) -> None:
+    def _on_error(self, result: CallResult, record: ActorRecord, error: BaseException) -> None:
         problem = problem_of(error)
         failure = failure_of(error)
         if failure is Failure.DEAD:
             self._on_death(record, problem)
-        elif failure is Failure.RAISED and news.call == "open":
+        elif failure is Failure.RAISED and result.call == "open":
             cause = getattr(error, "cause", error)
             passes = isinstance(error, DataDirectoryInUseError | StorageBusyError)
             if isinstance(error, OperatingError) and not passes:
@@ -408,16 +408,16 @@ class Lifecycle:
             else:
                 problem = f"{type(cause).__name__}: {cause}"
                 self._note("died", who=record.name, reason=problem)
-                self.supervision.died(news.name, problem, self.clock())
+                self.supervision.died(result.name, problem, self.clock())
             self._clean_up(record)
-        elif news.call == "open":
+        elif result.call == "open":
             # Unavailable: it may be back in a moment, and may be opening all the time.
-            self.supervision.failed(news.name, news.call, problem)
+            self.supervision.failed(result.name, result.call, problem)
             record.open_again_at = self.clock() + LOOP_INTERVAL_SECONDS
         else:
-            said = problem if failure is Failure.UNAVAILABLE else f"{news.call}: {problem}"
-            self.supervision.failed(news.name, news.call, said)
-            if news.call == "introduce":
+            said = problem if failure is Failure.UNAVAILABLE else f"{result.call}: {problem}"
+            self.supervision.failed(result.name, result.call, said)
+            if result.call == "introduce":
                 record.introduced = 0
                 record.introduce_after = self.clock() + LOOP_INTERVAL_SECONDS
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from etcray.protocol.spec import ClusterSpec, HistorySpec, Upkeep, encode_spec
 from etcray.runtime.ray_runtime import call_if_present
-from etcray.supervisor.lifecycle import Lifecycle, News
+from etcray.supervisor.lifecycle import CallResult, Lifecycle
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord
 from etcray.supervisor.spec_store import SpecStore
 from etcray_storage.errors import DataDirectoryError
@@ -73,12 +73,12 @@ class SettingsController:
                 request.done.set()
         self._stored = [request for request in self._stored if not request.done.is_set()]
 
-    def hear(self, news: News) -> None:
+    def handle_result(self, result: CallResult) -> None:
         # An actor without the method stays in `_sent`, so that only its successor is called again.
-        if news.call == CALL and news.answer is not False:
-            sent = self._sent.pop(news.name)
-            if news.error is None:
-                self._taken[news.name] = sent
+        if result.call == CALL and result.answer is not False:
+            sent = self._sent.pop(result.name)
+            if result.error is None:
+                self._taken[result.name] = sent
             else:
                 self._retry_at = self._lifecycle.clock() + RETRY_SECONDS
 

@@ -73,8 +73,8 @@ class Callee(Protocol):
     def is_local(self) -> bool: ...
 
 
-class CallCarrier:
-    """See `link.Carrier`. Its addresses are `Callee`s."""
+class CallTransport:
+    """See `link.PeerTransport`. Its addresses are `Callee`s."""
 
     def __init__(self, timeout_seconds: float) -> None:
         """`timeout_seconds`: of a call that carries Raft messages."""

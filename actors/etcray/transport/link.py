@@ -135,7 +135,7 @@ class Listener(Protocol):
     def close(self) -> None: ...
 
 
-class Carrier(Protocol):
+class PeerTransport(Protocol):
     """A transport: creates listeners and links."""
 
     def listen(self, service: Service) -> Listener:

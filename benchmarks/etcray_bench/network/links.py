@@ -15,15 +15,15 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from etcray.protocol.methods import Kind
-from etcray.transport.calls import CallCarrier, Callee, Pending
+from etcray.transport.calls import Callee, CallTransport, Pending
 from etcray.transport.link import (
     Address,
     AsyncLink,
-    Carrier,
     Link,
     Listener,
     MemberUnreachableError,
     Observer,
+    PeerTransport,
     Service,
     failed_call,
 )
@@ -123,27 +123,27 @@ class _Connection:
         return MemberUnreachableError(f"member {self.member:x} did not answer over the emulated network")
 
 
-class EmulatedCarrier:
+class EmulatedTransport:
     """Another carrier, behind the emulated network."""
 
-    def __init__(self, carrier: Carrier, emulator: Emulator) -> None:
-        self._carrier = carrier
+    def __init__(self, carrier: PeerTransport, emulator: Emulator) -> None:
+        self._transport = carrier
         self._emulator = emulator
 
     def listen(self, service: Service) -> Listener:
-        return self._carrier.listen(service)
+        return self._transport.listen(service)
 
     def introduced(self, addresses: Mapping[int, Address]) -> None:
-        self._carrier.introduced(addresses)
+        self._transport.introduced(addresses)
 
     def link(self, member: MemberId, address: Address, observer: Observer | None = None) -> Link:
         connection = _Connection(self._emulator, member)
-        if isinstance(self._carrier, CallCarrier):
-            return _CallLink(self._carrier.link(member, _Callee(address, connection), observer), connection)
-        return _StreamLink(self._carrier, address, observer, connection)
+        if isinstance(self._transport, CallTransport):
+            return _CallLink(self._transport.link(member, _Callee(address, connection), observer), connection)
+        return _StreamLink(self._transport, address, observer, connection)
 
     def async_link(self, member: MemberId, address: Address) -> AsyncLink:
-        return _AsyncLink(self._carrier.async_link(member, address), _Connection(self._emulator, member))
+        return _AsyncLink(self._transport.async_link(member, address), _Connection(self._emulator, member))
 
 
 L = TypeVar("L", Link, AsyncLink)
@@ -296,7 +296,7 @@ class _StreamLink(_Wrapper[Link]):
     """Envelopes wait in a queue, from which a thread sends each when it is due."""
 
     def __init__(
-        self, carrier: Carrier, address: Address, observer: Observer | None, connection: _Connection
+        self, carrier: PeerTransport, address: Address, observer: Observer | None, connection: _Connection
     ) -> None:
         self._changed = threading.Condition()
         self._queue: deque[tuple[float, bytes, MemberId]] = deque()

@@ -26,10 +26,10 @@ from etcray.protocol import member as api
 from etcray.protocol.gateway import GatewayStatus
 from etcray.protocol.spec import RAY_NAMESPACE, decode_spec, member_actor_name
 from etcray.runtime import ray_runtime
-from etcray.transport import carriers
+from etcray.transport import selection
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.network import Network
-from etcray_bench.network.links import EmulatedCarrier, Emulator, Wiring
+from etcray_bench.network.links import EmulatedTransport, Emulator, Wiring
 
 if TYPE_CHECKING:
     from etcray import Cluster
@@ -49,7 +49,7 @@ def _install(spec: bytes, emulator: Emulator) -> Emulator:
     """Before the actor makes its carrier."""
     if stored := internal_kv._internal_kv_get(_key(decode_spec(spec).name)):
         emulator.wiring = _decode_wiring(stored)
-    carriers.wrapper = lambda carrier, member: EmulatedCarrier(carrier, emulator)
+    selection.wrapper = lambda carrier, member: EmulatedTransport(carrier, emulator)
     return emulator
 
 

@@ -55,7 +55,7 @@ _STATUSES: Final = {
 _CLIENT_CLOSED_REQUEST: Final = 499
 
 
-STALE_PATIENCE_SECONDS: Final = 0.1
+STALE_WAIT_SECONDS: Final = 0.1
 """A stale query waits this long for its permissions, and longer only while some member answers status
 polls.
 """
@@ -95,7 +95,7 @@ class _Body(msgspec.Struct, forbid_unknown_fields=True):
 _decode_body = msgspec.json.Decoder(_Body).decode
 
 
-class _Sight(NamedTuple):
+class _ReadableRanges(NamedTuple):
     """The keys that a user may read; `QueryRequest` describes the fields."""
 
     readable: list[tuple[bytes, bytes]] | None
@@ -163,13 +163,13 @@ class SqlApi:
             return QueryReply(error_code="busy", error_message=text)
         self._running += 1
         try:
-            sight = await self._sight_of(by, query.stale)
+            sight = await self._readable_ranges(by, query.stale)
             query = msgspec.structs.replace(query, query_id=uuid.uuid4().hex, **sight._asdict())
             return await self._ask(self.channel or channel, query)
         finally:
             self._running -= 1
 
-    async def _sight_of(self, by: By | None, stale: bool) -> _Sight:
+    async def _readable_ranges(self, by: By | None, stale: bool) -> _ReadableRanges:
         """Return the ranges that the user may read, and their revision. Raises EtcdError. For a stale query
         without a leader, any member answers.
         """
@@ -177,14 +177,14 @@ class SqlApi:
         serializable = stale and not await dispatcher.has_leader()
         reading = dispatcher.read(ReadKind.READABLE, b"", by or ANYBODY, serializable=serializable)
         try:
-            while stale and not (await asyncio.wait([reading], timeout=STALE_PATIENCE_SECONDS))[0]:
+            while stale and not (await asyncio.wait([reading], timeout=STALE_WAIT_SECONDS))[0]:
                 if not await dispatcher.statuses():
-                    return _Sight([], 0, is_as_last_heard=True)
+                    return _ReadableRanges([], 0, is_as_last_heard=True)
             reply = await reading
         finally:
             reading.cancel()
         found = decode_readable(reply.body)
-        return _Sight(None if found.is_all else list(found.intervals), reply.revision)
+        return _ReadableRanges(None if found.is_all else list(found.intervals), reply.revision)
 
     async def _ask(self, channel: HistoryChannel, query: QueryRequest, may_repeat: bool = True) -> QueryReply:
         try:

@@ -177,10 +177,10 @@ class Callers:
     def are_needed(self) -> bool:
         """Whether authentication is enabled. The answer may be stale; the call refreshes it for the next."""
         if not self._asking.locked():
-            self._dispatcher.start(self._look())
+            self._dispatcher.start(self._poll())
         return self._is_enabled
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         with suppress(EtcdError):
             await self._learn()
 

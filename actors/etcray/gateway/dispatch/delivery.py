@@ -382,8 +382,8 @@ class Delivery:
             if batch.member == NOBODY:
                 continue
             silence = batch.silence(now) - len(batch.data) // SENT_BYTES_PER_SECOND_MIN
-            patience = self._silence_seconds if batch.worked_at < batch.sent_at else RESEND_SECONDS
-            if batch.lane is Lane.READ_SERIALIZABLE and silence >= patience:
+            timeout = self._silence_seconds if batch.worked_at < batch.sent_at else RESEND_SECONDS
+            if batch.lane is Lane.READ_SERIALIZABLE and silence >= timeout:
                 self._suspect(batch.member)
                 if batch.member == self._near:
                     self._leave_near(now, AWAY_SECONDS)

@@ -255,7 +255,7 @@ class Dispatcher:
         for send in self.delivery.sends(now):
             self._perform(send)
         if self.delivery.should_probe(now):
-            self._look_around()
+            self._check_leader()
         wakeup = self.delivery.next_wakeup(now)
         if wakeup is not None and self._timer is None:
             self._timer = self._loop.call_later(wakeup - now, self._tick)
@@ -415,7 +415,7 @@ class Dispatcher:
 
     # --- status polls -----------------------------------------------------------------------------
 
-    def _look_around(self) -> None:
+    def _check_leader(self) -> None:
         """Poll all members for the leader, without waiting for their answers."""
         for member in self._links:
             if member not in self._probed:

@@ -24,10 +24,10 @@ FURTHER_COMMANDS_MIN: Final = 512
 """A further batch leaves beside those in flight only when at least this many commands wait."""
 FURTHER_READS_MIN: Final = 256
 """The same for reads, and for renewals of leases."""
-PATIENCE_MIN: Final = 0.25
+HOLD_FRACTION_MIN: Final = 0.25
 """The shortest hold time, as a share of the last round's duration."""
-PATIENCE_MAX: Final = 1.0
-PATIENCE_GROWTH: Final = 1.25
+HOLD_FRACTION_MAX: Final = 1.0
+HOLD_FRACTION_GROWTH: Final = 1.25
 """The factor for each round in which all clients arrived. It is small enough that a client which joins every
 third round keeps the hold time at its minimum.
 """
@@ -45,7 +45,7 @@ class Gathering:
         """The estimated number of clients: requests answered, waiting or in flight at the end of the last
         round.
         """
-        self._patience = PATIENCE_MIN
+        self._hold_fraction = HOLD_FRACTION_MIN
         self.hold_until = 0.0
 
     def answered(self, now: float, *, sent_at: float, count: int, pending: int, unanswered: int) -> None:
@@ -53,11 +53,11 @@ class Gathering:
         `unanswered` others were in flight.
         """
         if count >= self._share():
-            self._patience = min(PATIENCE_MAX, self._patience * PATIENCE_GROWTH)
+            self._hold_fraction = min(HOLD_FRACTION_MAX, self._hold_fraction * HOLD_FRACTION_GROWTH)
         else:
-            self._patience = max(PATIENCE_MIN, self._patience / 2)
+            self._hold_fraction = max(HOLD_FRACTION_MIN, self._hold_fraction / 2)
         self._clients = count + pending + unanswered
-        self.hold_until = now + min(HOLD_SECONDS_MAX, self._patience * (now - sent_at))
+        self.hold_until = now + min(HOLD_SECONDS_MAX, self._hold_fraction * (now - sent_at))
 
     def may_send(self, now: float, *, pending: int, in_flight: int) -> bool:
         """Whether to send a batch now. If not, ask again at `hold_until`."""

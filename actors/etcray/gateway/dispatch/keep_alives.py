@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import Any, Final, final
 
+from etcray.gateway.dispatch.batcher import BatchedRequest, RequestBatcher
 from etcray.gateway.dispatch.delivery import Delivery, Lane
 from etcray.gateway.dispatch.proposals import Settled
-from etcray.gateway.dispatch.questions import Question, Questions
 from etcray.protocol import member as api
 from etcray_storage import wire
 from etcray_storage.commands import By
@@ -28,7 +28,7 @@ KEEP_ALIVE_BATCHES_IN_FLIGHT_MAX: Final = 4
 
 
 @final
-class _KeepAlive(Question):
+class _KeepAlive(BatchedRequest):
     __slots__ = ("by", "lease")
 
     def __init__(self, lease: int, by: By | None, ticket: Any, deadline: float) -> None:
@@ -38,7 +38,7 @@ class _KeepAlive(Question):
 
 
 @final
-class KeepAlives(Questions[_KeepAlive]):
+class KeepAlives(RequestBatcher[_KeepAlive]):
     """The renewals that are not answered yet."""
 
     def __init__(self, delivery: Delivery) -> None:

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import Any, Final, final
 
+from etcray.gateway.dispatch.batcher import BatchedRequest, RequestBatcher
 from etcray.gateway.dispatch.delivery import Delivery, Lane
 from etcray.gateway.dispatch.proposals import Held, Settled
-from etcray.gateway.dispatch.questions import Question, Questions
 from etcray.gateway.dispatch.slow_requests import Oldest
 from etcray.protocol import member as api
 from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
@@ -26,7 +26,7 @@ would block both member and gateway.
 
 
 @final
-class _Read(Question):
+class _Read(BatchedRequest):
     __slots__ = ("kind", "request")
 
     def __init__(self, kind: ReadKind, request: bytes, ticket: Any, deadline: float) -> None:
@@ -36,7 +36,7 @@ class _Read(Question):
 
 
 @final
-class Reads(Questions[_Read]):
+class Reads(RequestBatcher[_Read]):
     """The reads of one sort, linearizable or serializable, that are not answered yet."""
 
     def __init__(self, delivery: Delivery, *, linearizable: bool, tuning: Tuning = DEFAULT_TUNING) -> None:

@@ -2,11 +2,11 @@
 """Streaming calls that run without a task.
 
 Watches and keep-alives come by the thousand, and tasks, generators and events would cost more than their
-actual work. A handler here creates a `Conversation`, which gets the client's requests and responds from
+actual work. A handler here creates a `StreamSession`, which gets the client's requests and responds from
 callbacks.
 
-Both directions are bounded. A conversation that `is_busy` gets no further request, and HTTP/2's flow control
-then stops the client. While the client does not read (`Responses.is_behind`), the conversation holds its
+Both directions are bounded. A session that `is_busy` gets no further request, and HTTP/2's flow control
+then stops the client. While the client does not read (`Responses.is_behind`), the session holds its
 responses back until `responses_taken`.
 """
 
@@ -54,12 +54,12 @@ class Responses:
         raise NotImplementedError
 
     def go_on(self) -> None:
-        """Resume requests after the conversation was busy. Must not be called from `take`."""
+        """Resume requests after the session was busy. Must not be called from `take`."""
         raise NotImplementedError
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Conversation:
+class StreamSession:
     """The handler's state for one streaming call."""
 
     __slots__ = ()
@@ -82,7 +82,7 @@ class Conversation:
         """Called last, however the call ended."""
 
 
-DirectStreamHandler = Callable[[Call, Responses], Conversation]
+DirectStreamHandler = Callable[[Call, Responses], StreamSession]
 
 
 @final
@@ -99,9 +99,9 @@ class DirectStreamMethod:
 
 @final
 class DirectStream(RequestsStream, Responses):
-    """Connects an HTTP/2 stream to its `Conversation`."""
+    """Connects an HTTP/2 stream to its `StreamSession`."""
 
-    __slots__ = ("_conversation", "_is_behind", "_is_over", "_knows_end")
+    __slots__ = ("_is_behind", "_is_over", "_knows_end", "_session")
 
     def __init__(
         self, connection: Http2, number: int, gate: Gate, method: DirectStreamMethod, seconds: float | None
@@ -111,14 +111,14 @@ class DirectStream(RequestsStream, Responses):
         """`requests_ended` has been called."""
         self._is_behind = False
         self._is_over = False
-        self._conversation = method.handler(method.call, self)
+        self._session = method.handler(method.call, self)
 
     # --- requests ---------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        """Skip the queue in the common case of one whole message for an idle conversation."""
+        """Skip the queue in the common case of one whole message for an idle session."""
         message = None if self.messages or self.is_inside_message or self._is_over else whole_message(data)
-        if message is None or self._conversation.is_busy():
+        if message is None or self._session.is_busy():
             super().data_received(data)
             return
         self.call.tally.received += 1
@@ -126,7 +126,7 @@ class DirectStream(RequestsStream, Responses):
         if self.gate.audit is not None:
             self.gate.audit(self.call, message, 0, 0.0, OK)
         try:
-            self._conversation.take(message)
+            self._session.take(message)
         except EtcdError as error:
             self.fail(error)
         except Exception as error:
@@ -136,13 +136,13 @@ class DirectStream(RequestsStream, Responses):
         self.go_on()
 
     def go_on(self) -> None:
-        conversation = self._conversation
+        session = self._session
         try:
-            while self.messages and not self._is_over and not conversation.is_busy():
-                conversation.take(self.take_message())
+            while self.messages and not self._is_over and not session.is_busy():
+                session.take(self.take_message())
             if self.request_ended and not (self.messages or self._knows_end or self._is_over):
                 self._knows_end = True
-                conversation.requests_ended()
+                session.requests_ended()
         except EtcdError as error:
             self.fail(error)
         except Exception as error:
@@ -184,7 +184,7 @@ class DirectStream(RequestsStream, Responses):
     def _taken(self) -> None:
         if not self._is_over:
             try:
-                self._conversation.responses_taken()
+                self._session.responses_taken()
             except Exception as error:
                 self.crashed(error)
 
@@ -213,18 +213,18 @@ class DirectStream(RequestsStream, Responses):
         if not self._is_over:
             self._is_over = True
             self.messages.clear()
-            self._conversation.over()
+            self._session.over()
 
 
 @final
 class GatheredResponses(Responses):
-    """Buffers a conversation's responses for a task that reads them."""
+    """Buffers a session's responses for a task that reads them."""
 
-    __slots__ = ("_news", "error", "has_ended", "messages")
+    __slots__ = ("_on_change", "error", "has_ended", "messages")
 
-    def __init__(self, news: Callable[[], None]) -> None:
-        """`news` is called whenever the messages or the state have changed."""
-        self._news = news
+    def __init__(self, on_change: Callable[[], None]) -> None:
+        """`on_change` is called whenever the messages or the state have changed."""
+        self._on_change = on_change
         self.messages: deque[bytes] = deque()
         self.has_ended = False
         self.error: Exception | None = None
@@ -232,7 +232,7 @@ class GatheredResponses(Responses):
 
     def send(self, messages: list[bytes]) -> None:
         self.messages.extend(messages)
-        self._news()
+        self._on_change()
 
     def is_behind(self) -> bool:
         return bool(self.messages)
@@ -241,11 +241,11 @@ class GatheredResponses(Responses):
         if last:
             self.messages.extend(last)
         self.has_ended = True
-        self._news()
+        self._on_change()
 
     def fail(self, error: Exception) -> None:
         self.error = self.error or error
         self.end()
 
     def go_on(self) -> None:
-        self._news()
+        self._on_change()

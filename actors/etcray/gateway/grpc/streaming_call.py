@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 
 from etcray.gateway.grpc.calls import Call, Gate, RequestsStream
-from etcray.gateway.grpc.direct_stream import Conversation, DirectStreamHandler, GatheredResponses
+from etcray.gateway.grpc.direct_stream import DirectStreamHandler, GatheredResponses, StreamSession
 from etcray.gateway.grpc.framing import HEADERS, Decompressor, frame
 from etcray.gateway.grpc.tally import OK
 from etcray.gateway.http.http2 import Http2
@@ -41,41 +41,41 @@ def in_a_task(handler: DirectStreamHandler) -> StreamHandler:
     """Adapt a direct stream handler to an async generator."""
 
     async def run(requests: AsyncIterator[bytes], call: Call) -> AsyncGenerator[bytes, None]:
-        news = asyncio.Event()
-        responses = GatheredResponses(news.set)
-        conversation = handler(call, responses)
-        reader = asyncio.create_task(_bring(requests, conversation, responses, news))
+        changed = asyncio.Event()
+        responses = GatheredResponses(changed.set)
+        session = handler(call, responses)
+        reader = asyncio.create_task(_bring(requests, session, responses, changed))
         try:
             while responses.messages or not responses.has_ended:
-                news.clear()
+                changed.clear()
                 if not responses.messages:
-                    await news.wait()
+                    await changed.wait()
                     continue
                 yield responses.messages.popleft()
                 if not responses.messages:
-                    conversation.responses_taken()
+                    session.responses_taken()
             if responses.error is not None:
                 raise responses.error
         finally:
             reader.cancel()
-            conversation.over()
+            session.over()
 
     return run
 
 
 async def _bring(
     requests: AsyncIterator[bytes],
-    conversation: Conversation,
+    session: StreamSession,
     responses: GatheredResponses,
-    news: asyncio.Event,
+    changed: asyncio.Event,
 ) -> None:
     try:
         async for request in requests:
-            while conversation.is_busy():
-                news.clear()
-                await news.wait()
-            conversation.take(request)
-        conversation.requests_ended()
+            while session.is_busy():
+                changed.clear()
+                await changed.wait()
+            session.take(request)
+        session.requests_ended()
     except Exception as error:
         responses.fail(error)
 

@@ -181,11 +181,11 @@ class HeaderEncoder:
         """The index of this field in the table, where the newest is 62; 0 if it is absent."""
         self._status = 0
 
-    def set_table_bytes(self, wished: int) -> None:
+    def set_table_bytes(self, requested: int) -> None:
         """Apply the client's table size. The table is emptied first, so that both ends agree on its
         content.
         """
-        size = min(wished, TABLE_BYTES_MAX)
+        size = min(requested, TABLE_BYTES_MAX)
         if size != self._bytes_max:
             self._bytes_max = size
             self._change = b"\x20" + _encoded_number(size, 0x1F, 0x20)

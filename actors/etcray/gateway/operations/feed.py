@@ -69,7 +69,7 @@ class Feed:
         self._tallies = tallies
         self._counters = counters
         self._task: asyncio.Task[None] | None = None
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         """Set and replaced after each poll."""
         self._looks = 0
         self._overview = b""
@@ -92,7 +92,7 @@ class Feed:
                 self._task.add_done_callback(self._ended)
             while True:
                 if self._looks == seen:
-                    await self._news.wait()
+                    await self._changed.wait()
                     if self._task.done():
                         self._task.result()
                 else:
@@ -110,7 +110,7 @@ class Feed:
     def _ended(self, task: asyncio.Task[None]) -> None:
         """Wake the subscribers if the task has failed, so that they raise its exception."""
         if task is self._task:
-            self._news.set()
+            self._changed.set()
 
     def _stop(self) -> None:
         if self._task is not None:
@@ -124,15 +124,15 @@ class Feed:
         loop = asyncio.get_running_loop()
         while True:
             begun = loop.time()
-            await self._look()
+            await self._poll()
             self._looks += 1
-            news, self._news = self._news, asyncio.Event()
-            news.set()
+            changed, self._changed = self._changed, asyncio.Event()
+            changed.set()
             # Poll again soon after the first time, because rates need two samples.
             pause = PERIOD_SECONDS if len(self._samples) > 1 else PERIOD_SECONDS / 4
             await asyncio.sleep(max(0.0, begun + pause - loop.time()))
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         (problem, statuses) = await asyncio.gather(self._ask(), self._context.dispatcher.statuses())
         if self._status is None:
             self._overview = msgspec.json.encode({"problem": problem})

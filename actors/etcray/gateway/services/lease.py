@@ -18,7 +18,7 @@ from etcray.gateway.dispatch.leader_guard import LeaderGuard
 from etcray.gateway.dispatch.proposals import Reply
 from etcray.gateway.dispatch.tickets import Ticket
 from etcray.gateway.grpc.calls import Call
-from etcray.gateway.grpc.direct_stream import Conversation, Responses
+from etcray.gateway.grpc.direct_stream import Responses, StreamSession
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.services.context import ServiceContext
@@ -77,7 +77,7 @@ class LeaseService:
         """Read from the leader, which alone tracks lease expiry."""
         return self._context.answer(await self._dispatcher.read(kind, request, by, serializable=False))
 
-    def _keep_alive(self, call: Call, responses: Responses) -> Conversation:
+    def _keep_alive(self, call: Call, responses: Responses) -> StreamSession:
         """One answer a request, in order. The first error ends the stream."""
         guard = self._guard if call.wants_leader else None
         return _Renewals(self._context, responses, guard, call)
@@ -110,7 +110,7 @@ class _Renewal(Ticket):
 
 
 @final
-class _Renewals(Conversation):
+class _Renewals(StreamSession):
     """The renewals of one stream."""
 
     def __init__(

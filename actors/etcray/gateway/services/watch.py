@@ -22,7 +22,7 @@ from mypy_extensions import mypyc_attr
 from etcray.gateway.dispatch.leader_guard import LeaderGuard
 from etcray.gateway.dispatch.proposals import Reply
 from etcray.gateway.grpc.calls import Call
-from etcray.gateway.grpc.direct_stream import Conversation, Responses
+from etcray.gateway.grpc.direct_stream import Responses, StreamSession
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.grpc.streaming_call import in_a_task
@@ -71,7 +71,7 @@ class WatchService:
     def register(self, router: Router) -> None:
         router.direct_stream("/etcdserverpb.Watch/Watch", self._watch)
 
-    def _watch(self, call: Call, responses: Responses) -> Conversation:
+    def _watch(self, call: Call, responses: Responses) -> StreamSession:
         """Ends only with the client, with an error, or with the gateway."""
         guard = self._guard if call.wants_leader else None
         return _Watching(self._feed, self._context, responses, guard, call, self)
@@ -134,7 +134,7 @@ class _Request:
 
 
 @final
-class _Watching(Conversation):
+class _Watching(StreamSession):
     """One client's stream."""
 
     def __init__(

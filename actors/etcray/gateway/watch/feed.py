@@ -182,26 +182,26 @@ class WatchFeed:
         if link is None:
             return None
         try:
-            async with asyncio.timeout(None) as patience:
+            async with asyncio.timeout(None) as timeout:
                 deadline = self._dispatcher.clock() + POLL_TIMEOUT_SECONDS
-                self._look_around(patience, member, self._dispatcher.delivery.leader, deadline)
+                self._check_leader(timeout, member, self._dispatcher.delivery.leader, deadline)
                 return api.decode_watch_events(await link.call(Kind.WATCH, poll))
         except (MemberUnreachableError, TimeoutError):
             return None
         finally:
             self._looking.cancel()
 
-    def _look_around(
-        self, patience: asyncio.Timeout, member: MemberId, leader: MemberId, deadline: float
+    def _check_leader(
+        self, timeout: asyncio.Timeout, member: MemberId, leader: MemberId, deadline: float
     ) -> None:
         """End the poll if it has timed out or another member leads. Otherwise check again later."""
         delivery = self._dispatcher.delivery
         is_elsewhere = delivery.leader not in (NOBODY, leader, member)
         if is_elsewhere or self._dispatcher.clock() >= deadline:
-            patience.reschedule(self._loop.time())
+            timeout.reschedule(self._loop.time())
             return
         self._looking = self._loop.call_later(
-            LEADER_CHECK_SECONDS, self._look_around, patience, member, leader, deadline
+            LEADER_CHECK_SECONDS, self._check_leader, timeout, member, leader, deadline
         )
 
     # --- the past -----------------------------------------------------------------------------

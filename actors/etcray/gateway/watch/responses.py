@@ -115,10 +115,10 @@ class Piece:
     def variant(self, hits: list[int], watcher: Watcher, variants: Variants) -> list[Encoded]:
         """The responses to a watcher from its position on, encoded once for all that want the same."""
         start = self.from_revision(hits, watcher.position)
-        wish = (watcher.with_previous, watcher.no_put, watcher.no_delete, watcher.fragment, start)
-        encoded = variants.get(wish)
+        options = (watcher.with_previous, watcher.no_put, watcher.no_delete, watcher.fragment, start)
+        encoded = variants.get(options)
         if encoded is None:
-            encoded = variants[wish] = self.encode(hits[start:] if start else hits, watcher)
+            encoded = variants[options] = self.encode(hits[start:] if start else hits, watcher)
         return encoded
 
     def encode(self, hits: Sequence[int], watcher: Watcher) -> list[Encoded]:

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError
-from etcray.history.ingest.following import Following
+from etcray.history.following import Following
 from etcray.history.maintenance.current_values import current_values
 from etcray.protocol.history import BackupReply, BackupStatus
 from etcray.protocol.spec import BackupPlan

@@ -12,7 +12,7 @@ from typing import Final
 import pyarrow.compute as compute
 
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError
-from etcray.history.ingest.following import Following
+from etcray.history.following import Following
 from etcray.history.replication.copying import Copying
 from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import SyncReply

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from etcray.history.ingest.following import Following
+from etcray.history.following import Following
 from etcray.protocol.history import PruneReply
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.errors import StorageCorruptError, StorageFullError

@@ -21,7 +21,7 @@ from etcray_storage.history.pruning import missed_prunings, read_prunings
 from etcray_storage.history.receiving import DamagedTransferError, Receiver, extent_in
 from etcray_storage.history.store import HistoryStore
 
-PATIENCE_SECONDS: Final = 60.0
+WAIT_SECONDS_MAX: Final = 60.0
 """How long to wait for another copy that is starting, silent, or erasing values."""
 RETRY_SECONDS: Final = 0.5
 DAMAGE_SECONDS: Final = 5.0
@@ -116,7 +116,7 @@ class Copying:
         """Find a source, or a reason to wait for one, or give up."""
         now, own = time.monotonic(), extent_in(self._store)
         self.may_repair = self._receiver is not None and self.may_repair  # a failure must not stop following
-        is_patient = not self._is_needed or now < self._waits_since + PATIENCE_SECONDS
+        is_patient = not self._is_needed or now < self._waits_since + WAIT_SECONDS_MAX
         reason = "waiting for another copy to start" if self._peers.is_one_starting else ""
         for name in self._peers.names:
             try:

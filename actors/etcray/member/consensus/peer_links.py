@@ -27,7 +27,7 @@ from typing import Final
 from etcray.member.consensus.peers import Peer, Peers
 from etcray.protocol.methods import Kind
 from etcray.raft.messages import AppendRequest, PreVoteRequest, VoteRequest
-from etcray.transport.link import Address, Carrier, Link, MemberUnreachableError
+from etcray.transport.link import Address, Link, MemberUnreachableError, PeerTransport
 from etcray_storage.limits import STREAM_REQUEST_BYTES_MAX
 from etcray_storage.types import NOBODY, MemberId
 
@@ -55,7 +55,7 @@ class DriverMutex:
 class PeerLinks:
     """All links of one member to its peers; see `peers.Streams`."""
 
-    def __init__(self, carrier: Carrier, receive: Callable[[bytes], None]) -> None:
+    def __init__(self, carrier: PeerTransport, receive: Callable[[bytes], None]) -> None:
         """`receive` takes envelopes that come back on a link."""
         self.carrier: Final = carrier
         self.receive: Final = receive

@@ -31,9 +31,9 @@ from etcray.protocol.envelope import (
 from etcray.raft.messages import InstallSnapshotRequest, Message
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.limits import MAINTENANCE_RETRY_SECONDS, MIB
-from etcray_storage.mvcc.snapshots.install import prepare_install
-from etcray_storage.mvcc.snapshots.snapshot import SnapshotReceiver
-from etcray_storage.mvcc.snapshots.snapshot_stream import Part, PartKind, StreamReceiver
+from etcray_storage.mvcc.tables.snapshots.install import prepare_install
+from etcray_storage.mvcc.tables.snapshots.snapshot import SnapshotReceiver
+from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Part, PartKind, StreamReceiver
 from etcray_storage.types import SnapshotMeta
 
 ABANDONED_SECONDS: Final = 300.0

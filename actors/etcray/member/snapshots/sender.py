@@ -44,9 +44,9 @@ from etcray.raft.ready import SnapshotWanted
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import StorageFullError
 from etcray_storage.limits import MIB, SNAPSHOT_CHUNK_BYTES
-from etcray_storage.mvcc.snapshots.snapshot import SnapshotFile
-from etcray_storage.mvcc.snapshots.snapshot_stream import Part, parts_of
 from etcray_storage.mvcc.tables.pieces import read_ahead
+from etcray_storage.mvcc.tables.snapshots.snapshot import SnapshotFile
+from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Part, parts_of
 from etcray_storage.types import Index, MemberId, SnapshotMeta
 from etcray_storage.versions import SNAPSHOT_STREAMS
 

@@ -18,7 +18,7 @@ from etcray.protocol.spec import HISTORY_NAME, HistoryCopy, NodePin
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime.ray_runtime import call_if_present, problem_of
 from etcray.supervisor.history.history_plan import ObservedCopy, choose_active, place_to_add, ranked, surplus
-from etcray.supervisor.lifecycle import Lifecycle, News
+from etcray.supervisor.lifecycle import CallResult, Lifecycle
 from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.records import HistoryRecord, members_of
 from etcray.supervisor.spec_store import SpecStore
@@ -92,16 +92,16 @@ class HistoryController:
         self._resize(copies, history.replicas)
         self._store()
 
-    def hear(self, news: News) -> None:
-        if news.call == PEERS:
-            self._calls.pop(news.name, None)
-            if news.error is not None:
-                self._told.pop(news.name, None)
+    def handle_result(self, result: CallResult) -> None:
+        if result.call == PEERS:
+            self._calls.pop(result.name, None)
+            if result.error is not None:
+                self._told.pop(result.name, None)
                 self._retry_at = self._now + RETRY_SECONDS
-        elif news.call == DISCARD and self._lifecycle.is_serving(self._lifecycle.records[news.name]):
-            if news.error is not None:
-                self._note("trouble", reason=f"files of {news.name} remain: {problem_of(news.error)}")
-            self._remove(news.name)
+        elif result.call == DISCARD and self._lifecycle.is_serving(self._lifecycle.records[result.name]):
+            if result.error is not None:
+                self._note("trouble", reason=f"files of {result.name} remain: {problem_of(result.error)}")
+            self._remove(result.name)
 
     def complete(self, status: ClusterStatus) -> ClusterStatus:
         """Add the history's warnings and its effect on readiness."""
@@ -202,10 +202,10 @@ class HistoryController:
             states[name].phase is not Phase.SERVING and not states[name].problem for name in others
         )
         is_active = record.name == self._active
-        news = generation, [(name, states[name].generation) for name in peers], is_active, is_one_starting
+        view = generation, [(name, states[name].generation) for name in peers], is_active, is_one_starting
         is_free = self._calls.get(record.name) != generation and self._now >= self._retry_at
-        if is_free and self._told.get(record.name) != news:
-            self._told[record.name], self._calls[record.name] = news, generation
+        if is_free and self._told.get(record.name) != view:
+            self._told[record.name], self._calls[record.name] = view, generation
             arguments = {name: copies[name].handle for name in peers}, is_active, is_one_starting
             self._lifecycle.call(
                 record, PEERS, record.handle.__ray_call__, call_if_present(PEERS), *arguments

@@ -26,10 +26,10 @@ from etcray.protocol.member import (
 )
 from etcray.protocol.spec import MemberSpec, client_urls, cluster_directory
 from etcray.runtime import ray_runtime, state_file
-from etcray.supervisor.lifecycle import Lifecycle, News
-from etcray.supervisor.membership.facts import Facts, Node, ObservedMember
-from etcray.supervisor.membership.minimum_state import STORE_SECONDS
+from etcray.supervisor.facts import Facts, Node, ObservedMember
+from etcray.supervisor.lifecycle import CallResult, Lifecycle
 from etcray.supervisor.membership.reconciler import Plan, next_name, plan
+from etcray.supervisor.minimum_state import STORE_SECONDS
 from etcray.supervisor.placement import spread
 from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.placement.matching import pin_of, suited
@@ -403,26 +403,26 @@ class MembershipController:
         batch = Batch(INTERNAL_SESSION, sequence, 0, bytes([change.kind]), [request])
         self._lifecycle.call(leader, "propose", leader.handle.propose, encode_batch(batch))
 
-    def hear(self, news: News) -> None:
+    def handle_result(self, result: CallResult) -> None:
         """What the lifecycle heard of calls that were made here, and of members that opened."""
         now = self._lifecycle.clock()
         in_flight = self._in_flight
-        if news.call == "open" and news.error is None:
-            self._opened(news.name)
-        elif news.call == "copy" and news.error is not None:
-            self._spec_store.copy_failed(news.name)
-        elif news.call == "look":
-            if news.error is None:
-                self._lifecycle.records[news.name].answered(news.answer)
+        if result.call == "open" and result.error is None:
+            self._opened(result.name)
+        elif result.call == "copy" and result.error is not None:
+            self._spec_store.copy_failed(result.name)
+        elif result.call == "look":
+            if result.error is None:
+                self._lifecycle.records[result.name].answered(result.answer)
             if in_flight is not None:
                 in_flight.until = now + (RETRY_SECONDS if self.problem else 0.0)
-        elif news.call in ("propose", "hand over") and in_flight is not None:
-            if news.error is not None:
+        elif result.call in ("propose", "hand over") and in_flight is not None:
+            if result.error is not None:
                 in_flight.until = now + RETRY_SECONDS
-            elif news.call == "propose":
-                self._proposed(news, decode_propose_reply(news.answer), in_flight, now)
+            elif result.call == "propose":
+                self._proposed(result, decode_propose_reply(result.answer), in_flight, now)
             else:
-                self._handed_over(news, decode_transfer_reply(news.answer), in_flight, now)
+                self._handed_over(result, decode_transfer_reply(result.answer), in_flight, now)
 
     def _opened(self, name: str) -> None:
         self._spec_store.copy_failed(name)
@@ -431,20 +431,24 @@ class MembershipController:
         if all(member.has_opened for member in members):
             self._spec_store.formed()
 
-    def _proposed(self, news: News, reply: ProposeReply, in_flight: _ChangeInFlight, now: float) -> None:
+    def _proposed(
+        self, result: CallResult, reply: ProposeReply, in_flight: _ChangeInFlight, now: float
+    ) -> None:
         if reply.outcome != Outcome.ANSWERED or reply.answer is None:
             in_flight.until = now + RETRY_SECONDS
             return
         number = reply.answer.errors[0] if reply.answer.errors else errors.MALFORMED_REQUEST.number
         self._settle(number, in_flight)
-        self._look(news, in_flight, now)
+        self._look(result, in_flight, now)
 
-    def _handed_over(self, news: News, reply: TransferReply, in_flight: _ChangeInFlight, now: float) -> None:
+    def _handed_over(
+        self, result: CallResult, reply: TransferReply, in_flight: _ChangeInFlight, now: float
+    ) -> None:
         if reply.outcome != Outcome.ANSWERED:
             in_flight.until = now + RETRY_SECONDS
             return
         self._settle(reply.error, in_flight)
-        self._look(news, in_flight, now)
+        self._look(result, in_flight, now)
 
     def _settle(self, number: int, in_flight: _ChangeInFlight) -> None:
         """The leader's answer. A refusal for good ends the pending only when it comes twice:
@@ -464,8 +468,8 @@ class MembershipController:
         else:
             self._refused = in_flight.change
 
-    def _look(self, news: News, in_flight: _ChangeInFlight, now: float) -> None:
+    def _look(self, result: CallResult, in_flight: _ChangeInFlight, now: float) -> None:
         """What the leader says of itself after its answer shows what the answer did."""
         in_flight.until = now + CHANGE_SECONDS
-        leader = self._lifecycle.records[news.name]
+        leader = self._lifecycle.records[result.name]
         self._lifecycle.call(leader, "look", leader.handle.status)

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from etcray.protocol.goals import Change, Forecast, Goal, HandOver, StartActor
-from etcray.supervisor.membership.facts import Facts, ObservedMember
+from etcray.supervisor.facts import Facts, ObservedMember
 from etcray.supervisor.membership.reconciler import plan
 from etcray.supervisor.placement.spread import node_for
 from etcray_storage.commands import MemberAdd, MemberPromote, MemberPublish, MemberRemove, MemberUpdate

@@ -43,7 +43,7 @@ from etcray.protocol.goals import (
     Update,
 )
 from etcray.protocol.spec import derive_member_id, peer_url
-from etcray.supervisor.membership.facts import Facts, ObservedMember
+from etcray.supervisor.facts import Facts, ObservedMember
 from etcray.supervisor.placement import spread
 from etcray_storage.commands import (
     CommandKind,

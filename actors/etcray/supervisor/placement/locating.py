@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from etcray.protocol.spec import ClusterSpec
-from etcray.supervisor.membership.minimum_state import is_heard
+from etcray.supervisor.minimum_state import is_heard
 from etcray.supervisor.placement.disks import DiskSearch, choose_copy
 from etcray.supervisor.placement.matching import choose_node, nodes_at, pin_of, suited
 from etcray.supervisor.records import ActorRecord, MemberRecord

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
-from etcray.supervisor.membership.facts import Facts, Node, ObservedMember
+from etcray.supervisor.facts import Facts, Node, ObservedMember
 
 Crowding = tuple[list[int], list[int]]
 """Voters per zone and per node, largest first. Less is better."""

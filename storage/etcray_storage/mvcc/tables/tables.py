@@ -38,9 +38,6 @@ from etcray_storage.mvcc.columns import CHUNK_ROWS
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.memory.key_index import reference_of
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem, TablesClosedError
-from etcray_storage.mvcc.snapshots import snapshot
-from etcray_storage.mvcc.snapshots.export import write_snapshot
-from etcray_storage.mvcc.snapshots.install import commit_install
 from etcray_storage.mvcc.tables import schema
 from etcray_storage.mvcc.tables.current_file import CurrentFile
 from etcray_storage.mvcc.tables.events import EventRows, in_range, take_piece
@@ -58,6 +55,9 @@ from etcray_storage.mvcc.tables.loading import NewestValues, loaded_rows, newest
 from etcray_storage.mvcc.tables.lookup import read_references, read_rows
 from etcray_storage.mvcc.tables.rewrite import Rewrite
 from etcray_storage.mvcc.tables.schema import Meta
+from etcray_storage.mvcc.tables.snapshots import snapshot
+from etcray_storage.mvcc.tables.snapshots.export import write_snapshot
+from etcray_storage.mvcc.tables.snapshots.install import commit_install
 from etcray_storage.mvcc.tables.space import NOTHING_UNREAD, Space, quota_needs_compression
 from etcray_storage.mvcc.tables.staged import first_of, insert_staged, large_bytes_of, rows_between
 from etcray_storage.mvcc.tables.table_file import TableFile

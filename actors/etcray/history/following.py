@@ -1,0 +1,403 @@
+"""The threads that fill the store and apply its retention.
+
+- The *follower* requests rows from the members as `Follower` decides, or from another copy (`copying`), and
+  is the only thread that appends. It requests the next rows once the last are stored, so the disk limits its
+  speed, and its memory is bounded. Queries wait here for its position. It also runs erasures, so that no rows
+  arrive meanwhile.
+- The *reporter* sends the position to the other members, because any of them may become the source. Members
+  that do not answer block only this thread.
+- The *retention* thread drops old revisions, which may take minutes.
+
+On a full disk they report the problem and retry. Stale queries still run.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Final
+
+import pyarrow as pa
+
+from etcray.history.follower import Follower, Step
+from etcray.history.links import MemberLinks
+from etcray.history.replication.copying import Copying
+from etcray.history.replication.peers import Peers
+from etcray.protocol.member import HistoryRowsReply, Outcome, decode_history_rows_reply, encode
+from etcray.protocol.methods import Kind
+from etcray.support.tick_clock import wall_ms
+from etcray.transport.link import MemberUnreachableError
+from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.history.base import BaseBuilder
+from etcray_storage.history.erasing import due, erase_due
+from etcray_storage.history.erasures import redacted
+from etcray_storage.history.rows import Compaction, HistoryBatch
+from etcray_storage.history.store import HistoryStore
+from etcray_storage.limits import WATCH_POLL_SECONDS
+from etcray_storage.mvcc.tables.schema import REVISIONS_ARROW
+from etcray_storage.types import NOBODY, MemberId
+
+CALL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 2.0
+CALL_TIMEOUT_SECONDS_MAX: Final = 300.0
+"""A revision travels whole, and one that deletes gigabytes of keys takes long. So the timeout doubles while
+calls time out at a member that answers small ones."""
+TELL_SECONDS: Final = 2.0
+"""The interval at which members consider rewriting their tables."""
+FORGET_SECONDS: Final = 10.0
+"""The interval between retention checks."""
+STORAGE_SECONDS: Final = 5.0
+"""Between two attempts to write to a full disk."""
+
+
+class Following:
+    """Owns the appending side of the store from `start` to `close`."""
+
+    def __init__(
+        self,
+        store: HistoryStore,
+        links: MemberLinks,
+        on_failure: Callable[[BaseException], None],
+        copying: Copying | None = None,
+        number: int = 0,
+    ) -> None:
+        """`number`: identifies this copy to the members."""
+        self._store = store
+        self._copying = copying or Copying(store, Peers())
+        self._links = links
+        self._on_failure = on_failure
+        self._follower = Follower(store.position, number)
+        self._base: BaseBuilder | None = None
+        """The stored part of the base that is being fetched."""
+        self._compacted = -1
+        """The newest compaction passed to the store, which ignores those that it already has."""
+        self._moved = threading.Condition(threading.Lock())
+        """Guards the follower and the fields below. Notified whenever the position changes."""
+        self._wanted = 0
+        """The highest revision that a query waits for."""
+        self._closed = False
+        self.problem = ""
+        """Why following fails; empty if it works."""
+        self.forget_problem = ""
+        """Why retention fails; empty if it works."""
+        self.open_through = 0
+        """The revision through which authentication was off, as a member last reported; 0 if it was on."""
+        self.source = NOBODY
+        self._is_damaged = False
+        """A part could not be read, so the follower thread has to verify the store."""
+        self._storage_failures = 0
+        self._call_seconds = CALL_TIMEOUT_SECONDS
+        self._clearings: list[tuple[Future[None], Callable[[], None]]] = []
+        """Requests to drop everything, which only the follower may do. One for each caller that waits."""
+        self._threads = [
+            threading.Thread(target=self._run, args=(turn,), name=name, daemon=True)
+            for name, turn in (
+                ("follower", self._turn),
+                ("reporter", self._tell),
+                ("retention", self._forget),
+            )
+        ]
+
+    def start(self) -> None:
+        for thread in self._threads:
+            thread.start()
+
+    def close(self) -> None:
+        """Returns once nothing appends any more. Waiting queries fail."""
+        with self._moved:
+            self._closed = True
+            self._moved.notify_all()
+        for thread in self._threads:
+            if thread.is_alive():
+                thread.join()
+        for clearing, _ in self._clearings:
+            clearing.set_result(None)
+        self._drop_base()
+
+    # --- for other threads ------------------------------------------------------------------------
+
+    def set_members(self, members: list[MemberId]) -> None:
+        with self._moved:
+            self._follower.set_members(members)
+            self._moved.notify_all()
+
+    def member_died(self, member: MemberId) -> None:
+        with self._moved:
+            self._follower.member_died(member)
+
+    @property
+    def position(self) -> int:
+        with self._moved:
+            return self._follower.position
+
+    @property
+    def lag_revisions(self) -> int:
+        with self._moved:
+            return self._follower.lag_revisions
+
+    def wait_for(self, revision: int, deadline: float, is_cancelled: Callable[[], bool]) -> bool:
+        """Wait until the store has a revision and no pending erasure. Returns False at the deadline, on
+        close, or when cancelled. A thread that cancels must call `wake`.
+        """
+        with self._moved:
+            while self._follower.position < revision or self._store.is_erasing:
+                remaining = deadline - time.monotonic()
+                if remaining <= 0 or self._closed or is_cancelled():
+                    return False
+                if revision > self._wanted:
+                    self._wanted = revision
+                    self._moved.notify_all()
+                self._moved.wait(remaining)
+            return True
+
+    def why_not_at(self, revision: int) -> str:
+        """Explain why `wait_for` has failed."""
+        if self._store.is_erasing:
+            return f"the history is erasing values{': ' if self.problem else ''}{self.problem}"
+        position = self.position
+        reason = self.problem or "it is catching up"
+        return f"the history is at revision {position}, the cluster at {revision}: {reason}"
+
+    def wait_until_erased(self) -> str:
+        """Returns why the recorded erasures cannot be finished now; empty once they are."""
+        with self._moved:
+            self._moved.notify_all()
+            failures = self._storage_failures
+            while self._store.is_erasing and not self._closed and self._storage_failures == failures:
+                if self.problem and not due(self._store):
+                    break  # it needs rows that no member sends
+                self._moved.wait(WATCH_POLL_SECONDS)
+        if not self._store.is_erasing:
+            return ""
+        return "the history is stopping" if self._closed else self.problem
+
+    def tell_position(self, skipped: MemberId = NOBODY) -> None:
+        """Tell the members which rows they need not keep for the history any more."""
+        for member in self._links.members:
+            if member != skipped:
+                self._tell_member(member)
+
+    def _tell_member(self, member: MemberId) -> bool:
+        """Returns False if the member does not answer."""
+        with self._moved:
+            position = encode(self._follower.position_report())
+        try:
+            self._links.call(member, Kind.HISTORY_ROWS, position, CALL_TIMEOUT_SECONDS)
+        except MemberUnreachableError:
+            return False
+        return True
+
+    def suspect_damage(self) -> None:
+        """Report that a query could not read a part. Damaged parts are dropped and fetched again."""
+        self._is_damaged = True
+        self.wake()
+
+    def clear(self, then: Callable[[], None] = lambda: None) -> None:
+        """Drop all revisions, call `then`, and follow again. Returns once that is done, or following is
+        closed. Raises StorageFullError."""
+        clearing: Future[None] = Future()
+        with self._moved:
+            if self._closed:
+                return
+            self._clearings.append((clearing, then))
+        clearing.result()
+
+    def wake(self) -> None:
+        """Make waiting queries check whether they are cancelled."""
+        with self._moved:
+            self._moved.notify_all()
+
+    # --- the threads ------------------------------------------------------------------------------
+
+    def _run(self, turn: Callable[[], None]) -> None:
+        try:
+            while not self._closed:
+                turn()
+        except BaseException as error:
+            self._on_failure(error)
+            raise
+
+    def _tell(self) -> None:
+        self.tell_position(skipped=self.source)
+        self._wait(TELL_SECONDS)
+
+    def _forget(self) -> None:
+        has_more = False
+        try:
+            has_more = self._store.forget(lambda: self._closed)
+            self.forget_problem = ""
+        except StorageFullError as error:
+            self.forget_problem = f"retention needs free space for the keys that it keeps: {error}"
+        except StorageCorruptError:
+            self._is_damaged = True
+        if not has_more:
+            self._wait(FORGET_SECONDS)
+
+    def _wait(self, seconds: float) -> None:
+        with self._moved:
+            self._moved.wait_for(lambda: self._closed, seconds)
+
+    def _turn(self) -> None:
+        """Run one step. A step that fails halfway changes nothing, except that an unfinished base starts
+        again.
+        """
+        try:
+            if self._clearings:
+                self._clear()
+            if self._is_damaged:
+                self._copying.drop()
+                self._store.verify()
+                self._is_damaged = False
+                self._advance()
+            if due(self._store):
+                self._erase()
+            if self._base is not None or not self._copy():
+                self._follow()
+        except (StorageFullError, StorageCorruptError) as error:
+            self._is_damaged = isinstance(error, StorageCorruptError)
+            self._drop_base()
+            advice = "" if self._is_damaged else "; `etcray history prune` frees space"
+            self.problem = f"the history cannot be written: {error}{advice}"
+            with self._moved:
+                self._follower.base_revision = 0
+                self._storage_failures += 1
+                self._moved.notify_all()
+            self._wait(STORAGE_SECONDS)
+
+    def _erase(self) -> None:
+        self._drop_base()  # its files may hold values that are redacted now
+        with self._moved:
+            self._follower.base_revision = 0
+        erase_due(self._store, lambda: self._closed)
+        self.wake()
+
+    def _clear(self) -> None:
+        self._drop_base()
+        with self._moved:
+            clearing, then = self._clearings.pop()
+            self._follower.base_revision = 0
+        try:
+            self._store.clear()
+            then()
+        except BaseException as error:
+            clearing.set_exception(error)
+            raise
+        self._copying.emptied()
+        self._advance()
+        clearing.set_result(None)
+
+    def _copy(self) -> bool:
+        """Take a step of copying from another copy. False if there is none."""
+        pause = self._copying.step()
+        if pause is None:
+            return False
+        self.problem = ""
+        with self._moved:
+            if self._follower.position != self._store.position:
+                self._follower.position = self._store.position
+                self._moved.notify_all()
+            if pause and not self._closed:
+                self._moved.wait(pause)
+        return True
+
+    def _follow(self) -> None:
+        started = time.monotonic()
+        with self._moved:
+            member = self._follower.choose(started)
+            request = self._follower.request()
+        if self._base is not None and not request.base_revision:
+            self._drop_base()
+        if member == NOBODY:
+            self._pause(WATCH_POLL_SECONDS, "no member is known yet")
+            return
+        try:
+            data = self._links.call(member, Kind.HISTORY_ROWS, encode(request), self._call_seconds)
+        except MemberUnreachableError as error:
+            if time.monotonic() - started >= 0.9 * self._call_seconds and self._tell_member(member):
+                self._call_seconds = min(2 * self._call_seconds, CALL_TIMEOUT_SECONDS_MAX)
+            self._failed(member, NOBODY, f"member {member:x} does not answer: {error}")
+            return
+        reply = decode_history_rows_reply(data)
+        if reply.outcome is not Outcome.ANSWERED:
+            self._failed(member, reply.leader, f"member {member:x} cannot serve: {reply.outcome.name}")
+            return
+        self._call_seconds = CALL_TIMEOUT_SECONDS
+        self._take(member, reply)
+        self.problem = ""
+        with self._moved:
+            pause = self._follower.pause(started, time.monotonic())
+        if pause > 0:
+            self._pause(pause, "")
+
+    def _take(self, member: MemberId, reply: HistoryRowsReply) -> None:
+        with self._moved:
+            step = self._follower.answered(member, reply, time.monotonic())
+            base_revision = self._follower.base_revision
+        self.source = member
+        if step is Step.APPEND:
+            self._append(reply)
+            self.open_through = self._store.position if reply.is_open else 0
+        elif step is Step.BEGIN_BASE:
+            self._drop_base()
+            if self._copying.catch_up():
+                with self._moved:
+                    self._follower.base_revision = 0
+            else:
+                self._base = self._store.begin_base(base_revision)
+        elif step in (Step.ADD_TO_BASE, Step.FINISH_BASE):
+            assert self._base is not None, "rows of a base that was not begun"
+            rows = _table(reply.rows)
+            if rows.num_rows:
+                self._base.add(redacted(rows, self._store.manifest.erasures))
+            if step is Step.FINISH_BASE:
+                self._base.finish()
+                self._base = None
+                self._advance()
+
+    def _append(self, reply: HistoryRowsReply) -> None:
+        compactions = []
+        if reply.compact_revision > self._compacted:
+            compactions.append(Compaction(reply.compact_revision, wall_ms()))
+        after = self._store.position
+        if reply.through_revision > after or compactions:
+            self._store.append(HistoryBatch(after, reply.through_revision, _table(reply.rows), compactions))
+            self._compacted = max(self._compacted, reply.compact_revision)
+            self._advance()
+
+    def _advance(self) -> None:
+        with self._moved:
+            self._follower.position = self._store.position
+            self._moved.notify_all()
+
+    def _drop_base(self) -> None:
+        """Discard an unfinished base, and any files received from another copy."""
+        base, self._base = self._base, None
+        if base is not None:
+            base.abort()
+        self._copying.drop()
+
+    def _failed(self, member: MemberId, leader: MemberId, problem: str) -> None:
+        with self._moved:
+            pause = self._follower.failed(member, leader, time.monotonic())
+        self._pause(pause, problem)
+
+    def _pause(self, seconds: float, problem: str) -> None:
+        """Sleep, but stop early if a query waits for rows that may exist, or an erasure is due."""
+        if problem:
+            self.problem = problem
+        deadline = time.monotonic() + seconds
+        with self._moved:
+            while not self._closed and not due(self._store):
+                remaining = deadline - time.monotonic()
+                if remaining <= 0 or (not problem and self._wanted > self._follower.position):
+                    return
+                self._moved.wait(remaining)
+
+
+def _table(rows: bytes) -> pa.Table:
+    """Decode the rows. A large revision spans several record batches."""
+    messages = (one for one in pa.ipc.MessageReader.open_stream(rows) if one.type != "schema")
+    return pa.Table.from_batches(
+        [pa.ipc.read_record_batch(one, REVISIONS_ARROW) for one in messages], REVISIONS_ARROW
+    )

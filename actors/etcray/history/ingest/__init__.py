@@ -1,1 +1,0 @@
-"""Copies new revisions from the members into the store."""

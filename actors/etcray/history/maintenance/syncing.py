@@ -1,0 +1,134 @@
+"""Comparing this copy with the others: it repeats their erasures and prunings, and notices if they have
+revisions that it has lost. That is how a request reaches a copy that was down when it was made."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from etcray.history.following import Following
+from etcray.history.maintenance.pruning import prune_running
+from etcray.history.replication.copying import Copying
+from etcray.history.replication.peer_link import PeerUnreachableError
+from etcray.history.replication.peers import Describe, Description, ListParts, Peers, ReadPart, ReportDamage
+from etcray.support.event_log import Note, nothing
+from etcray_storage.errors import StorageFullError
+from etcray_storage.extents import has_more_than
+from etcray_storage.history.copying import to_compare
+from etcray_storage.history.erasing import adopt_missed
+from etcray_storage.history.pruning import missed_prunings, read_prunings
+from etcray_storage.history.receiving import extent_in, make_offer, read_piece
+from etcray_storage.history.store import HistoryStore
+
+SYNC_SECONDS: Final = 10.0
+"""The interval between comparisons. A change in the set of copies triggers one at once."""
+REVISION_SECONDS: Final = 2.0
+"""How long a description waits for the revision that was asked for."""
+CLOSE_SECONDS: Final = 5.0
+
+
+class Syncing:
+    """Owns a thread from `start` to `close`. `sync` and `answer` may be called from any thread."""
+
+    def __init__(
+        self,
+        store: HistoryStore,
+        following: Following,
+        copying: Copying,
+        peers: Peers,
+        on_failure: Callable[[BaseException], None],
+    ) -> None:
+        self._store = store
+        self._following = following
+        self._copying = copying
+        self._peers = peers
+        self._on_failure = on_failure
+        self.note: Note = nothing
+        self.problem = ""
+        """Why this copy could not repeat another's erasure or pruning."""
+        self._position = store.position
+        """The store's position at the last comparison."""
+        self._syncing = threading.Lock()
+        self._closing = threading.Event()
+        self._woken = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="syncing", daemon=True)
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def wake(self) -> None:
+        self._woken.set()
+
+    def close(self) -> None:
+        self._closing.set()
+        self._woken.set()
+        self._thread.join(CLOSE_SECONDS)
+
+    def sync(self) -> str:
+        """Compare now. Returns why that was incomplete, or an empty string."""
+        with self._syncing:
+            problem = unreachable = ""
+            for name in self._peers.names:
+                try:
+                    other = self._peers.describe(name)
+                except PeerUnreachableError as error:
+                    unreachable = f"it cannot reach {name}: {error}"
+                    continue
+                if not self._closing.is_set():
+                    problem = self._repeat(other) or problem
+            self.problem, self._position = problem, self._store.position
+            return problem or unreachable
+
+    def answer(self, request: Describe | ListParts | ReadPart | ReportDamage) -> bytes:
+        """Answer a request of another copy."""
+        store = self._store
+        response: object = None
+        if isinstance(request, Describe):
+            if request.revision:
+                deadline = time.monotonic() + REVISION_SECONDS
+                self._following.wait_for(request.revision, deadline, self._closing.is_set)
+            prunings, manifest = read_prunings(store.directory), store.manifest
+            erasures, size = to_compare(manifest.erasures), store.status().part_bytes
+            response = Description(extent_in(store), erasures, manifest.is_erasing, prunings, size)
+        elif isinstance(request, ListParts):
+            response = make_offer(store)
+        elif isinstance(request, ReadPart):
+            response = read_piece(store, request.part, request.offset)
+        else:
+            self._following.suspect_damage()
+        return msgspec.msgpack.encode(response)
+
+    def _repeat(self, other: Description) -> str:
+        store = self._store
+        try:
+            if adopt_missed(store, other.erasures):
+                self._following.wake()
+        except StorageFullError as error:
+            return f"it cannot record an erasure of another copy: {error}"
+        for pruning in missed_prunings(read_prunings(store.directory), other.prunings):
+            reply = prune_running(store, self._following, pruning, self._closing.is_set)
+            if reply.problem:
+                return reply.problem
+            self.note("pruned", revision=reply.first_revision, size_bytes=reply.size_bytes)
+        if has_more_than(other.extent, extent_in(store)) and other.extent.position >= self._position:
+            self._copying.may_repair = True
+        return ""
+
+    def _run(self) -> None:
+        try:
+            while not self._closing.is_set():
+                self._woken.clear()
+                if self._peers.are_known:
+                    self.sync()
+                    self._copying.may_follow = True
+                    self._following.wake()
+                if not self._closing.is_set():
+                    self._woken.wait(SYNC_SECONDS)
+        except BaseException as error:
+            if not self._closing.is_set():
+                self._on_failure(error)
+                raise

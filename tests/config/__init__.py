@@ -1,0 +1,1 @@
+"""Options: their table, their sources and their merge."""

@@ -1,0 +1,203 @@
+"""Flags, variables, the file, `Cluster.launch` and `etcray config` all follow the table of options."""
+
+from __future__ import annotations
+
+import inspect
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from etcray import Cluster
+from etcray.cli.client_options import At
+from etcray.cli.cluster import up
+from etcray.cli.cluster.config_commands import parse_settings
+from etcray.cli.main import app
+from etcray.config.option_table import OPTIONS, UNSET, BackupOptions, options_from, value_of
+from etcray.config.option_types import SWITCH
+from etcray.config.options import LaunchOptions, check_options, in_force, notes
+from etcray.config.settings import settings_of
+from etcray.config.sources import variable_of
+from etcray.errors import OptionsError
+from etcray.launching import launch
+from etcray.launching.launch import checked
+from etcray.operations.reconfiguring import reconfigured
+from etcray.runtime import state_file
+from tests.config.test_configuration import options
+from tests.gateway.tls.test_options import parse
+
+SAMPLES = {"DURATION": "90s", "FIRST-LAST": "2380-2389", "NAME=VALUE": "append_bytes=9"}
+STORED = {
+    "replicas": "2",
+    "replace-after": "90s",
+    "members-on": "a,b",
+    "listen": "127.0.0.1:4001",
+    "gateways": "2",
+    "advertise-client-urls": "http://db.example:1",
+    "listen-client-http-urls": "http://127.0.0.1:4011",
+    "listen-metrics-urls": "http://127.0.0.1:4021",
+    "listen-sql": "127.0.0.1:4031",
+    "max-txn-ops": "1000",
+    "max-request-bytes": "10M",
+    "watch-progress-notify-interval": "250ms",
+    "transport": "direct",
+    "transport-ports": "2380-2389",
+    "quota-backend-bytes": "8G",
+    "history": "false",
+}
+
+
+def start(directory: Path, chosen=UNSET):
+    """The spec of a launch, stored and read again."""
+    directory = directory / chosen.name
+    directory.mkdir(exist_ok=True)
+    check_options(chosen)
+    stored, new = checked(chosen, directory)
+    state_file.save(directory, in_force(stored or new, chosen, directory))
+    return state_file.load(directory, chosen.name)
+
+
+@pytest.mark.parametrize("row", OPTIONS.values(), ids=OPTIONS)
+def test_every_source_gives_an_option_the_same_value(row, tmp_path, monkeypatch):
+    text = "true" if row.type is SWITCH else SAMPLES.get(row.type.metavar, "7")
+    wanted = value_of(options_from({row.keyword: text}), row)
+    assert wanted != value_of(UNSET, row)
+    assert row.keyword in inspect.signature(Cluster.launch).parameters
+    assert value_of(options_from({row.keyword: wanted}), row) == wanted
+    assert value_of(options(f"--{row.name}={text}"), row) == wanted
+    (tmp_path / "etcd.yaml").write_text(f"{row.name}: {text}\n")
+    assert value_of(options(f"--config-file={tmp_path}/etcd.yaml"), row) == wanted
+    monkeypatch.setenv(variable_of(row.name), text)
+    assert value_of(options(), row) == wanted
+
+
+def test_the_defaults_are_those_of_a_new_cluster_and_stored_means_stored(tmp_path):
+    plain = settings_of(start(tmp_path))
+    assert {name: OPTIONS[name].default for name in plain if name != "auto-tls"} | {
+        "auto-tls": "false"
+    } == plain
+    full = settings_of(start(tmp_path, options("--auto-tls", f"--backup-dir={tmp_path}")))
+    assert full.keys() == {row.name for row in OPTIONS.values() if row.stored}
+    for name in ("backup-every", "backup-keep", "tls-min-version"):
+        assert full[name] == OPTIONS[name].default
+
+
+def test_a_plain_start_keeps_what_was_stored_until_it_is_reset(tmp_path):
+    start(tmp_path, options(*(f"--{name}={value}" for name, value in STORED.items())))
+    again = start(tmp_path)
+    assert STORED.items() <= settings_of(again).items()
+    assert (again.history, again.transport_ports) == (None, (2380, 2389))
+    shown = CliRunner().invoke(app, ["config", "show", f"--data-dir={tmp_path}"]).stdout
+    lines = [line.split() for line in shown.splitlines()]
+    assert all([f"--{name}", value, "stored"] in lines for name, value in STORED.items())
+    with pytest.raises(OptionsError, match="--no-history"):
+        start(tmp_path, options("--audit=1G"))
+
+    resets = ("--listen=auto", "--gateways=auto", "--transport-ports=off", "--listen-metrics-urls=off")
+    reset = start(tmp_path, options(*resets, "--history"))
+    api = reset.client_api
+    assert (api.listen, api.gateways, api.listen_metrics_urls, reset.transport_ports) == ("", None, "", None)
+    assert api.advertise_client_urls == "", "it led to the old address"
+    assert reset.history is not None
+
+
+def test_ports_of_the_other_transport_get_a_warning(tmp_path):
+    for transport, count in (("ray", 1), ("direct", 0)):
+        chosen = options("--transport-ports=2380", f"--transport={transport}")
+        assert len([line for line in notes(start(tmp_path, chosen), chosen) if "no effect" in line]) == count
+
+
+def test_launch_takes_python_values_and_groups():
+    chosen = options_from(
+        {
+            "backup_keep": 3,
+            "backups": BackupOptions("d", 60),
+            "data_dir": Path("p"),
+            "transport_ports": (1, 2),
+        }
+    )
+    assert (chosen.backups, chosen.data_dir, chosen.transport_ports) == (
+        BackupOptions("d", 60, 3),
+        "p",
+        (1, 2),
+    )
+    assert options_from({"history_retention_seconds": 60}) == options_from({"history_retention_age": "1m"})
+    with pytest.raises(TypeError, match="did you mean max_txn_ops"):
+        Cluster.launch(max_txn_op=5)
+
+
+@pytest.mark.parametrize(
+    ("keywords", "message"),
+    [
+        ({"max_txn_ops": 1.5}, "max_txn_ops: '1.5' is not a whole number"),
+        ({"max_txn_ops": True}, "max_txn_ops: 'True' is not a whole number"),
+        ({"max_txn_ops": 0}, "max_txn_ops must be from 2 to"),
+        ({"max_request_bytes": "1G"}, "max_request_bytes must be from 1K to 10M"),
+        ({"watch_progress_notify_interval": "1ms"}, "must be from 100ms to 1d"),
+        ({"transport_ports": "9-8"}, "not a range of ports"),
+        ({"at_revision": 5}, "need from_backup"),
+    ],
+)
+def test_launch_refuses_bad_values_by_their_keyword(keywords, message, tmp_path):
+    with pytest.raises(OptionsError, match=message):
+        Cluster.launch(data_dir=tmp_path, **keywords)
+
+
+def test_config_set_changes_what_it_is_given_and_no_more(tmp_path):
+    spec = start(tmp_path, options("--auto-compaction-mode=revision", "--auto-compaction-retention=9"))
+    words = [
+        "auto-compaction-retention=5000",
+        "--quota-backend-bytes",
+        "-1",
+        "history-retention-age",
+        "1h30m",
+    ]
+    words += ["quota-prefix=/a/=1M", "quota-prefix=/b/=2M"]
+    changed = settings_of(reconfigured(spec, parse_settings(words))).items() - settings_of(spec).items()
+    assert dict(changed) == {
+        "auto-compaction-retention": "5000",
+        "quota-backend-bytes": "off",
+        "history-retention-age": "90m",
+        "quota-prefix": "/a/=1M,/b/=2M",
+    }
+
+
+@pytest.mark.parametrize(
+    ("word", "message"),
+    [
+        ("listen=:1", "cannot be changed at run time"),
+        ("quota=1G", "is not an option"),
+        ("quota-backend-bytes", "needs a value"),
+        ("quota-backend-bytes=1M", "at least 16M"),
+        ("backup-dir=d", "--no-history"),
+    ],
+)
+def test_config_set_refuses(word, message, tmp_path):
+    with pytest.raises(OptionsError, match=message):
+        reconfigured(start(tmp_path, options("--no-history")), parse_settings([word]))
+
+
+def test_the_cluster_version_only_rises(tmp_path):
+    old = start(tmp_path, options("--cluster-version=1"))
+    assert start(tmp_path).upkeep.cluster_version == 1
+    new = reconfigured(old, parse_settings(["cluster-version", "2"]))
+    assert new.upkeep.cluster_version == 2
+    for word, message in (("cluster-version=1", "cannot be lowered"), ("cluster-version=99", "from 1 to")):
+        with pytest.raises(OptionsError, match=message):
+            reconfigured(new, parse_settings([word]))
+
+
+def test_a_restart_of_ray_does_not_undo_config_set():
+    again = up._continuing(options("--quota-backend-bytes=8G", "--backup-keep=2", "--listen=:1"))
+    assert again == options("--listen=:1")
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("5s", 5), ("250ms", 0.25), ("1m30s", 90), ("2.5", 2.5)])
+def test_client_commands_take_go_durations(text, seconds):
+    assert At.out_of(parse("get", f"--command-timeout={text}", "key")).command_timeout == seconds
+
+
+def test_without_any_option_the_gateway_is_at_etcds_address(tmp_path, monkeypatch):
+    monkeypatch.setattr(launch, "check_ports", lambda gateways: None)
+    new = in_force(launch.checked(LaunchOptions(), tmp_path)[1], LaunchOptions(), tmp_path)
+    assert [gateway.endpoint for gateway in launch._with_gateways(new, []).gateways] == ["127.0.0.1:2379"]

@@ -1,0 +1,140 @@
+"""Time: the tree as it was, the versions of a key, and what changed between two moments."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from etcray import Client
+from etcray.protocol.erasing import EraseRequest
+from etcray_storage.lineage import NO_TIME_MS, Lineage
+from tests.gateway.console.browser import Page
+from tests.gateway.metrics.served_cluster import ServedCluster
+from tests.storage.kubernetes.scenario import recorded
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def revisions(cluster: ServedCluster) -> Iterator[list[int]]:
+    """Of three writes to one key, each with another key beside it."""
+    with Client(cluster.address) as client:
+        made = []
+        for state in ("queued", "running", "done"):
+            made.append(client.put("/jobs/17/state", f'{{"state": "{state}"}}').revision)
+            client.put(f"/log/{state}", "x")
+        client.put(b"/jobs/\xff/raw", b"\xff")
+        yield made
+
+
+def test_the_tree_is_shown_as_it_was(page: Page, revisions: list[int]) -> None:
+    page.go(f"{page.address}#/time?prefix=/log/&at={revisions[1] + 1}")
+    page.wait_for_text("log/", ".tree")
+    page.click("[role=treeitem]", "log/")
+    page.wait_for_text("running", ".tree")
+    assert "done" not in page.text(".tree")
+    page.type(str(revisions[0] + 1), ".moment input[type=number]")
+    page.press("Enter")
+    page.wait("!document.querySelector('.tree').innerText.includes('running')")
+    assert "queued" in page.text(".tree")
+    page.click("button", "Now")
+    page.wait_for_text("done", ".tree")
+
+
+@pytest.mark.parametrize(("kind", "begun"), [("number", "3"), ("datetime-local", "2020-01-02T03:04:05")])
+def test_writes_do_not_reset_a_field_that_is_being_edited(
+    page: Page, cluster: ServedCluster, revisions: list[int], kind: str, begun: str
+) -> None:
+    field = f"document.querySelector('.moment input[type={kind}]')"
+    page.go(f"{page.address}#/time")
+    page.wait_for_text("log/", ".tree")
+    page.wait("document.querySelector('.moment input[type=datetime-local]').value")
+    page.run(f"{field}.focus(); {field}.value = '{begun}'")
+    with Client(cluster.address) as client:
+        for key in (f"/{kind}/first", f"/{kind}/second"):
+            revision = client.put(key, "x").revision
+            page.wait_for_text(key, ".detail")
+    assert page.run(f"{field}.value") == begun
+    page.run(f"{field}.dispatchEvent(new Event('blur')); {field}.blur()")
+    page.wait(f"{field}.value !== '{begun}'")
+    assert page.run("document.querySelector('.moment input[type=number]').value") == str(revision)
+
+
+def test_two_versions_are_compared_and_one_is_restored(
+    page: Page, cluster: ServedCluster, revisions: list[int]
+) -> None:
+    page.go(f"{page.address}#/time?key=/jobs/17/state")
+    page.wait_for_text("done", ".difference .new")
+    assert "running" in page.text(".difference .old")
+    page.click(f"input[name=old][aria-label^='revision {revisions[0]} ']")
+    page.wait_for_text("queued", ".difference .old")
+    page.run("[...document.querySelectorAll('.versions button')].at(-1).click()")
+    page.wait_for_text("queued", "dialog .difference .new")
+    page.click("dialog button", "Save")
+    page.wait_for_text("version 4", ".versions")
+    with Client(cluster.address) as client:
+        assert client.get("/jobs/17/state").text == '{"state": "queued"}'
+
+
+def test_what_changed_between_two_moments(page: Page, revisions: list[int]) -> None:
+    page.go(f"{page.address}#/time?since={revisions[1]}&at={revisions[2]}")
+    page.wait_for_text("between revision")
+    assert page.text(".detail table").split() == [
+        *("Change", "Key", "Before", "After"),
+        *("changed", "/jobs/17/state", '{"state":', '"running"}', '{"state":', '"done"}'),
+        *("added", "/log/running", "x"),
+    ]
+
+
+def test_binary_keys_are_in_the_tree(page: Page, revisions: list[int]) -> None:
+    page.go(f"{page.address}#/time?prefix=/jobs/")
+    page.click("[role=treeitem]", "jobs/")
+    page.click("[role=treeitem]", "\\xff/")
+    page.wait_for_text("raw", ".tree")
+
+
+def test_changes_of_long_values_show_the_changed_paths(page: Page, cluster: ServedCluster) -> None:
+    key = "/registry/deployments/shop/web"
+    with Client(cluster.address) as client:
+        values = [one.value for one in recorded() if one.key == key]
+        first, second = (client.put(key, value).revision for value in values[:2])
+    page.go(f"{page.address}#/time?since={first}&at={second}")
+    page.wait_for_text("spec.replicas: 2", ".changes td:nth-child(3)")
+    assert page.text(".changes td:nth-child(4)").split("\n") == ["metadata.generation: 2", "spec.replicas: 5"]
+    page.run("document.querySelector('.changes a').click()")
+    page.wait_for_text("replicas: 5", ".difference")
+    assert '"kind":"Deployment"' in page.text(".versions")
+    page.click("a", "See it as it is now")
+    page.wait_for_text("tier: frontend", "pre.value")
+
+
+def test_an_erased_value_is_neither_compared_nor_restored(page: Page, cluster: ServedCluster) -> None:
+    with Client(cluster.address) as client:
+        first, second = (client.put("/erased", value).revision for value in ("secret", "new"))
+        client.sql("SELECT 1")
+    cluster.server.sql.channel._service.erase(EraseRequest(key=b"/erased"))
+    page.go(f"{page.address}#/time?since={first}&at={second}")
+    page.wait_for_text("(erased)", ".changes td:nth-child(3)")
+    assert page.text(".changes td:nth-child(4)") == "new"
+    page.go(f"{page.address}#/time?key=/erased")
+    page.wait_for_text(f"the value at revision {first} was erased")
+    assert page.text(".versions").count("Restore") == 1
+    assert "secret" not in page.text("body")
+
+
+def test_a_time_is_chosen_only_if_its_state_is_known(
+    page: Page, cluster: ServedCluster, revisions: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ancestors = Lineage().restored(1, -NO_TIME_MS, 1_500_000_000_000)  # a snapshot, restored in 2017
+    monkeypatch.setattr(cluster.server.sql.channel._service._opened.store, "ancestors", ancestors)
+    clock, number = (
+        f"document.querySelector('.moment input[type={kind}]')" for kind in ("datetime-local", "number")
+    )
+    page.go(f"{page.address}#/time?at={revisions[1]}")
+    page.wait(f"{clock}?.value")
+    page.run(f"{clock}.value = '2010-01-02T03:04:05'; {clock}.dispatchEvent(new Event('change'))")
+    page.wait("document.body.innerText.includes('come from a snapshot')")
+    assert page.run(f"{number}.value") == str(revisions[1])
+    page.run(f"{clock}.value = '2020-01-02T03:04:05'; {clock}.dispatchEvent(new Event('change'))")
+    page.wait(f"{number}.value === '1'")

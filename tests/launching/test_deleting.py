@@ -1,0 +1,52 @@
+"""`etcray delete` removes only the data that it is asked to."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from typer.testing import CliRunner, Result
+
+from etcray.cli.main import app
+from etcray.runtime import state_file
+from etcray_storage.files.data_directory import DataDirectory
+from tests.launching.test_identity import store
+
+
+def delete(data: Path, *words: str) -> Result:
+    return CliRunner().invoke(app, ["delete", "--name=a", f"--data-dir={data}", *words])
+
+
+def names(directory: Path) -> list[str]:
+    return sorted(path.name for path in directory.iterdir())
+
+
+def test_deleting_needs_confirmation_and_a_stopped_cluster_and_keeps_foreign_files(tmp_path: Path) -> None:
+    directory = tmp_path / "a"
+    store(directory, "t", "member1")
+    spec = store(directory, "t", "member2")
+    state_file.save(directory, spec)
+    (directory / "up.log").touch()
+    (directory / "notes").mkdir()
+    (directory / "notes" / "mine.txt").touch()
+    asked = delete(tmp_path)
+    assert "nothing was deleted" in str(asked.exception)
+    assert f"{directory}/member2 on this machine" in asked.stderr
+    running = DataDirectory.open(directory / "member2", spec.cluster_id, spec.members[0].id, "a", "member2")
+    assert "member2 is in use" in str(delete(tmp_path, "--yes").exception)
+    running.close()
+    assert {"cluster.json", "member1", "member2"} <= set(names(directory))
+    assert delete(tmp_path, "--yes").stdout == "deleted\n"
+    assert names(directory) == ["notes"]
+    assert "no data of cluster a" in str(delete(tmp_path, "--yes").exception)
+
+
+def test_replaced_members_and_another_cluster_are_deleted_separately(tmp_path: Path) -> None:
+    directory = tmp_path / "a"
+    store(directory, "own", "member1")
+    state_file.set_aside(directory / "member1")
+    store(directory, "own", "member2")
+    other = store(directory, "other", "member3")
+    assert "several clusters" in str(delete(tmp_path, "--yes").exception)
+    for word in ("--replaced", f"--cluster-id={other.cluster_id:x}"):
+        assert delete(tmp_path, word, "--yes").stdout == "deleted\n"
+    assert names(directory) == ["member2"]

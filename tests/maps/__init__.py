@@ -1,0 +1,1 @@
+"""`Cluster.map` and its stored jobs."""

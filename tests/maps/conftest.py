@@ -1,0 +1,5 @@
+"""The clients and servers of the tests of objects."""
+
+from tests.client.objects.conftest import etcd, gateway, kv, local, server
+
+__all__ = ["etcd", "gateway", "kv", "local", "server"]

@@ -1,0 +1,403 @@
+"""What a job computes, keeps and refuses. No Ray is involved: `test_map` has the workers."""
+
+from __future__ import annotations
+
+import base64
+import itertools
+import json
+import math
+import os
+import subprocess
+import threading
+import time
+import weakref
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import numpy
+import pytest
+from typer.testing import CliRunner
+
+from etcray.cli.main import app
+from etcray.client import CodecError, CompactedError
+from etcray.launching.launch import check_run_record
+from etcray.maps import MapChangedError, MapError, draining, driver, format1, space
+from etcray.runtime import run_file
+from tests.client.objects.inline import InlinePool, InlinePrograms
+from tests.waiting import wait_for
+
+FORMAT_2 = Path(__file__).with_name("maps_format_2.json")
+
+
+@pytest.fixture
+def jobs(local, monkeypatch):
+    monkeypatch.setattr(driver, "Pool", InlinePool)
+    return InlinePrograms(local.endpoints)
+
+
+class Recorded:
+    """Doubles items and notes them, in a place that its fingerprint does not cover."""
+
+    def __init__(self):
+        self._calls = []
+
+    def __call__(self, item):
+        self._calls.append(item)
+        return item * 2
+
+    def __reduce__(self):
+        return type(self), ()
+
+    def take(self):
+        calls, self._calls = self._calls, []
+        return calls
+
+
+def test_with_keys_only_new_items_run_in_any_order(jobs):
+    double = Recorded()
+    assert jobs.map(double, ["b", "a/ü"], name="j", key=str) == ["bb", "a/üa/ü"]
+    assert jobs.map(double, ["c", "a/ü"], name="j", key=str) == ["cc", "a/üa/ü"]
+    assert dict(jobs.imap(double, {"a/ü", "b", "c", ""}, name="j", key=str))["b"] == "bb"
+    assert double.take() == ["b", "a/ü", "c", ""]
+    assert list(jobs.map_results("j")) == [("", ""), ("a/ü", "a/üa/ü"), ("b", "bb"), ("c", "cc")]
+    with pytest.raises(MapChangedError, match="started with key="):
+        jobs.map(double, ["b"], name="j", on_change="keep")
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+def test_without_keys_items_count_by_position_and_content(jobs, is_stream):
+    def run(items, **options):
+        if not is_stream:
+            return jobs.map(double, items, name="j", **options)
+        found = dict(jobs.imap(double, iter(items), name="j", **options))
+        return [found[item] for item in items]
+
+    double, edited = Recorded(), [*range(230), -1, *range(231, 320)]
+    assert run(range(250)) == run(range(250)) == list(range(0, 500, 2))
+    assert double.take() == list(range(250))
+    for count in (200, 249, 251, 320):
+        with pytest.raises(MapChangedError, match=r'other items \(250 then.*on_change="keep"'):
+            run(range(count))
+    assert run(range(320), on_change="keep") == run(range(320))
+    assert run(range(120), on_change="keep") == run(range(120))
+    assert run(range(320), on_change="keep")[-1] == 638
+    assert double.take() == list(range(250, 320))
+    with pytest.raises(MapChangedError, match=r"item 230 differs: -1.*key="):
+        run(edited, on_change="keep")
+    assert run(edited, on_change="restart") == run(edited) == [2 * item for item in edited]
+    assert double.take() == edited[200 if is_stream else 0 :]
+
+
+def test_an_error_names_the_code_that_changed_and_a_version_replaces_the_hash(jobs):
+    def script(limit=1, body="n", method="1"):
+        names = {"__name__": "__main__"}
+        exec(
+            f"LIMIT = {limit}\ndef helper(n): return {body}\n"
+            "def work(item): return helper(item.get()) + LIMIT\n"
+            f"class Item:\n def get(self): return {method}",
+            names,
+        )
+        return names["work"], [names["Item"]()]
+
+    for key in (None, lambda item: 1):
+        jobs.delete_map("j")
+        assert jobs.map(*script(), name="j", key=key) == jobs.map(*script(), name="j", key=key) == [2]
+        for edit, named in [
+            ({"limit": 2}, "LIMIT"),
+            ({"body": "-n"}, "function helper"),
+            ({"method": 3}, "the items' class Item"),
+        ]:
+            with pytest.raises(
+                MapChangedError, match=f'has changed: {named}. Pass on_change="keep".*version='
+            ):
+                jobs.map(*script(**edit), name="j", key=key)
+    assert jobs.map(*script(), name="j", key=key, version=1, on_change="keep") == [2]
+    assert jobs.map(*script(limit=5, method=7), name="j", key=key, version=1) == [2]
+    with pytest.raises(MapChangedError, match="version='1' then, '2' now"):
+        jobs.map(*script(), name="j", key=key, version=2)
+    assert jobs.map(*script(limit=5), name="j", key=key, version=2, on_change="restart") == [6]
+
+
+def test_failing_items_are_retried_with_growing_pauses_or_collected_and_run_again(jobs, local):
+    times, broken = {n: [] for n in range(5)}, {3}
+
+    def fetch(n):
+        times[n].append(time.monotonic())
+        if n in broken:
+            raise KeyError(n)
+        if (n == 1 and len(times[n]) < 3) or (n == 2 and broken):
+            raise ConnectionError(n)
+        return n
+
+    options = {"name": "j", "version": 1, "retries": 2, "retry_exceptions": [OSError], "retry_delay": 0.05}
+    found = jobs.map(fetch, range(5), on_error="collect", **options)
+    assert [(one.index, str(one).split()[-2]) if isinstance(one, MapError) else one for one in found] == [
+        0, 1, (2, "ConnectionError:"), (3, "KeyError:"), 4,
+    ]  # fmt: skip
+    assert [len(one) for one in times.values()] == [1, 3, 3, 1, 1]
+    assert times[2][1] - times[2][0] >= 0.05
+    assert times[2][2] - times[2][1] >= 0.1
+
+    def listed(*flags):
+        return CliRunner().invoke(app, ["map", "ls", "--endpoints", local.endpoints[0], *flags]).stdout
+
+    assert listed().splitlines()[1].split()[:4] == ["j", "failed", "3/5", "2"]
+    assert "ConnectionError: 2" in listed()
+    with pytest.raises(MapError, match="KeyError: 3"):
+        jobs.map(fetch, range(5), **{**options, "retry_delay": 60})
+    broken.clear()
+    assert jobs.map(fetch, range(5), **options) == list(range(5))
+    assert [len(one) for one in times.values()] == [1, 3, 5, 3, 1]
+    assert listed().splitlines()[1].split()[:4] == ["j", "done", "5/5", "0"]
+
+
+def test_a_class_gets_batches_and_a_bad_item_does_not_fail_its_batch(jobs):
+    sizes = []
+
+    class Invert:
+        def __call__(self, items):
+            sizes.append(len(items))
+            return numpy.array([1 / item for item in items])
+
+    found = jobs.map(Invert, [1, 2, 4, 8, 0, 5, 10], name="j", version=1, batch_size=3, on_error="collect")
+    assert [getattr(one, "index", one) for one in found] == [1, 0.5, 0.25, 0.125, 4, 0.2, 0.1]
+    assert sizes == [3, 3, 1, 1, 1, 1]
+    for function, text in [
+        (lambda items: items[1:], "1 results for a batch of 2"),
+        (dict.fromkeys, "not dict"),
+    ]:
+        with pytest.raises(MapError, match=text):
+            jobs.map(function, "ab", name="shape", batch_size=2, on_change="restart", on_error="collect")
+
+
+def test_the_items_of_a_failed_batch_are_tried_again_as_they_were(jobs):
+    def halve(items):
+        for item in items:
+            item["n"] /= 2
+        return [1 / item["n"] for item in items]
+
+    items = [{"n": n} for n in (2, 4, 0, 8)]
+    found = jobs.map(halve, items, name="j", version=1, batch_size=4, on_error="collect")
+    assert [getattr(one, "index", one) for one in found] == [1, 0.5, 2, 0.25]
+
+
+async def awaits(item):
+    return item
+
+
+def yields(item):
+    yield item
+
+
+class Awaits:
+    async def __call__(self, item):
+        return item
+
+
+@pytest.mark.parametrize("function", [awaits, yields, Awaits, Awaits(), partial(awaits), partial(Awaits)])
+def test_a_function_that_a_call_does_not_run_is_refused(jobs, local, function):
+    with pytest.raises(TypeError, match="does not run it"):
+        jobs.map(function, [1], name="j")
+    with pytest.raises(TypeError, match="does not run it"):
+        jobs.drain(function, local.queue("q"))
+
+
+@pytest.mark.parametrize("hidden", [awaits, yields])
+def test_a_message_is_not_acknowledged_for_a_coroutine_or_generator(local, hidden):
+    queue = local.queue("q")
+    queue.put("item")
+    with pytest.raises(MapError, match="does not run it"):
+        draining.Handler(queue, lambda message: hidden(message), lambda: None)(None)
+    assert queue.stats().ready == 1
+
+
+def test_a_class_that_needs_an_argument_is_a_plain_function(jobs):
+    @dataclass
+    class Scale:
+        factor: int
+
+        def __call__(self, number):
+            return number * self.factor
+
+    assert jobs.map(Scale, [3], name="j", codec="pickle")[0](2) == 6
+
+
+def test_numeric_results_work_and_the_advised_codec_keeps_the_others(jobs):
+    values = [math.inf, numpy.float32(0.5), {"a": numpy.arange(2)}, numpy.bool_(True), math.nan, {1}]
+    with pytest.raises(MapError, match=r'(?s)item 5.*use codec="pickle", with on_change="keep"'):
+        jobs.map(values.__getitem__, range(6), name="j")
+    *plain, nan, last = jobs.map(values.__getitem__, range(6), name="j", codec="pickle", on_change="keep")
+    assert (plain, math.isnan(nan), last) == ([math.inf, 0.5, {"a": [0, 1]}, True], True, {1})
+    with pytest.raises(CodecError, match="holds a pickle"):
+        list(jobs.map_results("j"))
+    with pytest.raises(MapChangedError, match='codec="pickle"'):
+        jobs.map(values.__getitem__, range(6), name="j", on_change="keep")
+
+
+@pytest.mark.parametrize("form", [str, Path.as_uri])
+def test_large_results_go_to_files_that_end_with_their_job(jobs, local, tmp_path, form):
+    def run(sizes, **options):
+        return jobs.map(bytes, sizes, name="j", codec="pickle", **options)
+
+    sizes, storage = [3, 2_000_000], form(tmp_path)
+    with pytest.raises(MapError, match=r"(?s)item 1.*pass storage="):
+        run(sizes)
+    assert run(sizes, storage=storage) == run(sizes) == list(map(bytes, sizes))
+    assert sum(len(pair.value) for pair in local.get_prefix("/etcray/maps/j/results/")) < 500
+    (first,) = tmp_path.glob("*/*")
+    first.write_bytes(b"other")
+    with pytest.raises(MapError, match=r"results/0000000001: .* is damaged. Delete that key"):
+        run(sizes)
+    local.delete("/etcray/maps/j/results/0000000001")
+    assert run(sizes, storage=storage)[1] == bytes(sizes[1])
+    run([50_000], storage=storage, on_change="restart")
+    (second,) = tmp_path.glob("*/*")
+    assert not first.parent.exists()
+    (foreign := second.with_name("notes.txt")).touch()
+    local.put("/etcray/maps/j/folders/z", str(tmp_path))
+    with pytest.raises(MapError, match="is not the folder of a job"):
+        jobs.delete_map("j")
+    assert list(tmp_path.glob("*/*")) == [foreign]
+
+
+def test_an_iterator_holds_a_bounded_number_of_items_and_leaves_a_partial_job(jobs, monkeypatch):
+    class Item:
+        def __init__(self, number):
+            self.number = number
+            alive.add(self)
+
+    monkeypatch.setattr(driver, "BATCH_ITEMS_MAX", 50)
+    alive, most = weakref.WeakSet(), 0
+    run = jobs.imap(lambda item: -item.number, map(Item, itertools.count()), name="j", version=1)
+    for item, result in itertools.islice(run, 1_000):
+        assert result == -item.number
+        most = max(most, len(alive))
+    assert most <= 400
+    # The same thread does not wait for its own iterator, which is fenced off.
+    assert next(jobs.imap(abs, map(Item, itertools.count()), name="j", version=1))[1] == 0
+    with pytest.raises(MapError, match="another run has taken it over"):
+        list(run)
+    partial = list(jobs.map_results("j"))
+    assert len(partial) >= 1_000
+    assert partial == [(n, -n) for n in range(len(partial))]
+    with pytest.raises(MapError, match="does not exist"):
+        list(jobs.map_results("other"))
+
+
+def test_a_second_driver_waits_for_a_live_one_and_not_for_a_dead_one(jobs, local, capsys):
+    calls, may_end = Counter(), threading.Event()
+
+    def work(item):
+        calls[item] += 1
+        return may_end.wait(30)
+
+    with ThreadPoolExecutor(2) as pool:
+        runs = [pool.submit(jobs.map, work, range(3), name="j", version=1, progress=False) for _ in range(2)]
+        wait_for(lambda: f"waiting for process {os.getpid()}" in capsys.readouterr().err)
+        dead = {**json.loads(local.get("/etcray/maps/j/driver").value), "started": 1.0}
+        may_end.set()
+        assert [run.result() for run in runs] == [[True] * 3] * 2
+    assert calls == {0: 1, 1: 1, 2: 1}
+    local.put("/etcray/maps/j/driver", json.dumps(dead))
+    assert jobs.map(work, range(3), name="j", version=1) == [True] * 3
+    assert local.get("/etcray/maps/j/driver") is None
+
+
+@pytest.mark.slow
+def test_a_deletion_compacts_only_when_asked_or_when_space_is_short(jobs, local, monkeypatch):
+    def deleted(**options):
+        jobs.map(abs, [1], name="j")
+        revision = local.put("/mark", "").revision
+        jobs.delete_map("j", **options)
+        try:
+            return not local.get("/mark", revision=revision)
+        except CompactedError:
+            return True
+
+    monkeypatch.setattr(space, "WATCH_GRACE_SECONDS", 0)
+    assert (deleted(), deleted(compact=True)) == (False, True)
+    monkeypatch.setattr(space, "_is_short", lambda status: True)
+    assert not deleted(compact=False)
+    with pytest.warns(RuntimeWarning, match="watches of older revisions will fail"):
+        assert deleted()
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "text"),
+    [
+        ({"key": lambda item: 7}, ValueError, "two items have the key 7"),
+        ({"key": float}, TypeError, "a str or an int"),
+        ({"key": lambda item: "k" * 2_000}, ValueError, "use its hash"),
+        ({"key": "id"}, TypeError, "key must be a function"),
+        ({"version": 1.5}, TypeError, "version must be"),
+        ({"on_error": "skip"}, ValueError, "on_error must be"),
+        ({"retry_exceptions": OSError}, TypeError, "list of classes"),
+        ({"retry_delay": -1}, ValueError, "retry_delay must be"),
+        ({"timeout": 0}, ValueError, "timeout must be"),
+        ({"batch_size": 0}, ValueError, "batch_size must be"),
+        ({"ray_options": {"max_restarts": 1}}, ValueError, "cannot set max_restarts"),
+        ({"items": [threading.Lock()]}, TypeError, "cannot hash a lock in an item.*key="),
+        ({"storage": "nowhere://x", "on_change": "restart"}, MapError, "cannot use storage="),
+    ],
+)
+def test_bad_options_are_refused_and_lose_nothing(jobs, options, error, text):
+    jobs.map(abs, [-1, -2], name="j")
+    with pytest.raises(error, match=text):
+        jobs.map(**{"function": round, "items": [1, 2], "name": "j", **options})
+    assert list(jobs.map_results("j")) == [(0, 1), (1, 2)]
+
+
+def test_a_job_of_format_1_resumes_and_can_grow(jobs, local):
+    double = Recorded()
+    old = {"function": "f", "function_hash": format1.fingerprint(double), "codec": "json"}
+    old |= {"items": 150, "items_hash": format1.fingerprint(list(range(150)))}
+    for name in ("same", "longer"):
+        local.put(f"/etcray/maps/{name}/job", json.dumps(old))
+        local.put(f"/etcray/maps/{name}/results/0000000120", '"old"')
+    assert list(jobs.map_results("same")) == [(120, "old")]
+    for function, items in [(abs, range(150)), (double, range(1, 151)), (double, range(151))]:
+        with pytest.raises(MapChangedError):
+            jobs.map(function, items, name="same")
+    assert dict(jobs.imap(double, iter(range(150)), name="same"))[120] == "old"
+    assert jobs.map(double, range(151), name="longer", on_change="keep")[120] == "old"
+    assert len(double.take()) == 149 + 150
+    with pytest.raises(MapChangedError, match="item 120 differs"):
+        jobs.map(double, [*range(120), *range(30)], name="same")
+
+
+FORMAT_2_ITEMS = [1, -2.5, "ü", b"x", None, (1, [2]), {"b": {3, 4}, "a": range(2)}, numpy.eye(2, dtype="<f4")]
+
+
+def test_jobs_of_format_2_resume(jobs, local):
+    """The fixture has finished jobs whose results no call below would give."""
+    for key, value in json.loads(FORMAT_2.read_text()).items():
+        local.put(key, base64.b64decode(value))
+    assert jobs.map(repr, FORMAT_2_ITEMS, name="hashed") == ["stored"] * len(FORMAT_2_ITEMS)
+    assert jobs.map(str, "cab", name="named", key=str, version="v1") == ["c", "A", "B"]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("__main__.Label", Label, raising=False)
+        assert list(jobs.map_results("pickled", codec="pickle")) == [(0, Label(1))]
+
+
+@dataclass
+class Label:
+    number: int
+
+
+def test_a_rerun_waits_for_the_workers_of_a_killed_launcher(tmp_path, monkeypatch):
+    """They hold its port for a moment longer."""
+    monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path / "run"))
+    (directory := tmp_path / "ray").mkdir()
+    fields = {"process_id": os.getpid(), "process_started": 1.0, "is_command": False}
+    run_file.write(
+        run_file.RunRecord(name="killed", data_directory="", ray_directory=str(directory), **fields)
+    )
+    with (
+        (directory / "worker.err").open("w") as log,
+        subprocess.Popen(["sleep", "0.5"], stderr=log) as worker,
+    ):
+        check_run_record("killed", None, print)
+        assert worker.poll() == 0

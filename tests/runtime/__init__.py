@@ -1,0 +1,1 @@
+"""Ray and the machine: private names, logs and housekeeping."""

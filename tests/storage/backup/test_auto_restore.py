@@ -1,0 +1,111 @@
+"""The decisions of `--auto-restore`, and the data that it prepares, without Ray."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from etcray.config.option_table import options_from
+from etcray.config.options import check_options, in_force
+from etcray.errors import OptionsError
+from etcray.launching import auto_restore, restoring
+from etcray.launching.launch import checked
+from etcray.protocol.spec import ClusterSpec
+from etcray_storage.backup import Point
+from etcray_storage.backup.choosing import find
+from etcray_storage.backup.generations import REVISIONS_PER_GENERATION as STEP
+from etcray_storage.backup.manifests import Users, path_of
+from etcray_storage.backup.writing import Content, Origin, write_backup
+from etcray_storage.errors import DataDirectoryError
+from etcray_storage.history import erasing
+from etcray_storage.history.rows import ROWS_SCHEMA
+from etcray_storage.lineage import Ancestor
+from tests.history.model import Model, open_store
+from tests.storage.backup.test_backups import back_up, pairs_at
+from tests.storage.backup.test_restoring import tables_of
+from tests.storage.bbolt.states import state_of
+
+
+def options_in(tmp_path: Path, **more: object):
+    given = {"name": "jobs", "nodes": 1, "data_dir": tmp_path / "data", "backup_dir": tmp_path / "b"}
+    return options_from({**given, "auto_restore": True, **more})
+
+
+def new_spec(tmp_path: Path) -> ClusterSpec:
+    """As a launch has it when all disks are empty."""
+    shutil.rmtree(tmp_path / "data", ignore_errors=True)
+    options, directory = options_in(tmp_path), tmp_path / "data" / "jobs"
+    directory.mkdir(parents=True)
+    return in_force(restoring.founded_by_first(checked(options, directory)[1]), options, directory)
+
+
+def restore(tmp_path: Path) -> ClusterSpec:
+    return auto_restore.restore(new_spec(tmp_path), tmp_path / "data" / "jobs", [], False, lambda line: None)
+
+
+def test_only_an_empty_location_leads_to_a_new_cluster(store, tmp_path: Path) -> None:
+    with pytest.raises(DataDirectoryError, match=r"does not exist\. Mount it"):
+        auto_restore.should_restore(options_in(tmp_path))
+    (tmp_path / "b").mkdir()
+    assert not auto_restore.should_restore(options_in(tmp_path))
+    with pytest.raises(OptionsError, match="--must-exist forbids"):
+        auto_restore.should_restore(options_in(tmp_path, must_exist=True))
+    back_up(store, tmp_path / "b", 1)
+    assert auto_restore.should_restore(options_in(tmp_path, must_exist=True))
+    with pytest.raises(OptionsError, match="has the backups of 'jobs', not of 'other'"):
+        auto_restore.should_restore(options_in(tmp_path, name="other"))
+    path_of(tmp_path / "b", 1).write_text("half")
+    assert auto_restore.should_restore(options_in(tmp_path))
+    with pytest.raises(DataDirectoryError, match="is damaged"):
+        restore(tmp_path)
+    path_of(tmp_path / "b", 1).unlink()
+    with pytest.raises(DataDirectoryError, match="has parts of a backup, but no manifest"):
+        auto_restore.should_restore(options_in(tmp_path))
+
+
+@pytest.mark.parametrize("more", [{"backup_dir": "off"}, {"backup_dir": None}, {"from_backup": "b"}])
+def test_options_that_contradict_it(tmp_path: Path, more: dict[str, object]) -> None:
+    with pytest.raises(OptionsError, match="--auto-restore"):
+        check_options(options_in(tmp_path, **more))
+
+
+def test_revisions_rise_even_if_no_cluster_lives_to_make_a_backup(tmp_path: Path) -> None:
+    (tmp_path / "b").mkdir()
+    created = new_spec(tmp_path)
+    auto_restore.create(created, lambda line: None)
+    for number in (1, 2):
+        with tables_of(restore(tmp_path)) as stored:
+            assert state_of(stored, 0).revision == number * STEP
+    with pytest.raises(OptionsError, match=r"is out of date: .* was superseded by"):
+        auto_restore.check_disks(created, tmp_path, lambda line: None)
+
+
+def test_the_first_backup_of_a_restored_cluster_is_complete(model: Model, tmp_path: Path) -> None:
+    """With users, and with the redacted values that the history lacks."""
+    model.change({b"/secret": b"current"})
+    store = open_store(tmp_path / "history")
+    store.append(model.batch(1, model.revision))
+    erasing.set_redacted(store, [b"/secret"], now_ms=1)
+    erasing.erase_due(store)
+    values = model.batch(model.revision - 1, model.revision).rows.cast(ROWS_SCHEMA)
+    content = Content(Origin("jobs", "cafe"), store.snapshot(), 1, (), Users(revision=7), [values])
+    write_backup(tmp_path / "b", content)
+    store.close()
+    restore(tmp_path)
+    with tables_of(restore(tmp_path)) as stored:
+        assert state_of(stored, 0).pairs[2 * STEP] == pairs_at(model, model.revision)
+    assert find(tmp_path / "b", Point(), str).newest.users.revision == 7
+
+
+def test_a_restore_says_whether_scheduled_backups_will_work(store, tmp_path: Path) -> None:
+    back_up(store, tmp_path / "b", 5_000)
+    told: list[str] = []
+    for ancestors in ((), (Ancestor("cafe", 55, 5_000, 6_000),)):
+        auto_restore.check_restored(
+            msgspec.structs.replace(new_spec(tmp_path), ancestors=ancestors), told.append
+        )
+    assert told[0].startswith("warning: scheduled backups will fail")
+    assert told[1].startswith("this cluster takes over the backups")

@@ -1,0 +1,149 @@
+"""Damage is reported, is never built upon, and costs newer data only with consent."""
+
+from __future__ import annotations
+
+import json
+import random
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from typer.testing import CliRunner
+
+from etcray.cli.cluster.screen import backups_of
+from etcray.cli.main import app
+from etcray.cli.operations import backups
+from etcray.errors import CommandFailedError
+from etcray.protocol.history import BackupReply
+from etcray_storage.backup import Point
+from etcray_storage.backup.choosing import find
+from etcray_storage.backup.manifests import Checker, Users, path_of
+from etcray_storage.errors import DataDirectoryError
+from etcray_storage.history.manifest import PARTS, Part
+from etcray_storage.history.store import HistoryStore
+from tests.cli.test_running_clusters import STATUS
+from tests.history.model import Model, open_store
+from tests.storage.backup.test_backups import back_up, pairs_at, restored
+
+
+def flip_a_bit(path: Path) -> None:
+    content = bytearray(path.read_bytes())
+    content[len(content) // 2] ^= 1
+    path.chmod(0o600)
+    path.write_bytes(content)
+
+
+def path_in(directory: Path, part: Part) -> Path:
+    return directory / PARTS / part.name
+
+
+@pytest.fixture
+def two(store: HistoryStore, model: Model, tmp_path: Path) -> Path:
+    """Backups that end at revisions 55 and 61. The second enables authentication."""
+    back_up(store, tmp_path / "b", 5_000)
+    store.append(model.batch(55, 61))
+    back_up(store, tmp_path / "b", 6_000, users=Users(is_enabled=True))
+    return tmp_path / "b"
+
+
+@pytest.mark.parametrize(("index", "damage"), [(0, flip_a_bit), (2, flip_a_bit), (1, Path.unlink)])
+def test_a_new_backup_replaces_a_damaged_part_and_says_so(store, tmp_path, index, damage) -> None:
+    directory = tmp_path / "b"
+    back_up(store, directory, 1)
+    part = back_up(store, directory, 2).backup.parts[index]
+    damage(path_in(directory, part))
+    third = back_up(store, directory, 3)
+    assert Checker(directory).why_damaged(third.backup) == ""
+    assert third.bytes == part.bytes
+    (warning,) = third.warnings
+    assert warning.startswith(part.name)
+    assert "backups 1, 2 cannot be restored" in warning
+    assert back_up(store, directory, 4)[1:] == (0, [])
+    found = find(directory, Point(revision=30), str)
+    assert found.backup.number == 3
+    assert [warning[:19] for warning in found.warnings] == ["backup 1 is damaged", "backup 2 is damaged"]
+
+
+def test_a_damaged_newest_manifest_needs_consent(two: Path) -> None:
+    """Also for an old revision, because the users would be outdated."""
+    flip_a_bit(path_of(two, 2))
+    for point, revision in ((Point(), 55), (Point(revision=30), 30)):
+        with pytest.raises(DataDirectoryError, match=r"00000002.json is damaged.*users.*--accept-data-loss"):
+            find(two, point, str)
+        found = find(two, point, str, accept_data_loss=True)
+        assert (found.backup.number, found.revision) == (1, revision)
+        assert f"backup 1 restores revision {revision}" in found.warnings[-1]
+    with pytest.raises(DataDirectoryError, match="no intact backup"):
+        find(two, Point(revision=60), str, accept_data_loss=True)
+
+
+def test_a_damaged_newest_part_needs_consent(two: Path) -> None:
+    flip_a_bit(path_in(two, find(two, Point(), str).backup.parts[-1]))
+    with pytest.raises(DataDirectoryError, match=r"restores revision 55 .* up to revision 61 .* are lost"):
+        find(two, Point(), str)
+    found = find(two, Point(), str, accept_data_loss=True)
+    assert (found.revision, found.newest.users.is_enabled) == (55, True)
+    assert find(two, Point(revision=55), str).warnings == ()
+    flip_a_bit(path_in(two, found.backup.parts[0]))
+    with pytest.raises(DataDirectoryError, match=r"no backup in .* is intact"):
+        find(two, Point(), str, accept_data_loss=True)
+
+
+def test_a_damaged_older_manifest_is_only_reported(two: Path) -> None:
+    path_of(two, 1).write_bytes(b"")
+    found = find(two, Point(), str)
+    assert (found.revision, found.warnings) == (61, ("backup-00000001.json is damaged",))
+
+
+def test_a_missing_newest_manifest_is_reported(two: Path) -> None:
+    path_of(two, 2).unlink()
+    (warning,) = find(two, Point(), str).warnings
+    assert warning.startswith("backup 2 has no manifest")
+
+
+def test_a_damaged_manifest_is_not_overwritten(store: HistoryStore, tmp_path: Path) -> None:
+    """The second backup has no part of its own, so only its manifest shows that the number is taken."""
+    back_up(store, tmp_path / "b", 1)
+    back_up(store, tmp_path / "b", 2)
+    path_of(tmp_path / "b", 2).write_bytes(b"half")
+    assert back_up(store, tmp_path / "b", 3).backup.number == 3
+    assert path_of(tmp_path / "b", 2).read_bytes() == b"half"
+
+
+def test_a_cluster_that_was_rolled_back_does_not_get_the_old_rows(model: Model, tmp_path: Path) -> None:
+    """The same cluster id and the same revisions, with other writes."""
+    other = Model()
+    other.time_ms = 50_000
+    other.grow(random.Random(6), 30)
+    written = []
+    for number, (source, revision) in enumerate([(model, 20), (model, 30), (other, 20)]):
+        store = open_store(tmp_path / f"history{number}")
+        store.append(source.batch(1, revision))
+        written.append(back_up(store, tmp_path / "b", source.time_ms))
+        store.close()
+    assert "is at revision 20, but backup 2 ends at 30" in written[-1].warnings[0]
+    assert restored(tmp_path / "b", Point(), tmp_path / "tables").pairs[20] == pairs_at(other, 20)
+
+
+def test_the_command_prints_warnings(capsys: pytest.CaptureFixture[str]) -> None:
+    cluster = SimpleNamespace(backup=lambda _, keep: BackupReply(warnings=["a part is damaged"]))
+    backups.make("b", SimpleNamespace(connected=lambda: nullcontext(cluster), answer=lambda *_: None))
+    assert capsys.readouterr().err == "Warning: a part is damaged\n"
+
+
+def test_status_shows_the_warning_of_a_scheduled_backup() -> None:
+    history = msgspec.structs.replace(STATUS.history, backup_directory="/b", backup_warning="damage")
+    assert backups_of(history).endswith("; warning: damage")
+
+
+def test_check_lists_every_backup_and_fails_on_damage(two: Path) -> None:
+    assert CliRunner().invoke(app, ["backup", "--check", str(two)]).exit_code == 0
+    flip_a_bit(path_in(two, find(two, Point(), str).backup.parts[-1]))
+    flip_a_bit(path_of(two, 1))
+    done = CliRunner().invoke(app, ["backup", "--check", str(two), "--json"])
+    assert isinstance(done.exception, CommandFailedError)
+    told = json.loads(done.stdout)
+    assert told["damage"] == ["backup-00000001.json is damaged"]
+    assert "checksum" in told["backups"][0]["damage"]

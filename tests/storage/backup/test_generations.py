@@ -1,0 +1,191 @@
+"""A cluster takes over a backup location without a lock; continuous backups add only what is new."""
+
+from __future__ import annotations
+
+import random
+import tarfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from etcray_storage.backup import Point
+from etcray_storage.backup.choosing import find
+from etcray_storage.backup.directories import Directory, open_directory
+from etcray_storage.backup.generations import REVISIONS_PER_GENERATION, Generations, SupersededError
+from etcray_storage.backup.manifests import check_backups, read_backups
+from etcray_storage.backup.writing import (
+    CONTINUOUS_KEPT,
+    Content,
+    Origin,
+    Written,
+    begin_generation,
+    write_backup,
+)
+from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
+from etcray_storage.history.manifest import PARTS
+from etcray_storage.history.store import HistoryStore
+from etcray_storage.lineage import Ancestor
+from tests.history.model import Model
+from tests.storage.backup.s3 import needs_s3
+from tests.storage.backup.test_backups import back_up, pairs_at, restored
+
+Opener = Callable[[], Directory]
+
+
+@pytest.fixture(params=["disk", pytest.param("s3", marks=needs_s3)])
+def place(request: pytest.FixtureRequest, tmp_path: Path) -> Opener:
+    """Opens one location anew, as another process would."""
+    (tmp_path / "b").mkdir()
+    location = str(tmp_path / "b")
+    if request.param == "s3":
+        s3 = request.getfixturevalue("s3")
+        location = s3.url(s3.new_path())
+    numbers = iter(range(1000))
+    return lambda: open_directory(location, tmp_path / f"staging{next(numbers)}")
+
+
+@pytest.fixture
+def content(store: HistoryStore) -> Iterator[Callable[..., Content]]:
+    snapshots = []
+
+    def of(cluster_id: str, time_ms: int, *ancestors: Ancestor) -> Content:
+        store.ancestors = ancestors
+        snapshots.append(store.snapshot())
+        return Content(Origin("jobs", cluster_id), snapshots[-1], time_ms)
+
+    yield of
+    for snapshot in snapshots:
+        snapshot.release()
+
+
+def listed(directory: Directory) -> list[tuple[int, int]]:
+    return [(one.number, backup.number) for one in Generations(directory).all for backup in one.backups]
+
+
+def test_a_superseded_cluster_writes_and_removes_nothing(place: Opener, store, model, content) -> None:
+    back_up(store, place(), 1_000)
+    begin_generation(Generations(place()), content("beef", 2_000))
+    store.append(model.batch(55, 61))
+    with pytest.raises(SupersededError, match=r"\(cafe\) was superseded by cluster beef"):
+        back_up(store, place(), 3_000, keep=1)
+    with pytest.raises(DataDirectoryError, match=r"another cluster, jobs \(beef\)"):
+        write_backup(place(), content("f00d", 3_000))
+    assert listed(place()) == [(0, 1), (1, 1)]
+    assert find(place(), Point(), str).backup.cluster_id == "beef"
+
+
+def test_a_backup_under_way_cannot_damage_the_successor(
+    place: Opener, store, model, content, tmp_path
+) -> None:
+    back_up(store, place(), 1_000)
+    successor = content("beef", 2_000)
+    store.append(model.batch(55, 61))
+
+    def take_over_meanwhile() -> Iterator[None]:
+        begin_generation(Generations(place()), successor)
+        yield from ()
+
+    write_backup(place(), content("cafe", 3_000)._replace(current_values=take_over_meanwhile()), keep=1)
+    assert restored(place(), Point(), tmp_path / "tables").pairs[55] == pairs_at(model, 55)
+    assert find(place(), Point(), str).backup.cluster_id == "beef"
+
+
+def test_of_two_rivals_at_most_one_starts(place: Opener, store, content) -> None:
+    back_up(store, place(), 1_000)
+    first, second = Generations(place()), Generations(place())
+    begin_generation(first, content("aa", 2_000))
+    with pytest.raises(DataDirectoryInUseError, match="another cluster is starting"):
+        begin_generation(second, content("bb", 2_000))
+    assert Generations(place()).current.cluster_ids == {"aa"}
+
+    def overtake() -> Iterator[None]:
+        begin_generation(Generations(place()), content("dd", 4_000))
+        yield from ()
+
+    with pytest.raises(DataDirectoryInUseError, match="another cluster is starting"):
+        begin_generation(Generations(place()), content("cc", 3_000)._replace(current_values=overtake()))
+    assert Generations(place()).current.cluster_ids == {"dd"}
+
+
+def test_a_start_that_did_not_finish_supersedes_nobody(place: Opener, store, content) -> None:
+    back_up(store, place(), 1_000)
+    with pytest.raises(ZeroDivisionError), Generations(place()).taking_over("aa"):
+        raise ZeroDivisionError
+    assert back_up(store, place(), 2_000).backup.number == 2
+    begin_generation(Generations(place()), content("bb", 3_000))
+    write_backup(place(), content("bb", 4_000), keep=1)
+    assert [one.number for one in Generations(place()).all] == [0, 2]
+
+
+def test_first_revisions_rise_with_each_generation(place: Opener, content) -> None:
+    """Also after a restore to an earlier revision."""
+    step, firsts = REVISIONS_PER_GENERATION, []
+    for cluster_id in ("aa", "bb", "cc"):
+        begin_generation(Generations(place()), content(cluster_id, 1_000))
+        firsts.append(Generations(place()).next_revision(55))
+    assert firsts == [step, 2 * step, 3 * step]
+    assert Generations(place()).next_revision(7 * step - 1) == 8 * step
+
+
+def test_keep_counts_across_generations(place: Opener, store, content) -> None:
+    for time_ms in (1_000, 2_000):
+        back_up(store, place(), time_ms)
+    begin_generation(Generations(place()), content("aa", 3_000))
+    begin_generation(Generations(place()), content("bb", 4_000))
+    write_backup(place(), content("bb", 5_000), keep=4)
+    assert listed(place()) == [(0, 2), (1, 1), (2, 1), (2, 2)]
+    assert [why for one in Generations(place()).all for _, why in check_backups(one.directory)] == [""] * 4
+    write_backup(place(), content("bb", 6_000), keep=1)
+    assert listed(place()) == [(2, 3)]
+    assert place().entries(PARTS) == {}
+    assert [one.number for one in Generations(place()).all] == [0, 2]
+
+
+def test_a_time_is_restored_from_the_cluster_that_served_then(place: Opener, store, model, content) -> None:
+    earlier = content("beef", model.time_ms + 5_000)
+    store.append(model.batch(55, 61))
+    back_up(store, place(), model.time_ms)
+    begin_generation(Generations(place()), earlier)
+    found = find(place(), Point(time_ms=model.time_ms), str)
+    assert (found.backup.cluster_id, found.revision, found.newest.cluster_id) == ("cafe", 61, "beef")
+    assert find(place(), Point(time_ms=model.time_ms + 1), str).revision == 55
+
+
+def test_a_schedule_takes_over_only_from_an_ancestor_that_has_stopped(place: Opener, store, content) -> None:
+    back_up(store, place(), 5_000)
+    with pytest.raises(DataDirectoryError, match="another cluster"):
+        write_backup(place(), content("aa", 6_000, Ancestor("cafe", 55, 0, 4_000)), may_take_over=True)
+    recovered = content("aa", 6_000, Ancestor("cafe", 55, 0, 5_500))
+    with pytest.raises(DataDirectoryError, match="another cluster"):
+        write_backup(place(), recovered)
+    write_backup(place(), recovered, may_take_over=True)
+    assert listed(place()) == [(0, 1), (1, 1)]
+
+
+def test_continuous_backups_add_segments_of_the_tail(place: Opener, store, model: Model, tmp_path) -> None:
+    model.grow(random.Random(7), 20)
+    directory = place()
+    first = back_up(store, directory, 1, keep=1).backup
+    written: list[Written] = []
+    for revision in range(56, 80):
+        store.append(model.batch(revision - 1, revision))
+        if revision == 72:
+            store.seal()
+        written.append(back_up(store, directory, revision, keep=1, is_continuous=True, compares_sizes=True))
+    assert written[0].backup.parts[:-1] == first.parts
+    assert max(len(one.backup.parts) for one in written) <= len(first.parts) + 5
+    backups = read_backups(place())[0]
+    assert backups == [first, *(one.backup for one in written[-CONTINUOUS_KEPT:])]
+    assert set(place().entries(PARTS)) == {part.name for one in backups for part in one.parts}
+    state = restored(place(), Point(), tmp_path / "tables")
+    assert state.pairs == {at: pairs_at(model, at) for at in range(1, 80)}
+
+
+def test_format_3_as_first_written(model: Model, tmp_path: Path) -> None:
+    """Generation 0 ends at revision 55. Generation 1 has that too, and a continuous backup through 57."""
+    with tarfile.open(Path(__file__).with_name("generations_format_3.tar.xz")) as archive:
+        archive.extractall(tmp_path, filter="data")
+    newest = find(tmp_path / "b", Point(), str).backup
+    assert (newest.format, newest.cluster_id, newest.is_continuous) == (3, "beef", True)
+    assert restored(tmp_path / "b", Point(), tmp_path / "tables").pairs[57] == pairs_at(model, 57)

@@ -1,0 +1,246 @@
+"""Journals become DuckDB tables: when, with which columns, and in which format."""
+
+from __future__ import annotations
+
+import os
+import struct
+import tarfile
+from datetime import UTC, datetime
+from pathlib import Path
+from types import SimpleNamespace
+
+import duckdb
+import msgspec
+import pytest
+
+from etcray_storage.commands import Payload, encode_payload
+from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.limits import KIB
+from etcray_storage.log import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS, Log, Record, segment_writer, table
+from etcray_storage.log import log as log_module
+from etcray_storage.log.columns import entry_row
+from etcray_storage.log.journal import Journal
+from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
+from tests.storage.log_workload import ALL, all_entries, all_rows, entry, fill, log_files, record, small
+
+FIXTURES = Path(__file__).parents[2] / "upgrade"
+TIME_MS = 1_800_000_000_123
+
+
+def commands(*batches: tuple[int, int], time_ms: int = TIME_MS) -> bytes:
+    """An entry's data, from the session and the number of commands of each batch. A batch has the five
+    fields that it had when the fixtures were written."""
+    encoded = [msgspec.msgpack.encode((session, 1, 0, b"\1" * n, [b"request"] * n)) for session, n in batches]
+    return encode_payload(Payload(time_ms, encoded))
+
+
+def suffixes(log: Log) -> list[str]:
+    return [name.rpartition(".")[2] for name in log_files(log.directory)]
+
+
+def formats_in_mark(directory: Path) -> set[int]:
+    """Released versions refuse the directory, without quarantine, if an intact slot has another than 1."""
+    content = (directory / "tip").read_bytes()
+    return {struct.unpack_from(">Q", content, offset)[0] for offset in (0, 4096)}
+
+
+def test_any_duckdb_reads_the_columns_of_a_segment(tmp_path: Path) -> None:
+    log = Log.open(tmp_path / "log")
+    data = [b"", commands((0xAB, 2), (2**64 - 1, 1), (0xAB, 4)), commands((0, 1), time_ms=-1), b"\xc1"]
+    kinds = [EntryKind.COMMANDS, EntryKind.COMMANDS, EntryKind.MEMBERSHIP, EntryKind.COMMANDS]
+    entries = [Entry(Index(n + 1), Term(3), kinds[n], data[n]) for n in range(4)]
+    log.append(Record(HardState(Term(3), MemberId(2**64 - 1)), tuple(entries)))
+    log.journal_seconds = 0
+    log.maintain()
+    assert all_rows(log) == [entry_row(each) for each in entries]
+    log.close()
+    with duckdb.connect(str(tmp_path / "log" / "log-000000000001.duckdb"), read_only=True) as anybody:
+        sql = (
+            "SELECT index, term, time AT TIME ZONE 'UTC', kind, origin, commands, size, payload FROM entries"
+        )
+        time = datetime.fromtimestamp(TIME_MS / 1000, UTC).replace(tzinfo=None)
+        assert anybody.execute(sql).fetchall() == [
+            (1, 3, None, "commands", "leader", 0, 0, b""),
+            (2, 3, time, "commands", "ab,ffffffffffffffff", 7, len(data[1]), data[1]),
+            (3, 3, None, "membership", "leader", 1, len(data[2]), data[2]),
+            (4, 3, None, "commands", None, 0, 1, b"\xc1"),
+        ]
+        assert anybody.execute("SELECT vote FROM writes WHERE sequence = 2").fetchall() == [(2**64 - 1,)]
+
+
+def test_journals_are_converted_under_sustained_load(tmp_path: Path) -> None:
+    log = small(tmp_path / "log")
+    for _ in range(3):
+        fill(log, 4, data=os.urandom(700 * KIB))
+        expected = all_entries(log)
+        log.maintain()
+        assert suffixes(log).count("journal") == 1
+        assert all_entries(log) == expected
+    log.close()
+
+
+def test_one_call_converts_a_bounded_amount(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_module, "LOG_CONVERT_BYTES_MAX", 1)
+    log = small(tmp_path / "log")
+    fill(log, 7)
+    for converted in (1, 2):
+        log.maintain()
+        assert suffixes(log).count("duckdb") == converted
+    log.close()
+
+
+def test_young_log_is_converted_and_a_trickle_leaves_few_segments(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = 0.0
+    monkeypatch.setattr(log_module, "time", SimpleNamespace(monotonic=lambda: now))
+    log = Log.open(tmp_path / "log", is_synced=False)
+    fill(log, 1)
+    for now, expected in ((0, 0), (9, 0), (10, 1), (1_000, 1), (9_000, 1)):
+        log.maintain()
+        assert suffixes(log) == ["duckdb"] * expected + ["journal"], now
+    for _ in range(100):
+        now += 60
+        fill(log, 1)
+        log.maintain()
+    assert suffixes(log).count("duckdb") == 9
+    assert sum(path.stat().st_size for path in log.directory.iterdir()) < 1024 * KIB
+    log.close()
+
+
+def test_format_switch_decides_what_is_written_and_which_versions_refuse_it(tmp_path: Path) -> None:
+    directory = tmp_path / "log"
+    turns = [(SEGMENT_FORMAT_BLOB, 1), (SEGMENT_FORMAT_COLUMNS, 2), (SEGMENT_FORMAT_BLOB, 2)]
+    for turn, (segment_format, marked) in enumerate(turns, start=1):
+        log = Log.open(directory, cache_bytes=0, segment_format=segment_format)
+        log.journal_seconds = 0
+        fill(log, 3)
+        log.maintain()
+        assert formats_in_mark(directory) == {marked}
+        assert all_entries(log) == [entry(index + 1) for index in range(3 * turn)]
+        log.close()
+    tables = []
+    for name in log_files(directory)[:-1]:
+        with duckdb.connect(str(directory / name), read_only=True) as anybody:
+            tables.append([name for (name,) in anybody.execute("SHOW TABLES").fetchall()])
+    assert tables == [["records"], ["entries", "writes"], ["records"]]
+
+
+def test_format_and_segment_are_durable_before_the_journal_is_removed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = small(tmp_path / "log")
+    fill(log, 4)
+    log._sync_mark()
+    calls: list[str] = []
+
+    def note(owner: object, name: str) -> None:
+        function = getattr(owner, name)
+        monkeypatch.setattr(owner, name, lambda *given: (calls.append(name), function(*given))[1])
+
+    note(os, "fdatasync")
+    note(segment_writer, "sync_file")
+    note(Path, "rename")
+    note(segment_writer, "sync_directory")
+    note(Journal, "drop")
+    log.maintain()
+    assert calls == ["fdatasync", "fdatasync", "sync_file", "rename", "sync_directory", "drop"]
+    log.close()
+
+
+def test_conversion_on_a_full_disk_leaves_nothing_and_is_retried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_full(*_: object) -> None:
+        raise StorageFullError("no space")
+
+    log = small(tmp_path / "log")
+    fill(log, 4)
+    before = sorted(log.directory.iterdir())
+    with monkeypatch.context() as patch:
+        patch.setattr(segment_writer.Engine, "insert", is_full)
+        with pytest.raises(StorageFullError):
+            log.maintain()
+    assert sorted(log.directory.iterdir()) == before
+    log.maintain()
+    assert suffixes(log) == ["duckdb", "journal"]
+    assert len(all_entries(log)) == 4
+    log.close()
+
+
+@pytest.mark.parametrize("part", ["length", "entries", "data"])
+def test_damaged_journal_is_not_converted(tmp_path: Path, part: str) -> None:
+    """Or, if it still decodes, the damage is found in the segment."""
+    log = small(tmp_path / "log")
+    fill(log, 4)
+    journal = log._files[1]
+    offset = {
+        "length": journal._starts[3],
+        "entries": journal._starts[3] + 60,
+        "data": journal._starts[4] - 1,
+    }
+    os.pwrite(journal._descriptor, b"\xc1", offset[part])
+    if part == "data":
+        log.maintain()
+    with pytest.raises(StorageCorruptError, match="expected"):
+        log.verifier().step() if part == "data" else log.maintain()
+    log.close()
+    with pytest.raises(StorageCorruptError):
+        small(tmp_path / "log")
+
+
+def test_rows_for_sql_leave_out_replaced_and_compacted_entries(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = Log.open(tmp_path / "log")
+    log.append(record(1, count=6))
+    log.append(record(7))
+    log.append(record(5, count=4, term=2))
+    log.compact(Index(2))
+    log.journal_seconds = 0
+    expected = [(3, 1), (4, 1), (5, 2), (6, 2), (7, 2), (8, 2)]
+    for piece_entries in (100, 100, 3):
+        monkeypatch.setattr(table, "PIECE_ENTRIES", piece_entries)
+        assert [row[:2] for row in all_rows(log)] == expected
+        assert len(table.read_piece(log, 0, ALL, with_payload=False).rows) == min(piece_entries, 6)
+        assert [row[0] for row in table.read_piece(log, 4, 5, with_payload=False).rows] == [4, 5]
+        log.maintain()
+    log.close()
+
+
+def write_fixture(directory: Path) -> None:
+    """How log_format_N.tar.xz were written: format 1 by the release 7824fbb."""
+    log = Log.open(directory, segment_rows=4)
+    for first, count, term in (
+        (1, 3, 1),
+        (4, 2, 1),
+        (5, 200, 2),
+        (205, 0, 3),
+        (205, 1, 3),
+        (206, 1, 3),
+        (207, 1, 3),
+    ):
+        log.append(record(first, count, term, commands((7, term))))
+    log.maintain()
+    log.close()
+
+
+@pytest.mark.parametrize("segment_format", [SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS])
+def test_stored_log_of_each_format_opens_unchanged(tmp_path: Path, segment_format: int) -> None:
+    with tarfile.open(FIXTURES / f"log_format_{segment_format}.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    assert formats_in_mark(tmp_path / "log") == {segment_format}
+    before = {path: path.read_bytes() for path in tmp_path.glob("log/*.duckdb")}
+    assert len(before) == 2
+    terms = [1] * 4 + [2] * 200 + [3] * 3
+    expected = [entry(index, term, commands((7, term))) for index, term in enumerate(terms, start=1)]
+    for _ in range(2):
+        log = small(tmp_path / "log")
+        assert all_entries(log) == expected
+        assert all_rows(log) == [entry_row(each) for each in expected]
+        assert log.hard_state == HardState(Term(3), MemberId(7))
+        log.journal_seconds = 0
+        log.maintain()
+        assert log.verifier().step()
+        log.close()
+    assert {path: path.read_bytes() for path in before} == before

@@ -1,0 +1,1 @@
+"""The key index, the tables and their snapshots."""

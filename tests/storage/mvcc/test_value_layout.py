@@ -1,0 +1,150 @@
+"""How the tables store values, and how files of earlier versions get there."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+import pytest
+
+from etcray_storage.engine import Engine
+from etcray_storage.limits import MIB
+from etcray_storage.loading import load_machine
+from etcray_storage.mvcc.memory.key_index import reference_of
+from etcray_storage.mvcc.rows import Point, RevisionRow, TablesClosedError
+from etcray_storage.mvcc.tables import layout, table_file
+from etcray_storage.mvcc.tables.snapshots.install import prepare_install
+from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
+from etcray_storage.mvcc.tables.tables import Tables
+from tests.storage.tables_model import flush, install_stream, open_compressing_all, pair_of, put, read_current
+
+COMPRESSIONS = """SELECT DISTINCT compression FROM pragma_storage_info('revisions')
+    WHERE column_name = 'value' AND segment_type = 'BLOB'"""
+
+
+def rows_of(count: int, size: int, first: int = 0) -> list[RevisionRow]:
+    """Ten to a revision; the values compress to a fifth."""
+    noise = random.Random(first)
+    return [
+        put(2 + n // 10, b"key-%d" % n, noise.randbytes(size // 5).ljust(size), sub=n % 10)
+        for n in range(first, first + count)
+    ]
+
+
+def written(tables: Tables, rows: list[RevisionRow]) -> Tables:
+    tables.stage(flush(tables.applied_index + 1, rows))
+    tables.write()
+    tables._file.checkpoint()
+    return tables
+
+
+def compressions(tables: Tables) -> set[str]:
+    return {name for (name,) in tables._file.writer.query(COMPRESSIONS)}
+
+
+@pytest.mark.parametrize(("size", "compression"), [(200, "ZSTD"), (10_000, "Uncompressed")])
+def test_only_small_values_are_compressed_and_any_of_them_are_found(tmp_path: Path, size, compression):
+    rows = rows_of(3 * MIB // size, size)
+    tables = written(Tables.open(tmp_path), rows)
+    for _ in range(2):
+        assert compressions(tables) == {compression}
+        for count in (1, 3, 4, 100):
+            some = random.Random(count).sample(rows, count)
+            points = [Point(row.key, row.main) for row in some]
+            assert tables.rows(points) == some
+            assert tables.references(points) == [reference_of(row) for row in some]
+        tables.maintain(force=True)
+    tables.close()
+    with pytest.raises(TablesClosedError):
+        tables.rows(points)
+
+
+def test_the_file_is_reopened_after_a_checkpoint_of_large_values_unless_a_long_read_is_under_way(
+    tmp_path: Path,
+):
+    rows = rows_of(400, 10_000)
+    tables = written(Tables.open(tmp_path), rows[:300])
+    tables.stage(flush(2, rows[300:]))
+    tables.write()
+    stale = tables._file
+    with tables.reading() as engine:
+        tables.maintain()
+        assert tables._file is stale
+        assert engine.query("SELECT count(*) FROM revisions") == [(400,)]
+    tables.maintain()
+    fresh = tables._file
+    assert (fresh is stale, fresh.number, fresh.wal_bytes()) == (False, stale.number, 0)
+    assert tables.rows([Point(row.key, row.main) for row in rows]) == rows
+    tables.maintain()
+    assert tables._file is fresh
+    tables.close()
+
+
+def test_a_start_loads_the_newest_values_that_fit_the_cache(tmp_path: Path):
+    rows = rows_of(320, 1_000)
+    tables = written(Tables.open(tmp_path), rows)
+    loaded = [pair for batch in tables.load(100_000) for pair in batch.pairs]
+    assert loaded == [*map(reference_of, rows[:240]), *map(pair_of, rows[240:])]
+    machine = load_machine(tables, (), cache_bytes=100_000)
+    assert machine.uncached_values == 240
+    assert machine.find_difference(rows) is None
+    assert machine.find_difference([rows[0]._replace(value=b"another size")]) is not None
+    tables.close()
+
+
+def test_scans_and_the_feed_are_bounded_in_bytes(tmp_path: Path, monkeypatch):
+    monkeypatch.setattr(layout, "SCAN_BYTES", 100_000)
+    rows = rows_of(100, 20_000)
+    tables = written(Tables.open(tmp_path), rows)
+    with tables.reading() as engine:
+        batches = list(layout.scan(engine, "true"))
+    assert max(batch.num_rows for batch in batches) <= 6
+    assert [key for batch in batches for key in batch["key"].to_pylist()] == [row.key for row in rows]
+    piece = tables.feed(3, tables.revision, 300_000)
+    assert (piece.through, piece.rows.num_rows) == (5, 20)
+    tables.close()
+
+
+@pytest.mark.parametrize("has_table", [False, True], ids=["upgrade", "upgrade after a rollback"])
+def test_sizes_are_added_for_the_rows_of_an_earlier_version(tmp_path: Path, has_table):
+    rows = rows_of(200, 1_000)
+    tables = written(open_compressing_all(tmp_path), rows[:100])
+    tables.stage(flush(2, revision=rows[-1].main))
+    tables.write()
+    path = tables._file.path
+    tables.close()
+    earlier = Engine.open(path)
+    earlier.append("revisions", rows[100:])
+    if not has_table:
+        earlier.execute("DROP TABLE value_sizes")
+    earlier.close()
+    for _ in range(2):
+        tables = Tables.open(tmp_path)
+        assert [pair for batch in tables.load(0) for pair in batch.pairs] == list(map(reference_of, rows))
+        assert [pair for _, _, pair in read_current(tables)] == list(map(pair_of, rows))
+        tables.close()
+
+
+def test_large_values_of_an_earlier_version_are_rewritten_unless_the_quota_needs_them_compressed(
+    tmp_path: Path, monkeypatch
+):
+    monkeypatch.setattr(table_file, "SLOW_BYTES_MIN", MIB)
+    rows = rows_of(800, 10_000)
+    tables = written(open_compressing_all(tmp_path / "tables"), rows)
+    tables.maintain(force=True, quota_bytes=6 * MIB)
+    assert compressions(tables) == {"ZSTD"}
+    file = tables.export_snapshot(tmp_path)
+    (tmp_path / "peer").mkdir()
+    prepared = prepare_install(tmp_path / "peer", file.path, file.sha256, 6 * MIB)
+    peer = Tables.open_installed(tmp_path / "peer", prepared)
+    streamed = install_stream(tmp_path / "streamed", parts_of(tables, 6 * MIB))
+    assert max(one.size_in_use_bytes for one in (tables, peer, streamed)) < 4 * MIB
+    peer.close()
+    streamed.close()
+    tables.maintain(quota_bytes=60 * MIB)
+    assert compressions(tables) == {"Uncompressed"}
+    assert [pair for _, _, pair in read_current(tables)] == list(map(pair_of, rows))
+    number = tables._file.number
+    tables.maintain(quota_bytes=60 * MIB)
+    assert tables._file.number == number
+    tables.close()
