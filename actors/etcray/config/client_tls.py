@@ -28,11 +28,12 @@ from etcray.support.quantities import OFF, settled
 from etcray.support.tls_files import TlsFileError
 
 MADE: Final = (".tls/cert.pem", ".tls/key.pem")
-"""What `--auto-tls` makes, below the cluster's directory on each machine: no member can have such a name."""
+"""The certificate and key that `--auto-tls` generates on each machine, relative to the cluster's directory.
+No member can be named `.tls`."""
 
 
 HANDSHAKE_FLAGS: Final = ("--tls-min-version", "--tls-max-version", "--cipher-suites")
-"""They do not ask for TLS, and etcd's sample configuration has them without a certificate."""
+"""These flags do not enable TLS: etcd's sample configuration sets them without a certificate."""
 NOTHING_SAID: Final = ClientTlsOptions()
 
 
@@ -125,7 +126,7 @@ def check_listen(listen: str | None, tls: ClientTls | None) -> None:
         raise OptionsError(f"to listen at {listen}, give --cert-file and --key-file, or --auto-tls")
 
 
-# --- what follows from it ---------------------------------------------------------------------
+# --- derived settings -------------------------------------------------------------------------
 
 
 def secured(
@@ -165,10 +166,10 @@ def notes(spec: ClusterSpec, options: ClientTlsOptions = NOTHING_SAID) -> Iterat
 
 
 def files_for_own_clients(status: ClusterStatus) -> dict[str, Any]:
-    """What `Cluster.client` needs beside the endpoints; the files are on each machine with a gateway.
+    """The TLS arguments of `Cluster.client`. The files exist on each machine with a gateway.
 
-    The cluster's own authority issues certificates to its gateways alone, and on one machine the only one is
-    known: so names do not matter."""
+    Host names need no check if the cluster has its own CA, which signs only for its gateways, or if all
+    gateways are on one machine, whose certificate is known."""
     tls = status.client_tls
     if tls is None:
         return {}
@@ -186,7 +187,7 @@ def files_for_own_clients(status: ClusterStatus) -> dict[str, Any]:
 
 
 def settings(tls: ClientTls | None) -> dict[str, str]:
-    """By option, without the dashes in front."""
+    """The TLS settings as text, by option name."""
     if tls is None:
         return {"cert-file": OFF, "auto-tls": "false"}
     return {

@@ -1,4 +1,4 @@
-"""etcd's server flags that are not options of etcray: which are ignored with a warning, which are refused.
+"""Lists etcd's server flags that are not options of etcray. Each is ignored with a warning, or refused.
 
 A flag is ignored only if clients get the same answers without it.
 """
@@ -52,7 +52,7 @@ PEER_TLS_WARNING: Final = (
 )
 
 BOOTSTRAP: Final = _names("initial-cluster discovery discovery-srv discovery-endpoints discovery-config")
-"""They can name other members. Each machine that ignored them would serve a separate store."""
+"""Flags that can name other members. If they were ignored, each machine would serve a separate store."""
 BOOTSTRAP_ERROR: Final = (
     "etcd would form one cluster with other machines, but `etcray up` on each of them would start separate "
     "clusters. Run it once, with --address to spread the members over a Ray cluster, or with --nodes to keep "
@@ -62,7 +62,7 @@ BOOTSTRAP_ERROR: Final = (
 
 class Refusal(NamedTuple):
     harmless: tuple[str, ...]
-    """Values that ask for what etcray does anyway."""
+    """The accepted values: those that match etcray's behaviour."""
     advice: str
 
 
@@ -86,7 +86,7 @@ SWITCHES: Final = _names(
     stop-grpc-service-on-defrag enable-pprof
     """
 )
-"""As in Go, their value follows an equals sign or is left out."""
+"""Boolean flags. As in Go, the value follows an equals sign or is omitted."""
 
 KNOWN: Final = IGNORED | PEER_TLS | BOOTSTRAP | REFUSED.keys()
 EXPERIMENTAL: Final = "experimental-"
@@ -103,7 +103,8 @@ def check(name: str, value: str, *, is_placed: bool) -> None:
 
 
 def _listen_of(urls: str) -> str:
-    """The value of --listen. http:// stays only beside https://, where it asks for a port without TLS."""
+    """Converts `--listen-client-urls` to `--listen`. http:// is kept only if another URL has https://,
+    because it then selects a port without TLS."""
     found = [urlsplit(url.strip()) for url in urls.split(",")]
     for url in found:
         if url.scheme not in ("http", "https") or not url.netloc:
@@ -115,4 +116,4 @@ def _listen_of(urls: str) -> str:
 
 
 CONVERTED: Final[Mapping[str, Callable[[str], str]]] = {"listen-client-urls": _listen_of}
-"""From the value of an etcd flag to that of the option with another name. They raise OptionsError."""
+"""Converters for etcd flags whose etcray option has another name and syntax. They raise OptionsError."""

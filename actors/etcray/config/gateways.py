@@ -1,11 +1,11 @@
-"""Where gateways listen, and what clients are told of that.
+"""Computes the addresses that gateways listen on and advertise.
 
-In a Ray of our own, or at an address that a person names, there are as many as they are asked for, on
-consecutive ports. In a joined Ray each machine has one, all on the same port, as Ray Serve has its proxies:
-whatever runs there finds one beside it.
+In a Ray that etcray started, or if `--listen` names a host, `--gateways` gateways listen on consecutive
+ports. Otherwise each machine of the joined Ray has one gateway, all on the same port, like Ray Serve's
+proxies, so every client has a local one.
 
-Clients are told an address at which others reach the gateway, or what `--advertise-client-urls` says.
-0.0.0.0 and [::] mean every address of a machine, and are none that anybody could dial.
+A gateway advertises its reachable address, or the one from `--advertise-client-urls`. The wildcard addresses
+0.0.0.0 and [::] are never advertised, because clients cannot connect to them.
 """
 
 from __future__ import annotations
@@ -48,8 +48,8 @@ PORT_DEFAULT: Final = 2379
 
 
 def parse_listen(listen: str | None, gateways: int) -> tuple[str, int]:
-    """The main address of the first gateway. The host is empty where none is named: the Ray in which the
-    cluster runs decides then. Raises OptionsError."""
+    """The main address of the first gateway. The host is empty if none is given; `plan_gateways` then chooses
+    it. Raises OptionsError."""
     if listen in (None, AUTO):
         return "", PORT_DEFAULT
     main = _addresses("listen", str(listen), gateways)[0]
@@ -57,7 +57,8 @@ def parse_listen(listen: str | None, gateways: int) -> tuple[str, int]:
 
 
 def _addresses(flag: str, text: str, gateways: int = 1) -> list[ListenAddress]:
-    """The best one for the other machines comes first: with TLS, and not loopback. Raises OptionsError."""
+    """Parses a list of addresses, and sorts the best for remote clients first: with TLS, and not loopback.
+    Raises OptionsError."""
     found = []
     for url in map(str.strip, text.split(",")):
         host, colon, port_text = re.sub(r"^https?://|/$", "", url).rpartition(":")
@@ -81,8 +82,8 @@ def _is_local(host: str) -> bool:
 
 
 def extra_addresses(api: ClientApi) -> tuple[ListenAddress, ...]:
-    """Where gateways listen beside their main address. An address keeps to plain HTTP, while the cluster has
-    TLS, only if it says http://. Raises OptionsError."""
+    """The gateways' addresses other than the main one. If the cluster uses TLS, so do these, except for those
+    given with http://. Raises OptionsError."""
     count = api.gateways or 1
     main, *more = _addresses("listen", api.listen or f":{PORT_DEFAULT}", count)
     if api.listen_client_http_urls:
@@ -144,7 +145,7 @@ def notes(spec: ClusterSpec) -> Iterator[str]:
             yield f"warning: clients cannot reach {url} of --advertise-client-urls; advertising {instead}"
 
 
-# --- what there will be -----------------------------------------------------------------------
+# --- planning gateways ------------------------------------------------------------------------
 
 
 def plan_gateways(
@@ -155,9 +156,10 @@ def plan_gateways(
     here: NodePin | None,
     machines: Sequence[NodePin],
 ) -> tuple[tuple[GatewaySpec, ...], GatewayPlan | None]:
-    """The gateways to begin with, and by which plan machines that come later get theirs, if they do.
-    `here` is this machine in a joined Ray, and `machines` are those that may have one; None for a Ray of our
-    own. Raises OptionsError."""
+    """The initial gateways, and the plan for machines that join later (None if they get no gateway).
+
+    `here` is this machine in a joined Ray, or None in a Ray that etcray started. `machines` are the machines
+    that may have a gateway. Raises OptionsError."""
     if here is None or (host and not is_every_address(host)):
         return compose_gateways(count or 1, host or LOOPBACK, port, here, urls), None
     if not machines:
@@ -170,8 +172,8 @@ def plan_gateways(
 def compose_gateways(
     count: int, host: str, port: int, pin: NodePin | None = None, urls: Sequence[str] = ()
 ) -> tuple[GatewaySpec, ...]:
-    """Gateways on consecutive ports, or each on one that the system chooses. It is chosen here, not
-    by the gateway: one that is created again must come back where its clients look for it."""
+    """Gateways on consecutive ports, or on free ports if `port` is 0. Free ports are chosen here, not by the
+    gateway, so that a restarted gateway keeps its address."""
     ports = range(port, port + count) if port else free_ports(count, host)
     return tuple(compose_gateway(index, host, port, pin, urls) for index, port in enumerate(ports))
 
@@ -180,7 +182,7 @@ def compose_gateways(
 
 
 def free_ports(count: int, host: str) -> list[int]:
-    """Ports that are free now, all different. Raises OptionsError for a host that is not ours."""
+    """Distinct ports that are currently free. Raises OptionsError if this machine cannot bind `host`."""
     with ExitStack() as probes:
         found = []
         for _ in range(count):
@@ -194,7 +196,7 @@ def free_ports(count: int, host: str) -> list[int]:
 
 
 def check_extra_addresses(spec: ClusterSpec, here: Sequence[GatewaySpec]) -> None:
-    """`here`: the gateways of this machine. Raises as `check_ports`."""
+    """Checks the additional addresses of `here`, this machine's gateways. Raises like `check_ports`."""
     for one in spec.extra_addresses if spec.gateway_plan is not None else ():
         if not is_every_address(one.host) and not _is_local(one.host):
             raise OptionsError(
@@ -212,7 +214,8 @@ def check_extra_addresses(spec: ClusterSpec, here: Sequence[GatewaySpec]) -> Non
 
 
 def check_ports(gateways: Iterable[GatewaySpec | ListenAddress]) -> None:
-    """Of this machine. Raises PortInUseError if one could not listen now, OptionsError if it never could."""
+    """Tries to bind each address on this machine. Raises PortInUseError if a port is taken, and OptionsError
+    for any other failure."""
     for gateway in gateways:
         where = endpoint_of(gateway.host, gateway.port)
         with socket.socket(_family(gateway.host), socket.SOCK_STREAM) as probe:

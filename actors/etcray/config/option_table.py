@@ -45,7 +45,7 @@ _TLS_VERSION: Final = text("[TLS1.2|TLS1.3]")
 
 
 def _etcds(type: types.Type, help: str, default: object = "", **columns: Any) -> Any:
-    """A stored option that has the same name in etcd."""
+    """Declares a stored option that has the same name in etcd."""
     return option(type, help, default, etcd=True, stored=True, **columns)
 
 
@@ -469,7 +469,7 @@ class LaunchOptions:
     is_command: bool = False
     """True if `etcray up` launches the cluster, and not a Python program."""
     placed_gateways: tuple[GatewaySpec, ...] = ()
-    """Gateways to use instead of those that follow from `listen`. Experiments place several per machine."""
+    """Gateways to use instead of those derived from `listen`. Experiments place several per machine."""
 
     @property
     def has_past(self) -> bool:
@@ -480,7 +480,7 @@ class LaunchOptions:
 BLANK_SPEC: Final = ClusterSpec(
     name="", token="", cluster_id=ClusterId(0), members=(), gateways=(), history=HistorySpec(directory="")
 )
-"""Has the default of every setting."""
+"""A spec with the default of every setting."""
 
 
 def _rows(group: Any, path: tuple[str, ...] = ()) -> Iterator[Option]:
@@ -497,9 +497,9 @@ def _rows(group: Any, path: tuple[str, ...] = ()) -> Iterator[Option]:
 
 
 OPTIONS: Final[Mapping[str, Option]] = {row.name: row for row in _rows(LaunchOptions)}
-"""By flag, without the dashes."""
+"""All options, by flag name without the leading dashes."""
 RESTORING: Final = tuple(OPTIONS)[tuple(OPTIONS).index("from-snapshot") :]
-"""The last section of the table."""
+"""The names of the restore options, which come last in the table."""
 UNSET: Final = LaunchOptions()
 _GROUPS: Final = tuple(dict.fromkeys(row.path[0] for row in OPTIONS.values() if len(row.path) > 1))
 _KEYWORDS: Final = {row.path[0]: row for row in OPTIONS.values() if len(row.path) == 1} | {
@@ -518,8 +518,8 @@ def with_value(group: Any, path: Sequence[str], value: object) -> Any:
 
 
 def options_from(keywords: Mapping[str, Any], *, is_command: bool = False) -> LaunchOptions:
-    """From parameters of `Cluster.launch`, each a Python value or the text of its flag; None is left out.
-    Raises OptionsError, and TypeError for an unknown name."""
+    """Builds the options from keywords of `Cluster.launch`. Each value is a Python value or the flag's text;
+    None counts as omitted. Raises OptionsError, or TypeError for an unknown name."""
     groups = {name: keywords[name] for name in _GROUPS if keywords.get(name) is not None}
     options = LaunchOptions(**groups, is_command=is_command)
     for keyword, value in keywords.items():

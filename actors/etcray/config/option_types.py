@@ -42,11 +42,11 @@ _BOOLEANS: Final = dict.fromkeys(("true", "t", "yes", "on", "1"), True) | dict.f
 
 @dataclass(frozen=True)
 class Type:
-    """The values of an option."""
+    """Describes how an option's values are parsed, merged and printed."""
 
     metavar: str | None
     parse: Callable[[Any], Any]
-    """Reads a text, or a list of texts if the option is repeated. Raises OptionsError."""
+    """Parses a string, or a list of strings if the option is repeated. Raises OptionsError."""
     show: Callable[[Any], str] = str
     python: tuple[type, ...] = ()
     """Values of these types need no parsing."""
@@ -126,7 +126,8 @@ def _prefix_quotas(stored: tuple[tuple[str, int], ...], given: Sequence[str]) ->
 
 
 def _redacted(stored: tuple[str, ...], given: Sequence[str]) -> tuple[str, ...]:
-    """Prefixes add to the stored ones, so that naming another one exposes nothing. Raises OptionsError."""
+    """Adds the given prefixes to the stored ones, so that redacting a new prefix never exposes an old one.
+    Raises OptionsError."""
     prefixes = set(stored)
     for word in (word for words in given for word in words.split(",")):
         if word == OFF:
@@ -143,7 +144,7 @@ def _redacted(stored: tuple[str, ...], given: Sequence[str]) -> tuple[str, ...]:
 
 
 def _with_absolute_paths(setting: str) -> str:
-    """Each machine with a gateway reads the keys at the same path."""
+    """Makes the key paths in `--auth-token` absolute: every machine with a gateway reads the same path."""
     parts = []
     for part in setting.split(","):
         name, equals, value = part.partition("=")
@@ -164,7 +165,7 @@ def _transport(_stored: Transport, given: str) -> Transport:
 
 
 def nonempty_text(metavar: str) -> Type:
-    """An empty string keeps the stored value."""
+    """A string type for which an empty string keeps the stored value."""
     return Type(metavar, str, merge=lambda stored, given: given or stored)
 
 
@@ -213,13 +214,13 @@ class Option:
     type: Type
     help: str
     default: str = ""
-    """As the user would write it. With a `setting`, the spec's default is filled in."""
+    """The default as the user would write it. With a `setting`, it is taken from the spec."""
     name: str = ""
     """The flag without its dashes; by default the name of the field."""
     path: tuple[str, ...] = ()
-    """The field of `LaunchOptions`, and of the group in it. Filled in by the table."""
+    """The attribute path in `LaunchOptions`, such as `("backups", "keep")`. Filled in by the table."""
     etcd: str | bool = False
-    """etcd's name for it, or True if that is the same."""
+    """etcd's name for the option, or True if the name is the same."""
     setting: str = ""
     """The field of `ClusterSpec` that stores the value, such as `client_api.max_txn_ops`."""
     stored: bool = False
@@ -233,7 +234,7 @@ class Option:
 
     @property
     def keyword(self) -> str:
-        """Its parameter of `Cluster.launch`."""
+        """The option's keyword in `Cluster.launch`."""
         return self.name.replace("-", "_")
 
     @property
@@ -242,7 +243,7 @@ class Option:
         return f"{self.help} Default: {default}." if default else self.help
 
     def read(self, value: object) -> Any:
-        """From text, or from a Python value. Raises OptionsError."""
+        """Parses the flag's text or a Python value. Raises OptionsError."""
         try:
             return self.type.read(value)
         except OptionsError as error:

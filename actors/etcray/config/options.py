@@ -36,13 +36,13 @@ from etcray.support.quantities import OFF, settled
 from etcray_storage.machine.members import REPLICAS_MAX
 
 HEARTBEAT_MS_MIN: Final = 10
-"""A call between members takes a millisecond or two."""
+"""A lower interval is too close to the latency of a call between members, which is 1 to 2 ms."""
 ELECTION_MS_MAX: Final = 50_000
 HEARTBEATS_PER_ELECTION_MIN: Final = 5
 
 
 def check_options(options: LaunchOptions) -> None:
-    """Raises OptionsError for options that are invalid whatever is stored."""
+    """Raises OptionsError for options that are invalid regardless of the stored cluster."""
     if not NAME.fullmatch(options.name):
         raise OptionsError(
             f"{options.name!r} is not a valid cluster name: use up to 63 letters, digits, '.', '_' and '-', "
@@ -125,8 +125,8 @@ def merged(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> Cluste
 
 
 def in_force(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:
-    """`merged`, for a launch on this machine: also checks the certificate and key files, and places the first
-    copy of the history with the first member. Raises OptionsError."""
+    """Like `merged`, for a launch on this machine. It also checks the certificate and key files, and places
+    the first copy of the history with the first member. Raises OptionsError."""
     spec = merged(spec, options, directory)
     client_tls.check_files(spec.client_tls)
     client_auth.check(spec.client_auth)
@@ -135,7 +135,7 @@ def in_force(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> Clus
 
 
 def placement_of(stored: Placement, options: LaunchOptions) -> Placement:
-    """The merged placement alone, which a launch needs before it has read the other nodes' disks."""
+    """Merges only the placement, which a launch needs before it has read the other nodes' disks."""
     return with_settings(msgspec.structs.replace(BLANK_SPEC, placement=stored), options).placement
 
 
@@ -144,7 +144,7 @@ def with_settings(spec: ClusterSpec, options: LaunchOptions) -> ClusterSpec:
     `history` even if the history is off. Raises OptionsError."""
     spec = msgspec.structs.replace(spec, history=history_options.stored_history(spec))
     if options.listen is not None and options.listen != spec.client_api.listen:
-        spec = _with_field(spec, ("client_api", "advertise_client_urls"), OFF)  # they led to the old address
+        spec = _with_field(spec, ("client_api", "advertise_client_urls"), OFF)  # they named the old address
     for row in OPTIONS.values():
         if row.setting and (given := value_of(options, row)) is not None:
             value = row.type.merge(attrgetter(row.setting)(spec), row.read(given))
@@ -171,12 +171,14 @@ def check_cluster_version(options: LaunchOptions, stored: ClusterSpec) -> None:
 
 
 def timed(options: LaunchOptions, stored: Timing) -> Timing:
-    """Raises OptionsError. The limits are etcd's, except for the minimum heartbeat interval."""
+    """Applies the timing options. The limits are etcd's, except for the minimum heartbeat interval. Raises
+    OptionsError."""
     if options.heartbeat_interval is None and options.election_timeout is None:
         return stored
     timing = settled(stored, heartbeat_ms=options.heartbeat_interval, election_ms=options.election_timeout)
     if options.election_timeout is None and stored.election_ms == DEFAULT_TIMING.election_ms:
-        # etcd's default is longer, so its configurations raise the heartbeat interval alone.
+        # etcd's default election timeout is longer, so etcd configurations often raise only the heartbeat
+        # interval.
         least = min(HEARTBEATS_PER_ELECTION_MIN * timing.heartbeat_ms, ELECTION_MS_MAX)
         timing = settled(timing, election_ms=max(timing.election_ms, least))
     heartbeat_ms, election_ms = timing.heartbeat_ms, timing.election_ms

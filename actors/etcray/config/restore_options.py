@@ -12,7 +12,7 @@ BUMP_REVISION_MAX: Final = 10**18
 
 
 class RestoreOptions(NamedTuple):
-    """What applies to snapshots and backups alike. See `LaunchOptions`."""
+    """The options common to snapshot and backup restores. See `LaunchOptions`."""
 
     bump_revision: int = 0
     mark_compacted: bool = False
@@ -20,7 +20,7 @@ class RestoreOptions(NamedTuple):
     history: bool = True
 
     def check(self, *, has_source: bool, is_automatic: bool = False) -> None:
-        """Raises OptionsError. The first two go together, as in etcdutl."""
+        """Raises OptionsError. As in etcdutl, `bump_revision` and `mark_compacted` require each other."""
         for name in ("bump_revision", "mark_compacted", *(() if is_automatic else ("accept_data_loss",))):
             if getattr(self, name) and not has_source:
                 raise OptionsError(f"--{name.replace('_', '-')} needs --from-snapshot or --from-backup")

@@ -17,7 +17,7 @@ from etcray_storage import urls
 
 
 def settings_of(spec: ClusterSpec) -> dict[str, str]:
-    """By option name."""
+    """All settings as text, by option name."""
     history, tuning = stored_history(spec), msgspec.to_builtins(spec.tuning)
     spec = msgspec.structs.replace(spec, history=history)
     numbers = [

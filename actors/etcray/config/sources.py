@@ -26,12 +26,12 @@ from etcray.support.terminal import say
 
 CONFIG_FILE: Final = "config-file"
 CLIENT_SECTION: Final = "client-transport-security"
-"""A section of that file, whose keys are flags."""
+"""A section of the configuration file whose keys are flags."""
 PREFIXES: Final = ("ETCRAY_", "ETCD_")
 WORDS: Final = "etcray.up"
-"""In a context's `meta`: the command line of the same cluster in the foreground."""
+"""The key in Typer's `context.meta` for the arguments that start the same cluster in the foreground."""
 AROUND: Final = "etcray.settings"
-"""There, too: the `Setting` of each option that does not come from etcray's own flag."""
+"""The key in `context.meta` for the `Setting` of each option that Typer did not get as a flag."""
 
 ALIASES: Final = {row.etcd: row.name for row in OPTIONS.values() if isinstance(row.etcd, str)}
 NAMES: Final = (*ALIASES, *OPTIONS, *sorted(etcd_flags.KNOWN))
@@ -45,7 +45,7 @@ class Setting(NamedTuple):
 
 
 class UpCommand(TyperCommand):
-    """Also reads the environment, the configuration file, and etcd's spellings of flags."""
+    """The `up` command, extended to read the environment, the configuration file and etcd's flags."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         ctx.meta[WORDS] = [word for word in args if word not in ("--detach", "--json")]
@@ -67,7 +67,8 @@ def variable_of(name: str, prefix: str = PREFIXES[0]) -> str:
 
 
 def _split(args: list[str]) -> tuple[list[str], dict[str, Setting]]:
-    """The words for Typer, and the flags that it does not know. As in Go, one dash is as good as two."""
+    """Splits the arguments into those for Typer and the flags that are handled here. As in Go, a flag may
+    have one dash or two."""
     own: list[str] = []
     flags: dict[str, Setting] = {}
     rest = iter(args)
@@ -114,7 +115,7 @@ def _from_file(path: str) -> dict[str, Setting]:
 
 
 def _renamed(source: Mapping[str, Setting]) -> dict[str, Setting]:
-    """With etcray's names in place of etcd's, and without empty values. Raises OptionsError."""
+    """Replaces etcd's option names with etcray's, and drops empty values. Raises OptionsError."""
     return {
         ALIASES.get(name, name): Setting(etcd_flags.CONVERTED.get(name, str)(value), origin)
         for name, (value, origin) in source.items()
@@ -147,7 +148,7 @@ def _parameter(name: str, setting: Setting) -> Any:
 
 
 def read_file(path: Path) -> dict[str, str]:
-    """etcd's configuration file: YAML, with flags as keys. Raises OptionsError."""
+    """Reads a configuration file in etcd's format: YAML, with flags as keys. Raises OptionsError."""
     import yaml
 
     class TextLoader(yaml.SafeLoader):  # type: ignore[misc]
@@ -187,7 +188,7 @@ def _entries(content: dict[Any, Any]) -> Iterator[tuple[str, str]]:
 
 
 def _as_text(value: object) -> str:
-    if isinstance(value, dict):  # a section of etcd's: empty if it enables nothing
+    if isinstance(value, dict):  # an etcd section; the result is empty if it enables nothing
         return ",".join(text for part in value.values() if (text := _as_text(part)) not in ("", "false"))
     if isinstance(value, list):
         return ",".join(map(_as_text, value))
@@ -195,7 +196,8 @@ def _as_text(value: object) -> str:
 
 
 def _problem(error: Exception, text: str) -> str:
-    """With its line number. A space that was copied from a web page looks like any other."""
+    """Describes a YAML error with its line number. No-break spaces, often pasted from web pages, are reported
+    first because they are invisible."""
     for number, line in enumerate(text.splitlines(), 1):
         if "\u00a0" in line:
             return f"line {number} has a no-break space; use a normal space"

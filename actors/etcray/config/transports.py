@@ -1,4 +1,4 @@
-"""Which transport a launch uses: what the user asks for, or what is stored, unless that exposes data."""
+"""Chooses a launch's transport: the requested or stored one, unless it would send data unencrypted."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ NOT_ENCRYPTED: Final = (
 def kept_private(
     spec: ClusterSpec, said: str | None, session: RaySession, warn: Callable[[str], None]
 ) -> ClusterSpec:
-    """With TLS for clients, data is encrypted between machines too: if Ray does not do that, `direct` does.
-    Raises OptionsError if the user has asked for `ray` then."""
+    """If clients use TLS, traffic between machines must be encrypted too, so this switches to `direct` if Ray
+    does not encrypt. Raises OptionsError instead if the user asked for `ray`."""
     if spec.transport is Transport.DIRECT or spec.client_tls is None or not is_readable(session):
         return spec
     if said is not None:
@@ -34,8 +34,8 @@ def kept_private(
 
 
 def is_readable(session: RaySession) -> bool:
-    """Whether Ray's traffic may cross a network in the clear. A process with other TLS settings than its
-    Ray cannot connect, so its own tell."""
+    """Whether Ray's traffic may cross a network unencrypted. This process's TLS setting must be the same as
+    Ray's, or it could not have connected."""
     if session.is_own or os.environ.get("RAY_USE_TLS", "0").lower() in ("1", "true"):
         return False
     return not all(is_loopback(node["NodeManagerAddress"]) for node in ray_runtime.living_nodes())

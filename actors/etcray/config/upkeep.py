@@ -36,13 +36,13 @@ def with_compaction(stored: Upkeep, mode: str | None, retention: str | None) -> 
 
 
 def settings(upkeep: Upkeep) -> dict[str, str]:
-    """By option name."""
+    """The compaction settings as text, by option name."""
     kept = show_seconds(upkeep.keep_seconds) if upkeep.keep_seconds else str(upkeep.keep_revisions)
     return {"auto-compaction-mode": mode_of(upkeep), "auto-compaction-retention": kept}
 
 
 def parse_span(text: str) -> int:
-    """Seconds, from etcd's forms: a Go duration, or a number of hours. Raises OptionsError."""
+    """Parses a Go duration or a number of hours, as etcd does, into seconds. Raises OptionsError."""
     try:
         return math.ceil(parse_duration(text + "h" if re.fullmatch(r"[\d.]+", text.strip()) else text))
     except OptionsError as error:
