@@ -1,7 +1,11 @@
-"""From checked options to a running cluster.
+"""Starts a cluster from its options, and finds running clusters.
 
-`launch` locks the cluster's directory and creates the supervisor, which creates everything else. Before that,
-`awaiting_nodes` waits for the Ray nodes, `environments` ships etcray to them, `existing_data` refuses an
-empty cluster in place of a stored one, and `restoring` builds one from a snapshot or a backup. After it,
-`readiness` waits for the start. `finding` and `survivors` locate a cluster that runs already.
+`launch` locks the cluster's directory and creates the supervisor, which creates all other actors. Before
+that, `platforms` checks the OS, `awaiting_nodes` waits for the Ray nodes, `environments` ships etcray to
+them, `selecting` picks the stored cluster, and `existing_data` keeps an empty cluster from replacing a stored
+one. `restoring` and `auto_restore` build a cluster from a snapshot or a backup. `ray_client` runs the launch
+on the head for a `ray://` address.
+
+Afterwards, `readiness` decides how long to wait for the cluster to serve, and `systemd` notifies systemd.
+`finding` locates a running cluster, and `survivors` detects members that outlived their Ray head.
 """

@@ -1,8 +1,8 @@
-"""`--auto-restore`: a start uses the disks, else the newest backup in `--backup-dir`, else creates a cluster.
+"""`--auto-restore`: start from the disks, else from the newest backup in `--backup-dir`, else empty.
 
-A restored or created cluster writes its first backup before it serves. That takes over the location (see
-`etcray_storage.backup.generations`), and records its first revision, so the next restore begins above it
-however soon the cluster is lost.
+A restored or new cluster writes its first backup before it serves. That backup takes over the location (see
+`etcray_storage.backup.generations`) and records the cluster's first revision, so the next restore starts at a
+higher revision even if the cluster is lost immediately.
 
 Storage modules are imported inside the functions, because they load DuckDB and Arrow.
 """
@@ -36,13 +36,13 @@ if TYPE_CHECKING:
     from etcray_storage.backup.generations import Generations
 
 TELL_SECONDS: Final = 10.0
-"""Between two progress messages about a restore on another node."""
+"""The interval of progress messages during a restore on another node."""
 
 Tell = Callable[[str], None]
 
 
 def location_of(spec: ClusterSpec) -> str:
-    """Where its scheduled backups go; empty if it has none."""
+    """The location of the cluster's scheduled backups; empty if it has none."""
     return spec.history.backups.directory if spec.history and spec.history.backups else ""
 
 
@@ -57,7 +57,8 @@ def _listed(location: str) -> Iterator[Generations]:
 
 
 def should_restore(options: LaunchOptions) -> bool:
-    """For a start that found no data. Raises as `has_backups` does, and OptionsError for `--must-exist`."""
+    """Whether a start that found no data has a backup to restore. Raises like `has_backups`, and OptionsError
+    if there is none and `--must-exist` is set."""
     location = lasting_location(options.backups.directory or "")
     if has_backups(location, options.name):
         return True
@@ -101,7 +102,7 @@ def has_backups(location: str, name: str) -> bool:
 
 
 def check_disks(spec: ClusterSpec, directory: Path, tell: Tell) -> None:
-    """Before a stored cluster starts. Raises OptionsError if its backups show that it was superseded."""
+    """Runs before a stored cluster starts. Raises OptionsError if its backups show that it was superseded."""
     from etcray_storage.backup.generations import SupersededError
 
     try:
@@ -120,7 +121,7 @@ def check_disks(spec: ClusterSpec, directory: Path, tell: Tell) -> None:
 
 
 def check_restored(spec: ClusterSpec, tell: Tell) -> None:
-    """After `--from-backup` or `--from-snapshot`: say whether scheduled backups will work."""
+    """Warns, after `--from-backup` or `--from-snapshot`, if scheduled backups will not work."""
     location = location_of(spec)
     if not location or (not urls.scheme_of(location) and not Path(location).exists()):
         return
@@ -159,8 +160,8 @@ def create(spec: ClusterSpec, tell: Tell) -> None:
 def restore(
     spec: ClusterSpec, directory: Path, nodes: Sequence[dict[str, Any]], accept_data_loss: bool, tell: Tell
 ) -> ClusterSpec:
-    """Restore the newest backup into the first member's directory, which may be on another machine. `nodes`
-    are those of a joined Ray, this one first. The cluster exists afterwards. Returns its spec. Raises
+    """Create the cluster by restoring the newest backup into the first member's directory, which may be on
+    another machine, and return its spec. `nodes` are the nodes of a joined Ray, this one first. Raises
     ClusterError or OperatingError."""
     home = spec.members[0].pin
     if not nodes or home == pin_of(nodes[0]):
@@ -187,7 +188,7 @@ def restore(
 
 
 def _restore_in_task(spec: ClusterSpec, directory: Path, accept_data_loss: bool) -> tuple[list[str], Any]:
-    """The progress lines, and the spec or the error."""
+    """Returns the progress lines, and the spec or the error."""
     lines: list[str] = []
     try:
         state_file.make_directory(directory)

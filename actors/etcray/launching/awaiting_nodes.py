@@ -1,8 +1,5 @@
-"""Waits for Ray nodes before a launch, and requests them if there is an autoscaler.
-
-A launch finds a stored cluster on the nodes that are there. With a majority of the members' nodes it cannot
-miss one, even if the launching machine has no data and one disk was replaced.
-"""
+"""A launch searches only live nodes for a stored cluster. Once a majority of the members' nodes is up, it
+cannot miss one, even if the launching machine has no data and one disk was replaced."""
 
 from __future__ import annotations
 
@@ -19,11 +16,11 @@ from etcray.supervisor.placement.matching import suited
 
 WAIT_SECONDS: Final = 600.0
 OTHER_NODES_SECONDS: Final = 10.0
-"""Once enough nodes are there, those for the other members are awaited this long: moving a member later costs
-more."""
+"""How long to wait for the remaining members' nodes once enough nodes are up. Waiting is cheaper than moving
+a member later."""
 POLL_SECONDS: Final = 0.5
 TELL_SECONDS: Final = 5.0
-"""Between progress lines, which are also when `etcray up` reacts to Ctrl-C."""
+"""The interval of progress lines. `etcray up` reacts to Ctrl-C only when it prints one."""
 
 
 def wait_for_nodes(

@@ -53,21 +53,22 @@ DEPENDENCIES: Final = {
     "wsproto": "wsproto",
     "zlib-ng": "zlib_ng",
 }
-"""What actors and tasks import beside Ray: distributions and their modules."""
+"""The distributions that actors and tasks need besides Ray, each with the module to import."""
 ACTOR_MODULES: Final = tuple(
     f"etcray.{kind}.actor" for kind in ("supervisor", "member", "gateway", "history")
 )
 
 PROBE_SECONDS: Final = 30.0
 SETUP_SECONDS: Final = 660.0
-"""For a node to set up an environment; Ray gives up after 600 s."""
+"""How long a node may take to set up an environment; Ray gives up after 600 s."""
 TELL_SECONDS: Final = 10.0
 NODES_NAMED_MAX: Final = 5
-"""For each cause in a message."""
+"""The most nodes that a message names for each cause."""
 
 _URI: Final = "gcs://_ray_pkg_etcray_"
 _ADDED: Final = "_ETCRAY_ADDED_ENVIRONMENT"
-"""A variable in the actors' environment: as JSON, what the launch added to its job's environment."""
+"""An environment variable of the actors. It holds, as JSON, what the launch added to the job's
+environment."""
 _CODE_KEYS: Final = ("py_modules", "working_dir", "pip", "uv", "conda")
 
 
@@ -94,7 +95,8 @@ def parse(value: str | Mapping[str, Any] | None) -> tuple[str, Environment]:
 
 
 def refuse_in_own_ray(options: LaunchOptions) -> None:
-    """Raises OptionsError if they ask for an environment. An own Ray has no agent that would set it up."""
+    """Raises OptionsError if the options ask for a runtime environment: a Ray that etcray starts has no agent
+    to set one up."""
     mode, own = parse(options.runtime_env)
     if own or mode in ("ship", "pip"):
         raise OptionsError(
@@ -105,7 +107,8 @@ def refuse_in_own_ray(options: LaunchOptions) -> None:
 def prepare(options: LaunchOptions, stored: Placement, tell: Callable[[str], None]) -> Environment:
     """The environment in which the connected Ray's nodes can run the cluster; empty if they need none.
 
-    Raises NodeError if this node, or one that may get a member, cannot; for other nodes it warns."""
+    Raises NodeError if this node, or a node that may get a member, cannot run etcray. Other nodes only cause
+    a warning."""
     mode, added = parse(options.runtime_env)
     placement, nodes = placement_of(stored, options), ray_runtime.nodes_from_here()
     needed = [nodes[0], *suited(nodes[1:], placement.members_on)]
@@ -141,8 +144,8 @@ def prepare(options: LaunchOptions, stored: Placement, tell: Callable[[str], Non
 
 
 def with_job(added: Mapping[str, Any], own: Mapping[str, Any] | None = None) -> Environment:
-    """For a task or actor of this job that has its `own` environment. Ray lets `py_modules` replace the
-    job's, so the lists are joined here."""
+    """Merges `added` with the `own` environment of a task or actor of this job. Ray would replace the job's
+    `py_modules`, so the lists are joined here."""
     merged = {**added, **(own or {})}
     if "py_modules" in added:
         others = (own or {}).get("py_modules", ray_runtime.job_environment().get("py_modules", ()))
@@ -157,7 +160,7 @@ def added_to(environment: Mapping[str, Any]) -> Environment:
 
 
 def code_of(environment: Mapping[str, Any]) -> Environment:
-    """The part of a supervisor's environment from which it may have etcray."""
+    """The parts of a supervisor's environment that may provide etcray's code."""
     return added_to(environment) | {key: environment[key] for key in _CODE_KEYS if key in environment}
 
 
@@ -169,12 +172,13 @@ def is_shipped(environment: Mapping[str, Any]) -> bool:
 
 
 def _ship(cluster: str, added: Environment, survey: _Survey) -> Environment:
-    """Compiled modules need a compatible C library on the node: if they fail, the sources are tried."""
+    """Uploads etcray and returns the environment that includes it. Compiled modules need a compatible C
+    library on the node; if they fail to import, only the sources are shipped."""
     files = dict(_files())
     sources = {name: path for name, path in files.items() if path.suffix != ".so"}
     for content in (files, sources):
         data = _zipped(content)
-        # Not shared with other clusters: after a restart, the GCS may not know that they refer to it.
+        # Each cluster has its own package: after a restart, the GCS may not know that other clusters use it.
         uri = f"{_URI}{hashlib.sha256(cluster.encode() + data).hexdigest()[:16]}.zip"
         ray_runtime.upload_package(uri, data)
         shipped = {**added, "py_modules": [uri, *added.get("py_modules", ())]}
@@ -185,22 +189,22 @@ def _ship(cluster: str, added: Environment, survey: _Survey) -> Environment:
 
 
 def _files() -> Iterator[tuple[str, Path]]:
-    """Of this process's etcray, by their names in the package."""
+    """The files of this process's etcray, each with its name in the package."""
     for package in PACKAGES:
         directory = Path(import_module(package).__path__[0])
-        # What the compiled modules of a folder share is beside the packages.
+        # mypyc puts the shared libraries of the compiled modules next to the packages.
         for path in (*directory.rglob("*"), *directory.parent.glob("etcray*__mypyc.*.so")):
             if path.is_file() and "__pycache__" not in path.parts:
                 yield str(path.relative_to(directory.parent)), path
 
 
 def _zipped(files: Mapping[str, Path]) -> bytes:
-    """The same files give the same bytes, so nodes reuse what they have unpacked."""
+    """The archive is reproducible, so nodes reuse a package that they have already unpacked."""
     buffer = io.BytesIO()
     with zipfile.ZipFile(buffer, "w") as archive:
         for name, path in sorted(files.items()):
             archive.writestr(zipfile.ZipInfo(name), path.read_bytes(), zipfile.ZIP_DEFLATED, 1)
-        # For `support.release`: a node has no distribution of etcray, or one of another version.
+        # `support.release` reads the version here: a node may have no etcray installed, or another version.
         described = f"Metadata-Version: 2.1\nName: etcray\nVersion: {VERSION}\n"
         archive.writestr(zipfile.ZipInfo(f"etcray-{VERSION}.dist-info/METADATA"), described)
     return buffer.getvalue()
@@ -218,7 +222,7 @@ def _pins() -> list[str]:
 
 
 def _requirements() -> list[str]:
-    """Those of `DEPENDENCIES`, with their ranges. Unknown if this process runs a shipped copy."""
+    """etcray's version requirements for `DEPENDENCIES`. Empty if this process runs a shipped copy."""
     with suppress(metadata.PackageNotFoundError):
         lines = metadata.requires("etcray") or []
         return [line for line in lines if ";" not in line and re.split(r"[^\w-]", line)[0] in DEPENDENCIES]
@@ -272,7 +276,7 @@ def prober() -> Callable[..., dict[str, str]]:
 
 
 class _Survey:
-    """The newest reports of `prober` from some nodes."""
+    """Probes a set of nodes with `prober`, and keeps their latest reports."""
 
     def __init__(self, nodes: list[Node], tell: Callable[[str], None]) -> None:
         self._nodes = nodes
@@ -280,7 +284,8 @@ class _Survey:
         self._reports: dict[str, dict[str, str]] = {}
 
     def run(self, added: Environment, imports: Sequence[str] = ()) -> None:
-        """A node that has died, or is slow without an environment to set up, is left to the supervisor."""
+        """Probes all nodes. A node that died, or that is slow although it has no environment to set up, is
+        not reported: the supervisor handles it."""
         arguments = PACKAGES, tuple(DEPENDENCIES.values()), _requirements() if imports else (), imports
         try:
             with ray_runtime.using(with_job(added)):
@@ -310,7 +315,7 @@ class _Survey:
 
     @property
     def lacking(self) -> list[Node]:
-        """Those without etcray itself."""
+        """The nodes on which etcray is not installed."""
         return [node for node in self._nodes if self._said(node, "lacks")]
 
     @property
@@ -319,12 +324,12 @@ class _Survey:
 
     @property
     def different(self) -> list[Node]:
-        """Those with other sources than this process."""
+        """The nodes whose etcray sources differ from this process's."""
         own = prober()(PACKAGES, (), (), ())["sources"]
         return [node for node in self._nodes if self._said(node, "sources") not in ("", own)]
 
     def describe(self, nodes: list[Node]) -> str:
-        """Which of these cannot run etcray, and why; empty if all can."""
+        """Says which of these nodes cannot run etcray, and why; empty if all can."""
         by_cause: dict[str, list[Node]] = {}
         for node in nodes:
             if problem := self._said(node, "problem"):

@@ -1,8 +1,8 @@
 """Keeps an empty cluster from starting in place of one whose data is in the same data directory.
 
-A data directory has a subdirectory for each cluster name. In etcd the name is a member's, often the host
-name, and selects no data; so a changed name must not serve an empty store to the old clients. `etcray up`
-creates a cluster beside a stopped one only if it has both a name and a port of its own.
+A data directory has a subdirectory for each cluster name. In etcd, `--name` names a member, often after its
+host, and does not select the data. A changed name must therefore not serve an empty store to existing
+clients: `etcray up` creates a cluster next to a stopped one only if both its name and its port differ.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ class Stored(NamedTuple):
     name: str
     directory: Path
     ports: frozenset[int] | None
-    """Of its gateways when it last ran. None: its state file is unreadable."""
+    """The ports of its gateways when it last ran; None if its state file is unreadable."""
     is_running: bool = False
 
     @property
     def options(self) -> str:
-        """Those of `etcray up` that select it."""
+        """The options of `etcray up` that select this cluster."""
         return f"--name {self.name} --data-dir {shlex.quote(str(self.directory.parent))}"
 
 
 def found_in(data_directory: Path) -> list[Stored]:
-    """The clusters there, found by their state files or their members' copies. Also those one level further
-    down, and the one whose own directory this is."""
+    """Finds clusters by their state files, or their members' copies of them: in the data directory, one level
+    below it, and at the directory itself if that is a cluster's."""
     found: dict[Path, Stored] = {}
     for levels in ("", "*/", "*/*/"):
         for path in sorted(data_directory.glob(levels + state_file.FILE_NAME)):
@@ -61,8 +61,8 @@ def _read(directory: Path) -> Stored | None:
 
 
 def check_new(options: LaunchOptions, data_directory: Path, found: Iterable[Stored]) -> None:
-    """Before an empty cluster is created. Raises OptionsError unless that was plainly asked for. A program
-    names its clusters itself, so only the wrong directory level is refused there."""
+    """Raises OptionsError unless the user clearly asked for a new, empty cluster. Python programs choose
+    their cluster names deliberately, so they are refused only a data directory at the wrong level."""
     port = parse_listen(options.listen, 1)[1]
     has_own_name = options.name not in (LaunchOptions().name, os.environ.get("ETCD_NAME"))
     for stored in found:

@@ -24,8 +24,8 @@ def places(name: str, address: str | None) -> list[tuple[str, str]]:
     record = record if record is not None and may_run(record) else None
     if address is not None:
         return [(address, record.token_path if record and record.ray_address == address else "")]
-    # Another thread may end this process's connection before it is shared: so the record, which has the
-    # token, comes in its place if both are of one Ray.
+    # If the record names the connected Ray, use the record, which has the token: another thread may close
+    # this process's connection before it can be shared.
     current = ray_connection.connected_address() if ray_connection.is_connected() else ""
     found = [("auto", "")] if current and (record is None or record.ray_address != current) else []
     if record is not None:
@@ -38,20 +38,20 @@ def places(name: str, address: str | None) -> list[tuple[str, str]]:
 
 
 def may_run(record: run_file.RunRecord) -> bool:
-    """A cluster in a joined Ray outlives its launcher."""
+    """Whether the recorded cluster may still run. A cluster in a joined Ray outlives its launcher."""
     is_detached = record.is_from_this_boot and not record.ray_directory
     return bool(record.ray_address) and (record.launcher_lives or is_detached)
 
 
 def names() -> list[str]:
-    """Of the clusters in the connected Ray."""
+    """The names of the clusters in the connected Ray."""
     ending = supervisor_actor_name("")
     found = [actor.removesuffix(ending) for actor in ray_runtime.actor_names("") if actor.endswith(ending)]
     return [name for name in found if "/" not in name]  # not a member that is called supervisor
 
 
 def advice(name: str, in_ray: Sequence[str] = ()) -> str:
-    """What to do about a cluster that was not found. `in_ray`: the clusters of the Ray that was searched."""
+    """Advice for a cluster that was not found. `in_ray` names the clusters in the Ray that was searched."""
     record = run_file.read(name)
     if record is not None and record.launcher_lives and not record.ray_address:
         return f"It is still starting, in process {record.process_id}"
@@ -64,7 +64,7 @@ def advice(name: str, in_ray: Sequence[str] = ()) -> str:
 
 
 def client_urls(status: ClusterStatus) -> dict[MemberId, tuple[str, ...]]:
-    """By member, as a gateway in the connected Ray lists them; if none answers, as the status does."""
+    """Each member's client URLs, from a gateway in the connected Ray, or from `status` if none answers."""
     urls = {member.id: member.client_urls for member in status.members}
     started = [(member.name, member.id) for member in status.members if member.client_urls]
     for gateway in status.gateways:
@@ -84,7 +84,7 @@ class GatewayFinder:
 
     name: str
     cluster_id: int
-    """Another cluster of the same name is not followed."""
+    """Keeps clients from switching to another cluster of the same name."""
 
     def __call__(self) -> list[str]:
         if (session := ray_connection.current()) is None:
@@ -99,6 +99,6 @@ class GatewayFinder:
 
 
 def finder_of(status: ClusterStatus) -> GatewayFinder | None:
-    """None if its gateways are on loopback, where they stay."""
+    """None if all gateways are on loopback addresses, because those never move."""
     hosts = [gateway.address.rpartition(":")[0].strip("[]") for gateway in status.gateways]
     return None if all(map(is_loopback, hosts)) else GatewayFinder(status.name, status.cluster_id)

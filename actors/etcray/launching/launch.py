@@ -1,14 +1,14 @@
-"""Starting a cluster: from options to a supervisor that keeps it running.
+"""Starts a cluster: checks the options and creates the supervisor, which keeps the cluster running.
 
-Whatever can be refused is refused before anything runs. The order: platform, options, the directory and its
-lock, the stored cluster, other data beside it, a run record of the same name, ports; then Ray; the name in
-that Ray; surviving members; the nodes' software; the state file; and the supervisor, which does the rest.
-When a step fails, the earlier ones are undone.
+Every check runs before any actor starts. The steps are, in order: the platform, the options, the directory
+and its lock, the stored cluster, other data next to it, a run record of the same name, the ports, Ray, the
+name in that Ray, surviving members, the nodes' software, the state file and the supervisor. When a step
+fails, the earlier ones are undone.
 
-A data directory stores its cluster's name, token, members and their placement. A later launch continues that
-cluster, and refuses options that contradict it. Each launch plans the gateways anew. On a
-multi-node Ray every node may have a copy: the newest is used, so a cold start needs no particular node.
-`selecting` makes sure that it is a copy of the right cluster.
+The state file stores the cluster's name, token, members and placement. A later launch restarts that cluster,
+and refuses options that contradict it; only the gateways are planned again. In a multi-node Ray, every node
+may have a copy of the file. The newest is used, so a cold start needs no particular node. `selecting` checks
+that the copy belongs to the right cluster.
 """
 
 from __future__ import annotations
@@ -78,13 +78,13 @@ from etcray.support.processes import boot_id, process_started, wait_until_gone
 
 SUPERVISOR_CONCURRENCY: Final = 16
 COPIES_SECONDS: Final = 30.0
-"""How long other machines may take to say what their directories hold."""
+"""How long other machines may take to list their data directories."""
 RECORD_SECONDS: Final = 2.0
-"""A deleted run record is back within this time."""
+"""A deleted run record is rewritten within this time."""
 
 
 ORPHAN_SECONDS_MAX: Final = 15.0
-"""For the processes of a launcher that was killed to end."""
+"""How long to wait for the processes of a killed launcher to exit."""
 
 _launching: Final = threading.Lock()
 """Serializes launches, so that two threads do not both find a port or a name free."""
@@ -92,7 +92,7 @@ _launching: Final = threading.Lock()
 
 @dataclass(slots=True)
 class Launched:
-    """What the launching process holds until the cluster stops."""
+    """The resources that the launching process holds until the cluster stops."""
 
     spec: ClusterSpec
     directory: Path
@@ -113,7 +113,8 @@ class Launched:
         self._keeping_record = Periodic("etcray-run-record", RECORD_SECONDS, keep_record)
 
     def release(self) -> None:
-        """Leave Ray (an own Ray is stopped) and unlock the directory. The supervisor is stopped already."""
+        """Disconnect from Ray, stop it if etcray started it, and unlock the directory. The caller has already
+        stopped the supervisor."""
         self._keeping_record.stop()
         ray_connection.leave(self.session)
         run_file.remove(self.spec.name)
@@ -121,25 +122,25 @@ class Launched:
 
 
 Factories = tuple[Callable[[], type[Any]], Callable[[], type[Any]], Callable[[], type[Any]]]
-"""For the classes of members, gateways and the history."""
+"""Functions that return the actor classes of members, gateways and the history."""
 
 
 def member_class() -> type[Any]:
-    """Imported where it is needed only: it brings DuckDB with it."""
+    """Imports the class lazily, because it loads DuckDB."""
     from etcray.member import actor
 
     return actor.MemberActor
 
 
 def gateway_class() -> type[Any]:
-    """As `member_class`."""
+    """Imports the class lazily, like `member_class`."""
     from etcray.gateway import actor
 
     return actor.GatewayActor
 
 
 def history_class() -> type[Any]:
-    """As `member_class`."""
+    """Imports the class lazily, like `member_class`."""
     from etcray.history import actor
 
     return actor.HistoryActor
@@ -153,10 +154,9 @@ def launch(
     tell: Callable[[str], None] = lambda step: None,
     factories: Factories = FACTORIES,
 ) -> Launched:
-    """Start a supervisor for the cluster; it is not ready yet when this returns.
+    """Start the cluster's supervisor, without waiting for the cluster to be ready.
 
-    `tell` hears of each step that takes time. Raises ClusterError or DataDirectoryError.
-    """
+    `tell` is called with each slow step. Raises ClusterError or DataDirectoryError."""
     check_platform()
     check_options(options)
     environments.parse(options.runtime_env)
@@ -210,8 +210,8 @@ def new_record(options: LaunchOptions, directory: Path) -> RunRecord:
 
 
 def checked(options: LaunchOptions, directory: Path) -> tuple[ClusterSpec | None, ClusterSpec]:
-    """The cluster that is stored there, and what a new one would be. Raises OptionsError for what makes no
-    sense beside it, DataDirectoryError."""
+    """Returns the stored spec, if any, and the spec of a new cluster. Raises OptionsError if the options
+    conflict with the stored data, or DataDirectoryError."""
     try:
         stored = state_file.load(directory, options.name)
     except (state_file.DamagedFileError, state_file.SeveralClustersError):
@@ -241,8 +241,8 @@ def _open_session(options: LaunchOptions, tell: Callable[[str], None]) -> RaySes
 
 
 def _abandoned(stored: ClusterSpec, before: RunRecord | None, now: RunRecord, session: RaySession) -> Any:
-    """The supervisor of this cluster, if it has outlived an `etcray up` of this machine, as after a restart
-    of a head with GCS fault tolerance; else None. `check_run_record` has seen that the command has ended."""
+    """The cluster's supervisor if it outlived an `etcray up` on this machine, as after a restart of a head
+    with GCS fault tolerance; otherwise None. `check_run_record` has verified that the command exited."""
     if session.is_own or before is None or not (before.is_command and now.is_command):
         return None
     supervisor = find_supervisor(stored.name) if before.data_directory == now.data_directory else None
@@ -360,7 +360,8 @@ def _with_gateways(
     *,
     are_running: bool = False,
 ) -> ClusterSpec:
-    """`nodes` are those of a joined Ray, this one first. Raises OptionsError or PortInUseError."""
+    """Plans the gateways and checks this machine's ports. `nodes` are the nodes of a joined Ray, this one
+    first. Raises OptionsError or PortInUseError."""
     api = spec.client_api
     host, port = parse_listen(api.listen or None, api.gateways or 1)
     machines = [pin_of(node) for node in suited(nodes, spec.placement.gateways_on)]
@@ -379,7 +380,7 @@ def _with_gateways(
 
 
 def create_supervisor(spec: ClusterSpec, factories: Factories) -> Any:
-    """On this node, which has the state file, for as long as that lives."""
+    """Creates the supervisor on this node, which has the state file. It moves only if the node dies."""
     from etcray.supervisor.actor import Supervisor
 
     here = ray_runtime.nodes_from_here()[0]
@@ -408,14 +409,14 @@ def living_nodes() -> list[NodePin]:
 
 
 def _other_machines(nodes: list[dict[str, Any]]) -> list[str]:
-    """One node id for each machine but that of the first node."""
+    """One node ID for each machine, except the first node's machine."""
     return list({pin_of(node): node["NodeID"] for node in nodes if pin_of(node) != pin_of(nodes[0])}.values())
 
 
 def _check_empty_start(
     options: LaunchOptions, directory: Path, nodes: list[dict[str, Any]], tell: Callable[[str], None]
 ) -> None:
-    """As `existing_data.check_new`, with what all machines have. Raises OptionsError."""
+    """Runs `existing_data.check_new` on the data of all machines. Raises OptionsError."""
     data = directory.parent
     tasks = [ray_runtime.run_on(node, existing_data.found_in, data) for node in _other_machines(nodes)]
     answers = [existing_data.found_in(data), *ray_runtime.wait_for(tasks, COPIES_SECONDS)]
@@ -455,7 +456,7 @@ def check_run_record(name: str, directory: Path | None, tell: Callable[[str], No
     before = Path(record.data_directory)
     if directory not in (before, None) and os.path.exists(before / state_file.FILE_NAME):
         tell(f"warning: {name!r} last ran with its data in {before}; to serve that, use {record.options}")
-    if is_in_own_ray:  # its workers outlive it by a moment, with their ports and directories
+    if is_in_own_ray:  # its workers briefly outlive the launcher, and hold ports and directories
         wait_until_gone(ray_directory.processes_of(record.ray_directory), ORPHAN_SECONDS_MAX)
     ray_directory.remove(record.ray_directory)
     return record

@@ -1,4 +1,4 @@
-"""Where a cluster can run. Importable on every platform, unlike the modules that start one."""
+"""Checks that this platform can run a cluster. Unlike `launch`, this module can be imported on any OS."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""A launch through Ray Client (`ray://HOST:PORT`), from a machine that is not a node of the Ray cluster.
+"""Launches through Ray Client (`ray://HOST:PORT`), from a machine that is not a node of the Ray cluster.
 
-Directories and ports are the nodes', so the launch itself runs as a task on the head. Ray Client's server
-unpickles whatever passes through it, and may not have etcray: only bytes and functions by value are sent.
+The directories and ports are on the nodes, so the launch runs as a task on the head. Ray Client's server
+unpickles everything that passes through it and may not have etcray, so only bytes and functions pickled by
+value are sent.
 """
 
 from __future__ import annotations
@@ -38,12 +39,12 @@ def is_used(address: str | None) -> bool:
 
 
 def local_directory(name: str) -> Path:
-    """For the launcher's lock and log, which are otherwise in the data directory."""
+    """The directory for the launcher's lock and log, which other launches keep in the data directory."""
     return run_file.run_directory() / "ray-client" / name
 
 
 def check_absolute(directory: str | os.PathLike[str]) -> None:
-    """For a directory on a node. Only while connected. Raises OptionsError."""
+    """Raises OptionsError for a relative path given through Ray Client. Needs a connection to Ray."""
     if ray_runtime.is_client() and not os.path.isabs(directory) and not urls.scheme_of(os.fspath(directory)):
         raise OptionsError(f"through Ray Client, give an absolute path on the Ray cluster, not {directory}")
 
@@ -51,7 +52,7 @@ def check_absolute(directory: str | os.PathLike[str]) -> None:
 def launch_on_head(
     options: LaunchOptions, tell: Callable[[str], None], factories: launch.Factories
 ) -> launch.Launched:
-    """As `launch.launch`."""
+    """Like `launch.launch`, but runs on the Ray head."""
     check_options(options)
     state_file.make_directory(local_directory(options.name))
     with ExitStack() as undo:
@@ -82,7 +83,7 @@ def launch_on_head(
 
 
 def _wait_for_head(call: bytes, tell: Callable[[str], None]) -> tuple[list[str], Any]:
-    """The launch limits its own waits."""
+    """Runs the pickled call on the head. There is no timeout here, because the launch has its own."""
 
     def launch_etcray(call: bytes) -> bytes:
         import pickle
@@ -104,8 +105,8 @@ def _wait_for_head(call: bytes, tell: Callable[[str], None]) -> tuple[list[str],
 
 
 def _launch_here(options: LaunchOptions, factories: launch.Factories) -> tuple[list[str], Any]:
-    """On the head, in a worker that then exits. Returns the progress lines, and the error or else the spec
-    and the cluster's directory."""
+    """Runs on the head, in a worker that then exits. Returns the progress lines, and either the error or the
+    spec and the cluster's directory."""
     os.chdir(Path.home())
     lines = [f"launching on the Ray head, where relative paths start at {Path.home()}"]
     try:

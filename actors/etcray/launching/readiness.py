@@ -1,9 +1,8 @@
-"""How long to wait for a cluster that starts: as long as it gets on.
+"""Decides how long to wait for a starting cluster: for as long as it makes progress.
 
-How long a start takes depends on how much there is to read, and on what else the machine has to do, so no
-limit would be right. But every start gets on: processes come up, members read their tables, a leader is
-elected. `Waiting` remembers how far each part has come at most. Only more than that counts, so a member that
-dies and begins anew, again and again, is not waited for, and neither are elections without an end.
+Start-up time depends on the amount of data and the machine's load, so no fixed timeout fits. Instead,
+`Waiting` keeps a high-water mark of each actor's progress: its process starts, it reads its tables, a leader
+is elected. Only a new high-water mark counts as progress, so crash loops and endless elections time out.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from etcray.protocol.status import ActorReport, ClusterStatus, MemberReport
 from etcray.supervisor.supervision import Phase
 
 STILL_SECONDS: Final = 120.0
-"""A start in which nothing has moved for so long is given up."""
+"""A start fails after this long without progress."""
 
 OTHER_MEMBERS_SECONDS: Final = 5.0
 """Once a quorum serves, members that are starting for the first time are waited for this long. They are
@@ -27,14 +26,14 @@ usually a moment behind, and the caller expects to find all of them."""
 _RANKS: Final = {Phase.OPENING: 1, Phase.SERVING: 2}
 
 Mark = tuple[int, ...]
-"""How far something is; more is further."""
+"""A measure of progress; a greater tuple means more progress."""
 
 
 class Waiting:
-    """Whether to go on waiting until a cluster serves. Times are seconds of any clock."""
+    """Decides whether to keep waiting for a cluster to serve. Times are in seconds, from any clock."""
 
     def __init__(self, name: str, now: float, limit_seconds: float | None = None) -> None:
-        """With a limit, that alone counts."""
+        """`limit_seconds` replaces the progress check with a fixed timeout."""
         self._name = name
         self._limit = limit_seconds
         self._began = self._moved_at = now
@@ -43,8 +42,8 @@ class Waiting:
         self._missing = "its supervisor has not answered yet"
 
     def is_over(self, status: ClusterStatus | None, now: float) -> bool:
-        """True once it serves; `status` is None if none has come. Raises NotReadyError if it will not, or has
-        not in time: the message says what is missing."""
+        """True once the cluster serves. `status` is None if the supervisor did not answer. Raises
+        NotReadyError, saying what is missing, if the start cannot succeed or has timed out."""
         if status is not None:
             if status.serving:
                 self._serving_since = min(self._serving_since, now)
@@ -95,8 +94,8 @@ def _marks(status: ClusterStatus) -> dict[str, Mark]:
 
 
 def hopeless(status: ClusterStatus) -> str:
-    """Why there cannot be a leader, if members that refuse to open make that certain; else empty. Without a
-    leader nobody is replaced, so for damaged disks it says what else can be done."""
+    """An error message if too many members refuse to open for a quorum; otherwise empty. Members are not
+    replaced without a leader, so for damaged disks the message suggests `etcray recover`."""
     refused = [member for member in status.members if member.phase == Phase.REFUSED]
     if (len(status.members) - len(refused)) * 2 > len(status.members):
         return ""
@@ -109,7 +108,7 @@ def hopeless(status: ClusterStatus) -> str:
 
 
 def describe_missing(status: ClusterStatus) -> str:
-    """What is still to come before the cluster serves, in one line."""
+    """Says in one line what the cluster is still waiting for."""
     actors = [a for a in (*status.members, *status.gateways) if a.phase != Phase.SERVING]
     unborn = [
         actor.name
@@ -127,7 +126,7 @@ def describe_missing(status: ClusterStatus) -> str:
 
 
 def _describe(actor: ActorReport) -> str:
-    """One that is tried again and again is opening most of the time: what stopped it before counts."""
+    """Includes the actor's last problem, because an actor in a restart loop is mostly seen as opening."""
     if isinstance(actor, MemberReport) and actor.opening is not None:
         text = f"{actor.name} {actor.opening.doing}"
     else:

@@ -41,10 +41,10 @@ if TYPE_CHECKING:
     from etcray_storage.backup.restoring import RestoredLeases
 
 TELL_SECONDS: Final = 5.0
-"""Between two progress messages."""
+"""The interval of progress messages."""
 
 DOWNLOADS: Final = "object-store-files"
-"""In the staging directory: files on their way from or to an object store."""
+"""A subdirectory of the staging directory, for downloads from an object store and uploads to it."""
 
 _STAGED: Final = re.compile(rf"member\d+|{HISTORY_NAME}|{DOWNLOADS}")
 
@@ -274,7 +274,7 @@ def move_in(spec: ClusterSpec, directory: Path) -> None:
     try:
         for member in here:
             _copy(work / first.name, work / member.name, member, spec)
-        for member in (first, *here):  # after an interruption the remaining ones join the first
+        for member in (first, *here):  # if this is interrupted, the remaining members join the first
             state_file.save(work / member.name, spec)
             (work / member.name).rename(directory / member.name)
             state_file.sync(directory)

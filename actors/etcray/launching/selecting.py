@@ -21,14 +21,14 @@ def select(
     """The newest spec of the cluster to open, after setting aside the data of other clusters of its name.
     None if one may be created. Raises OptionsError or DataDirectoryError."""
     entries, unanswered = inventory.take(directory, nodes)
-    must_exist = options.must_exist and not options.auto_restore  # a backup would do, too
+    must_exist = options.must_exist and not options.auto_restore  # a backup also satisfies it
     decision = identity.decide(
         entries, unanswered=unanswered, must_exist=must_exist, selected=options.cluster_id
     )
     unread = [f"{nodes[node]}: {problem}" for node, problem in unanswered.items()]
     if not isinstance(decision, Open):
         if all(entry.record is None for entry in entries):
-            state_file.load(directory, options.name)  # explains damage on this machine best
+            state_file.load(directory, options.name)  # raises the best error for local damage
         if isinstance(decision, Create):
             return None
         raise _refusal(decision, options, directory, nodes, unread)
@@ -51,8 +51,8 @@ def select(
 
 
 def _load(cluster: Found, directory: Path, name: str, nodes: Nodes) -> ClusterSpec:
-    """From the node with the newest record, because the membership may have changed while this machine was
-    away."""
+    """Loads the spec from the node with the newest record, because the membership may have changed while this
+    machine was down."""
     in_use = [one for one in cluster.entries if state_file.ASIDE not in Path(one.path).name]
     ages = [(one.record.age, one.node == HERE, one.node) for one in in_use if one.record is not None]
     node = max(ages)[-1] if ages else HERE

@@ -1,8 +1,8 @@
-"""Members that still serve although Ray does not know their cluster any more.
+"""Detects members that still serve although Ray no longer knows their cluster.
 
-A head that restarts without GCS fault tolerance is a new Ray cluster. The old workers, with their members and
-gateways, run on while it is away, and until the new head rejects them. They are found at the gateways' last
-known endpoints, and recognised by their member IDs in the metrics, which need no login.
+A head that restarts without GCS fault tolerance forms a new Ray cluster. The old workers, with their members
+and gateways, keep running until the new head rejects them. They are found at the gateways' last known
+endpoints, and recognised by the member IDs in their metrics, which need no authentication.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ ANSWER_BYTES_MAX: Final = 1 << 20
 
 
 class Survivors(NamedTuple):
-    """What still runs of a cluster."""
+    """The parts of a cluster that still run without a supervisor."""
 
     name: str
     endpoints: tuple[str, ...]
     members: tuple[str, ...]
-    """The names of those that answer."""
+    """The names of the members that answer."""
     has_quorum: bool
     """A linearizable read succeeds."""
 
@@ -56,8 +56,8 @@ ADVICE: Final = (
 
 
 def check(spec: ClusterSpec, endpoints: Iterable[str], tell: Callable[[str], None]) -> None:
-    """Before a stored cluster is started in the connected Ray. Raises ClusterRunningError if it still serves
-    outside that Ray. Members within it are taken over by the new supervisor."""
+    """Runs before a stored cluster starts in the connected Ray. Raises ClusterRunningError if the cluster
+    still serves outside that Ray. The new supervisor takes over members inside it."""
     if ray_runtime.actor_names(member_actor_name(spec.name, "")) or (left := find(spec, endpoints)) is None:
         return
     if left.has_quorum:
@@ -67,7 +67,7 @@ def check(spec: ClusterSpec, endpoints: Iterable[str], tell: Callable[[str], Non
 
 @contextmanager
 def named_in_errors(stored: ClusterSpec | None, endpoints: Iterable[str]) -> Iterator[None]:
-    """If Ray cannot be joined in the block, the error also says what still serves."""
+    """Adds the surviving members, if any, to a RayError raised in the block."""
     try:
         yield
     except RayError as error:
@@ -77,7 +77,7 @@ def named_in_errors(stored: ClusterSpec | None, endpoints: Iterable[str]) -> Ite
 
 
 def of_name(name: str) -> Survivors | None:
-    """By this machine's run record, or else its default data directory."""
+    """Finds a cluster's survivors through this machine's run record, or else the default data directory."""
     record = run_file.read(name)
     directory = Path("etcray-data", name).absolute() if record is None else Path(record.data_directory)
     with suppress(DataDirectoryError):
@@ -87,7 +87,7 @@ def of_name(name: str) -> Survivors | None:
 
 
 def find(spec: ClusterSpec, endpoints: Iterable[str] = ()) -> Survivors | None:
-    """At these endpoints and those of the stored gateways. None if no member of this cluster answers."""
+    """Probes `endpoints` and the stored gateways. Returns None if no member of this cluster answers."""
     if all(member.pin is None for member in spec.members):
         return None  # it ran in a Ray of its own
     scheme = "" if spec.client_tls is None else sockets.SECURE
@@ -114,7 +114,8 @@ def _ask(spec: ClusterSpec, endpoint: str) -> tuple[list[str], bool]:
 
 
 def _get(spec: ClusterSpec, endpoint: str, path: str) -> str | None:
-    """None unless the status is 200. The server is not verified: nothing secret is sent."""
+    """The response body, or None unless the status is 200. The server's certificate is not verified, because
+    nothing secret is sent."""
     tls, cert, key = spec.client_tls, None, None
     if tls is not None and tls.asks_for_certificates:
         cert, key = tls.client_cert_file or tls.cert_file, tls.client_key_file or tls.key_file
