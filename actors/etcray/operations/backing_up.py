@@ -1,4 +1,4 @@
-"""Asking the active copy of the history for a backup. A path is on that copy's machine."""
+"""Requests backups from the active copy of the history. Paths refer to that copy's machine."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ HISTORY_START_SECONDS: Final = 60.0
 
 
 def wait_for_history(status: Callable[[], ClusterStatus]) -> None:
-    """The history may still be starting when a launch returns. Gives up after `HISTORY_START_SECONDS`."""
+    """Waits up to `HISTORY_START_SECONDS` for the history, which may still start after a launch returns."""
     deadline = time.monotonic() + HISTORY_START_SECONDS
     while time.monotonic() < deadline:
         history = status().history
@@ -30,8 +30,8 @@ def wait_for_history(status: Callable[[], ClusterStatus]) -> None:
 
 
 def wait_for_continuous_backups(status: Callable[[], ClusterStatus]) -> None:
-    """Before a stop. A history that is still starting cannot make the last backup, so wait for it, for at
-    most `HISTORY_START_SECONDS`. Logs a warning if the last writes will probably not be backed up."""
+    """Runs before a stop. A history that is still starting cannot make the last backup, so this waits up to
+    `HISTORY_START_SECONDS` for it. Logs a warning if the last writes will probably not be backed up."""
     deadline = time.monotonic() + HISTORY_START_SECONDS
     while (history := (now := status()).history) is not None and history.backup_is_continuous:
         if history.backup_time_ms and not history.backup_problem and history.phase == "serving":

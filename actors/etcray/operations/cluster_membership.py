@@ -16,9 +16,9 @@ from etcray.runtime.ray_runtime import STATUS_SECONDS
 from etcray_storage.errors import BAD_LEADER_TRANSFEREE
 
 CHANGE_SECONDS: Final = 120.0
-"""A change of the membership that is not done by then is reported. It includes a new member's catching up."""
+"""The default timeout of a membership change, including the time for a new member to catch up."""
 PROGRESS_SECONDS: Final = 5.0
-"""Between two reports of the same step."""
+"""The minimum interval between two reports of the same step."""
 
 Teller = Callable[[str], None]
 """A progress callback, called with a description of each slow step."""
@@ -29,8 +29,8 @@ def silent(_step: str) -> None:
 
 
 def free_name(status: Callable[[], ClusterStatus], seconds: float) -> str:
-    """A name for a new member. The supervisor of a cluster that has just become ready may not have looked
-    at its members yet. Raises MembershipError if it does not within so many seconds."""
+    """An unused name for a new member. Just after the start, the supervisor may not have loaded the member
+    list yet; raises MembershipError if that takes longer than `seconds`."""
     deadline = time.monotonic() + seconds
     while not (name := status().next_name):
         if time.monotonic() > deadline:
@@ -140,7 +140,7 @@ class Membership(ABC):
             while not done and time.monotonic() < deadline:
                 done, _ = ray.wait([reference], timeout=0.3)
                 doing = self.status().membership
-                is_same_step = doing.partition(" (")[0] == told.partition(" (")[0]  # with other counts
+                is_same_step = doing.partition(" (")[0] == told.partition(" (")[0]  # ignores the counts
                 is_due = not is_same_step or time.monotonic() - told_at >= PROGRESS_SECONDS
                 if doing and doing != told and is_due:
                     tell(doing)

@@ -91,7 +91,7 @@ def _running_in(directory: Path, supervisor: Any) -> ClusterSpec | None:
 def _replaced(cluster: Found, running: ClusterSpec | None) -> list[Entry]:
     if running is not None and cluster.cluster_id == f"{running.cluster_id:x}":
         return identity.replaced_in(cluster, [member.name for member in running.members])
-    # Where nothing else is left of a cluster, these directories are its last copy: that takes --cluster-id.
+    # If these directories are all that is left of the cluster, deleting them requires --cluster-id.
     return [] if cluster.is_set_aside else identity.replaced_in(cluster, None)
 
 

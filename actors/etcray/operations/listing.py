@@ -1,4 +1,4 @@
-"""The clusters that are running: those of one Ray cluster, or all that this machine knows of."""
+"""Lists running clusters: those in one Ray cluster, or all that this machine knows of."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from etcray.runtime import ray_connection, ray_runtime, run_file
 
 DEFAULT_NAME: Final = "default"
 ANSWER_SECONDS: Final = 5.0
-"""For all supervisors of one Ray cluster."""
+"""The total time to wait for the supervisors of one Ray cluster."""
 
 
 class Listed(msgspec.Struct, frozen=True, kw_only=True):
-    """One cluster; what is not known is empty or 0."""
+    """One cluster in the list. Unknown fields are empty or 0."""
 
     name: str
     state: str
@@ -32,7 +32,8 @@ class Listed(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def clusters(address: str | None, warn: Callable[[str], None]) -> list[Listed]:
-    """By name. Raises RayError if the Ray at `address` cannot be joined; of others it warns."""
+    """The running clusters, sorted by name. Raises RayError if the Ray at `address` cannot be joined; without
+    an address, an unreachable Ray only causes a warning."""
     found: dict[tuple[str, str], Listed] = {}
     for ray in _joined(address, warn, with_own=True):
         actors = {name: ray_runtime.find_actor(supervisor_actor_name(name)) for name in finding.names()}
@@ -77,15 +78,15 @@ def _outside_ray(record: run_file.RunRecord) -> Listed | None:
 
 
 def only_name(address: str | None) -> str:
-    """For a command without `--name`: `default` if that runs, else the only cluster that does. Raises
-    OptionsError if there are several."""
+    """The cluster that a command without `--name` means: `default` if it runs, else the only running cluster.
+    Raises OptionsError if there are several."""
     records = run_file.read_all() if address is None else []
     names = {record.name for record in records if record.launcher_lives}
     if DEFAULT_NAME not in names:
         for _ in _joined(address, lambda warning: None, with_own=False):
             names.update(finding.names())
     if not names and len(records) == 1:
-        return records[0].name  # its members may have outlived their Ray; or the error says how to start it
+        return records[0].name  # its members may have outlived Ray; if not, the error says how to start it
     if len(names) > 1 and DEFAULT_NAME not in names:
         raise OptionsError(
             f"several clusters are running: {', '.join(sorted(names))}. Choose one with --name"
@@ -94,8 +95,8 @@ def only_name(address: str | None) -> str:
 
 
 def _joined(address: str | None, warn: Callable[[str], None], *, with_own: bool) -> Iterator[str]:
-    """Connects to one Ray after the other, and yields its address. `with_own`: also to those that launchers
-    have started for themselves."""
+    """Connects to each known Ray in turn, and yields its address. `with_own` includes the Ray instances that
+    etcray started."""
     records = [record for record in run_file.read_all() if finding.may_run(record)]
     tokens = {record.ray_address: record.token_path for record in records}
     if address is not None:

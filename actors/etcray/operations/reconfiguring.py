@@ -17,7 +17,8 @@ from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec, en
 from etcray.runtime import ray_runtime
 
 STORED_ERASURES_MAX: Final = 1_000
-"""The newest are kept in the spec. A copy matters only until the members have compacted its revision."""
+"""The spec keeps this many of the newest erasures. An erasure is needed there only until the members have
+compacted its revision."""
 STORE_ATTEMPTS: Final = 5
 
 

@@ -1,8 +1,8 @@
-"""From a stopped cluster that lost its majority to one that goes on with a single member.
+"""Recovers a stopped cluster that lost its quorum, as a cluster with a single member.
 
-The order decides what a crash leaves: the cluster file first, durably. It then names a new epoch, and the
-chosen member alone; the member's directory still belongs to the epoch before, so nothing starts on it. The
-same call again finds the epoch ahead of the directory, and finishes.
+For crash safety, the cluster file is written and synced first. It then names a new epoch and only the chosen
+member, whose directory still belongs to the previous epoch, so the member cannot start. A repeated recovery
+sees that the file's epoch is ahead of the directory's, and finishes the job.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from etcray_storage.types import ClusterId
 
 @dataclass(frozen=True, slots=True)
 class Prospect:
-    """What can be done, and what it may cost."""
+    """A recovery plan: the member to keep, and the data that may be lost."""
 
     cluster: ClusterSpec
     survivors: tuple[Survivor, ...]
@@ -45,7 +45,7 @@ class Prospect:
 
 
 class Recovery:
-    """Holds the cluster's lock from `open` to `close`: nobody starts it meanwhile."""
+    """Holds the cluster's lock until `close`, so that the cluster cannot be started during the recovery."""
 
     def __init__(self, directory: Path, name: str) -> None:
         """Raises DataDirectoryError if there is no such cluster, ClusterRunningError if it runs."""
@@ -71,7 +71,7 @@ class Recovery:
         self._lock.release()
 
     def look(self) -> Prospect:
-        """Find out who knows most. Raises DataDirectoryError if nobody can be used."""
+        """Choose the most up-to-date member. Raises DataDirectoryError if no member's directory is usable."""
         spec = self._spec
         paths = sorted(path.parent for path in self._directory.glob("*/identity.json"))
         survivors = tuple(
@@ -92,8 +92,8 @@ class Recovery:
         return Prospect(spec, survivors, chosen, recover.loss_of(chosen, list(survivors)))
 
     def carry_out(self, prospect: Prospect) -> ClusterSpec:
-        """Make the chosen survivor the only member; the others' directories are set aside. The cluster as
-        it is to be launched."""
+        """Make the chosen survivor the only member, and set the other members' directories aside. Returns the
+        spec to launch."""
         chosen = prospect.chosen
         spec = self._in_new_epoch(prospect)
         state_file.save(self._directory, spec)
@@ -113,9 +113,9 @@ class Recovery:
         return spec
 
     def _carry_over_history(self, prospect: Prospect, old_id: str, new_id: str) -> None:
-        """Give the history the new cluster id. If it may have writes that the survivor lacks, it is set aside
-        and only the revisions that both are sure to share are copied back. A history that cannot be used does
-        not hold up the recovery."""
+        """Give the history the new cluster ID. If it may have writes that the survivor lacks, it is set
+        aside, and only the revisions that both certainly share are copied back. An unusable history does not
+        block the recovery."""
         history = self._directory / HISTORY_NAME
         self._keep_one_copy(history, old_id, new_id)
         if not (history / NAME).exists():
@@ -156,7 +156,8 @@ class Recovery:
             self.notes.append(f"It could not be copied, and is rebuilt from the member: {error}")
 
     def _keep_one_copy(self, history: Path, old_id: str, new_id: str) -> None:
-        """The most complete copy on this machine becomes the first. The others are of the old cluster."""
+        """Make the most complete copy on this machine the first copy. The others stay with the old
+        cluster."""
         copies = copy_directories(self._directory)
         elsewhere = [
             f"{copy.name} on {copy.pin.name}"
@@ -178,7 +179,7 @@ class Recovery:
         old, chosen = self._spec, prospect.chosen
         epoch = old.epoch + 1
         if old.epoch > chosen.epoch and [member.id for member in old.members] == [chosen.member_id]:
-            return old  # Begun before, and not finished.
+            return old  # resumes an interrupted recovery
         known = next((member for member in old.members if member.id == chosen.member_id), None)
         member = MemberSpec(
             id=chosen.member_id,
@@ -200,13 +201,13 @@ class Recovery:
         )
 
     def _cluster_ids(self) -> list[ClusterId]:
-        """Those of all epochs up to now, by epoch."""
+        """The cluster IDs of all epochs so far, indexed by epoch."""
         spec = self._spec
         return [derive_cluster_id(spec.name, spec.token, epoch) for epoch in range(spec.epoch + 1)]
 
 
 def _known_revisions(copy: Path, old_id: str, new_id: str) -> float:
-    """How many a copy of the history has; infinite if an interrupted recovery has chosen it."""
+    """The number of revisions in a copy of the history; infinite if an interrupted recovery chose it."""
     try:
         if msgspec.json.decode(read_checked(copy / NAME), type=Manifest).cluster_id == new_id:
             return math.inf
@@ -219,7 +220,7 @@ def _known_revisions(copy: Path, old_id: str, new_id: str) -> float:
 
 
 def _shared_revision(prospect: Prospect) -> int:
-    """Up to here the survivor is sure to have what the other members had."""
+    """The highest revision up to which the survivor certainly agrees with the other members."""
     chosen = prospect.chosen
     return chosen.committed_revision if prospect.loss.is_possible else chosen.revision
 
@@ -233,7 +234,7 @@ def _set_aside(directory: Path) -> Path:
 
 
 def _pin_here(pin: NodePin | None) -> NodePin | None:
-    """The directory is on this machine, wherever it was before."""
+    """A pin for this machine, which now has the directory even if another machine had it before."""
     if pin is None or pin.hostname == socket.gethostname():
         return pin
     return NodePin(hostname=socket.gethostname(), address="")

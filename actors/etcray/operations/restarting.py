@@ -24,13 +24,14 @@ from etcray.support.event_log import PLANNED_STOP, add_to_failure_log
 
 LOOK_SECONDS: Final = 0.2
 STOP_SECONDS: Final = 15.0
-"""For a clean end."""
+"""How long an actor may take to stop cleanly."""
 LAG_MAX: Final = 100
-"""Entries that a member may lack and count as there: under load the newest are always on their way."""
+"""A member counts as caught up if it lags by at most this many entries. Under load some are always in
+flight."""
 
 
 class Cluster(Protocol):
-    """What a restart needs of `etcray.Cluster`."""
+    """The part of `etcray.Cluster` that a restart uses."""
 
     @property
     def name(self) -> str: ...
@@ -41,8 +42,8 @@ class Cluster(Protocol):
 
 
 def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None]) -> None:
-    """In the connected Ray. Each process has so many seconds to serve again; otherwise raises NotReadyError,
-    and the others stay as they are."""
+    """Needs a connection to Ray. Raises NotReadyError if a process does not serve again within `seconds`; the
+    remaining processes are then not restarted."""
     status = cluster.status()
     _check(status)
     _announce(status.supervisor.process_id)
@@ -121,7 +122,7 @@ def _end(
     if handle is None:
         raise NotReadyError(f"{who} is not running: see `etcray status --name {cluster.name}`")
     tell(f"restarting {who}")
-    if not is_kept_by_ray:  # it stops cleanly: a gateway answers what it has, and sends its clients to others
+    if not is_kept_by_ray:  # a clean stop: a gateway finishes its requests and sends its clients elsewhere
         ray_runtime.wait_for([handle.stop.remote()], STOP_SECONDS)
     ray_runtime.end_actor(handle, is_kept=is_kept_by_ray)
 
@@ -133,7 +134,7 @@ def _wait(
     while time.monotonic() < deadline:
         try:
             status = cluster.status()
-        except ClusterError:  # the supervisor is away
+        except ClusterError:  # the supervisor is restarting
             status = None
         if status is not None and is_there(status):
             return status
