@@ -1,7 +1,7 @@
-"""What a cluster is made of, as plain data: the launcher writes it, the supervisor keeps it true.
+"""A cluster's desired state, as plain data. The launcher writes it, and the supervisor maintains it.
 
-Nothing here touches Ray or a disk. Ids are derived, not drawn: the same cluster name and token give
-the same ids, as etcd derives its own from peer URLs and token.
+This module uses neither Ray nor the disk. IDs are deterministic: they are derived from the cluster's name and
+token, as etcd derives its IDs from the peer URLs and the token.
 """
 
 from __future__ import annotations
@@ -23,39 +23,38 @@ from etcray_storage.query_limits import QueryLimits
 from etcray_storage.types import ClusterId, MemberId
 
 RAY_NAMESPACE: Final = "etcray"
-"""All actors of all clusters live in this Ray namespace, told apart by their names."""
+"""The Ray namespace of all actors of all clusters. An actor's name begins with its cluster's name."""
 
 
 VOTERS: Final = (1, 3, 5, 7)
-"""How many members a person may ask for: an even number could lose no more of them than one less."""
+"""The allowed numbers of voters. An even number tolerates no more failures than the odd number below it."""
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
-"""Of clusters and members."""
+"""The valid names of clusters and members."""
 
 
 class NodePin(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine. For a gateway: where its port is. For a member or the history: where its directory was last
-    opened, which is only a hint, since the directory is looked for on every node.
+    """Identifies a machine. Ray's node ID cannot, because it changes whenever Ray restarts on the node.
 
-    Not Ray's node id: that one is new whenever the node's Ray is restarted.
-    """
+    A gateway's pin is the machine that it listens on. The pin of a member or the history is the machine where
+    its directory was last opened. That is only a hint, since every node is searched for the directory."""
 
     hostname: str
     address: str
-    """Decides only between several nodes of one hostname."""
+    """Chooses among several nodes with the same hostname."""
     node_name: str = ""
-    """As given to `ray start --node-name`: then only a node of that name will do. Empty if the node has
-    none of its own; Ray then calls it by its address."""
+    """The value of `ray start --node-name`; if set, only a node of that name matches. Empty if the node has
+    no name, in which case Ray names it by its address."""
     is_exact: bool = False
-    """What has to live there is an address: no other node of that hostname will do."""
+    """The address must match too, not only the hostname, because the actor binds that address."""
 
     @property
     def name(self) -> str:
-        """As people know the node."""
+        """The node's name in messages."""
         return self.node_name or self.address
 
 
 class MinimumState(msgspec.Struct, frozen=True, kw_only=True):
-    """What a member is known to have reached. A directory with less is an outdated copy."""
+    """The state that a member is known to have reached. A directory that is behind it is an outdated copy."""
 
     incarnation: int = 0
     term: int = 0
@@ -70,22 +69,22 @@ class MemberSpec(msgspec.Struct, frozen=True, kw_only=True):
     id: MemberId
     name: str
     data_directory: str
-    """Absolute; only this member's incarnations ever open it."""
+    """An absolute path. Only this member's incarnations ever open it."""
     pin: NodePin | None = None
-    """None: the node of the supervisor, which is the only one in a Ray that etcray itself started."""
+    """None means the supervisor's node, which is the only node in a Ray that etcray started."""
     joining: bool = False
-    """It has not opened its directory yet, and the cluster was formed without it: it may begin with an empty
-    one. Every other member of a formed cluster whose directory is empty has lost its promises."""
+    """The member was added after the cluster formed and has not opened its directory yet, so it may start
+    empty. Any other member of a formed cluster with an empty directory has lost its votes and its log."""
     is_replica: bool = False
-    """For reads only; it never votes."""
+    """The member only serves reads, and never votes."""
     minimum: MinimumState = MinimumState()
     """Kept only for members with a pin."""
     is_drained: bool = False
-    """Its last node was drained: it is replaced only onto a node that keeps the spread."""
+    """Its last node was drained. It is replaced only on a node that keeps the members as well spread."""
 
 
 class Founder(msgspec.Struct, frozen=True, kw_only=True):
-    """One of the members with which the cluster began: the membership before the first change."""
+    """A member of the cluster's initial membership."""
 
     id: MemberId
     name: str
@@ -96,22 +95,22 @@ class GatewaySpec(msgspec.Struct, frozen=True, kw_only=True):
 
     index: int
     host: str
-    """What it binds."""
+    """The host that the gateway binds."""
     port: int
     pin: NodePin | None = None
-    """As a member's. If it is exact, this is the gateway of that machine."""
+    """See `MemberSpec.pin`. An exact pin marks the gateway that a `GatewayPlan` gives that machine."""
     also: str = ""
-    """A second host that it binds, if nobody else has that port there."""
+    """A second host to bind, if the port is free there."""
     reached: str = ""
-    """The host by which others reach it, where that is not the one that it binds."""
+    """The host at which other machines reach the gateway, if it differs from `host`."""
     advertised: str = ""
-    """HOST:PORT, if a person chose what clients are told; with https:// if whoever is there speaks TLS."""
+    """HOST:PORT from `--advertise-client-urls`, if given; with https:// if that endpoint uses TLS."""
     is_secure: bool = False
-    """It speaks TLS."""
+    """The gateway serves TLS."""
 
     @property
     def key(self) -> str:
-        """What tells it from the others for as long as the cluster runs."""
+        """Identifies the gateway for as long as the cluster runs."""
         return self.pin.address if self.pin is not None and self.pin.is_exact else str(self.index)
 
     @property
@@ -120,12 +119,12 @@ class GatewaySpec(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def address(self) -> str:
-        """HOST:PORT at which the machines of its Ray reach it."""
+        """The HOST:PORT at which the Ray nodes reach the gateway."""
         return endpoint_of(self.reached or self.host, self.port)
 
     @property
     def endpoint(self) -> str:
-        """HOST:PORT as clients are told, with https:// in front if they have to speak TLS."""
+        """The advertised HOST:PORT, with https:// in front if clients must use TLS."""
         told = self.advertised or self.address
         return f"https://{told}" if self.is_secure and not told.startswith("https://") else told
 
@@ -139,42 +138,44 @@ class GatewayPlan(msgspec.Struct, frozen=True, kw_only=True):
     """A gateway on each machine of a joined Ray, all on one port."""
 
     host: str
-    """Empty: each binds its machine's own address. Otherwise all addresses."""
+    """A wildcard address, or empty if each gateway binds its machine's own address."""
     port: int
     limit: int
-    """At most so many."""
+    """The maximum number of gateways."""
     client_urls: tuple[str, ...] = ()
-    """HOST:PORTs, if a person chose what clients are told."""
+    """The HOST:PORTs from `--advertise-client-urls`, if given."""
     is_secure: bool = False
-    """As a gateway's."""
+    """The gateways serve TLS."""
 
 
 class Placement(msgspec.Struct, frozen=True, kw_only=True):
-    """Where in a joined Ray members and gateways may live, as the newest launch that said so chose."""
+    """The nodes of a joined Ray on which members and gateways may run. Kept until a launch changes it."""
 
     members_on: tuple[str, ...] = ()
-    """Ray nodes that answer to one of these words; see `launching.placement`. Empty: any."""
+    """Members run on Ray nodes that match one of these selectors; see `supervisor.placement.matching`. Empty:
+    any node."""
     gateways_on: tuple[str, ...] = ()
     leader_on: tuple[str, ...] = ()
-    """Where the leader is to live while a voter does. Empty: anywhere."""
+    """Selects the preferred nodes for the leader, provided that one has a voter. Empty: no preference."""
     zone_label: str = "ray.io/availability-zone"
-    """Of Ray nodes: it names their zone, and members are spread over zones first. This one is Ray's own."""
+    """The Ray node label that names a node's zone; by default Ray's own. Members are spread over zones
+    first."""
 
 
 HISTORY_NAME: Final = "history"
-"""Of the history actor, and of its directory beside the members'."""
+"""The name of the history actor, and of its directory next to the members' directories."""
 HISTORY_REPLICAS: Final = 2
 HISTORY_REPLICAS_MAX: Final = 3
 
 
 class BackupPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """Backups that the history makes by itself."""
+    """The schedule of the history's automatic backups."""
 
     directory: str
     """The URL of an object store, or an absolute path on the machine of the active copy."""
     every_seconds: int
     keep: int | None = None
-    """So many of the newest; None: all."""
+    """The number of backups to keep; None keeps all."""
     is_continuous: bool = False
     """Also back up every few seconds while anything changes, and at a clean stop."""
 
@@ -183,31 +184,31 @@ class HistorySpec(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of the history, which all of its copies share."""
 
     directory: str
-    """Absolute. Of the first copy; each actor is given its own."""
+    """The absolute path of the first copy. Each actor receives a spec with its own path here."""
     pin: NodePin | None = None
-    """As a member's."""
+    """See `MemberSpec.pin`."""
     retention_seconds: int | None = None
-    """Rows that are younger are kept; None keeps all. Stays until a launch changes it; so do the next two."""
+    """Rows younger than this are kept; None keeps all. The retention limits persist across launches."""
     retention_revisions: int | None = None
-    """So many of the newest revisions are kept."""
+    """The number of newest revisions to keep."""
     retention_bytes: int | None = None
-    """About so much is kept on disk."""
+    """The approximate size to keep on disk."""
     backups: BackupPlan | None = None
-    """None: only when somebody asks for one."""
+    """None: backups are made only on request."""
     audit_bytes: int | None = None
-    """Requests to gateways are noted, and so much of it is kept; None: they are not. Stays as well."""
+    """The size limit of the audit log of client requests; None disables the log. Persists across launches."""
     redact: tuple[str, ...] = ()
     """Prefixes whose values the history does not store."""
     erasures: tuple[StoredErasure, ...] = ()
     replicas: int = HISTORY_REPLICAS
-    """So many copies are kept, if as many nodes have members."""
+    """The number of copies to keep, at most one per node that has a member."""
 
 
 class SourceSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The etcd of which this cluster is a read-only copy. Files are absolute paths on the history's nodes."""
 
     endpoints: str = ""
-    """With commas. Empty: the cluster is no copy."""
+    """Comma-separated. Empty if the cluster follows no etcd."""
     cacert: str = ""
     cert: str = ""
     key: str = ""
@@ -216,7 +217,7 @@ class SourceSpec(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HistoryCopy(msgspec.Struct, frozen=True, kw_only=True):
-    """One history actor. Its directory has its name, and is beside the members'."""
+    """One history actor. Its directory has the same name, and is next to the members' directories."""
 
     name: str
     pin: NodePin | None = None
@@ -243,16 +244,16 @@ DEFAULT_TIMING: Final = Timing()
 
 
 class Upkeep(msgspec.Struct, frozen=True, kw_only=True):
-    """What the cluster does by itself about its size. 0 is: nothing."""
+    """The settings for quotas, automatic compaction and the cluster version. 0 disables a limit."""
 
     quota_bytes: int = 0
-    """Keys may take so much of a member's disk, without what compaction can give back."""
+    """The disk space that keys may use on a member, not counting space that compaction can reclaim."""
     keep_seconds: int = 0
-    """What is older is compacted;"""
+    """Periodic compaction: revisions older than this are compacted."""
     keep_revisions: int = 0
-    """or all but so many revisions."""
+    """Compaction by revision: this many of the newest revisions are kept."""
     prefix_quotas: tuple[tuple[str, int], ...] = ()
-    """Prefixes, and the bytes that the keys below each may take with their values; in order."""
+    """Sorted pairs of a prefix and the size limit, in bytes, of the keys and values under it."""
     cluster_version: int = versions.NEWEST
     """The leader raises the cluster version to this, once all members support it."""
     is_by_revision: bool = False
@@ -261,69 +262,70 @@ class Upkeep(msgspec.Struct, frozen=True, kw_only=True):
 
 NO_UPKEEP: Final = Upkeep()
 DEFAULT_UPKEEP: Final = Upkeep(quota_bytes=2048 * MIB)
-"""The quota is etcd's."""
+"""The default quota is the same as etcd's."""
 
 
 class ClientTls(msgspec.Struct, frozen=True, kw_only=True):
-    """How gateways speak TLS with clients, in etcd's words. Files are absolute paths, the same on each
-    machine with a gateway; what is in them never leaves it."""
+    """The gateways' TLS settings for clients, named after etcd's flags. Files are absolute paths, the same on
+    each machine with a gateway. Their contents never leave that machine."""
 
     cert_file: str
     key_file: str
     is_made: bool = False
-    """Each machine makes its certificate itself."""
+    """Each machine generates its own certificate (`--auto-tls`)."""
     trusted_ca_file: str = ""
-    """Clients need a certificate from there. Empty: from an authority that the machine trusts, if at all."""
+    """Clients need a certificate from these CAs. If empty, `client_cert_auth` uses the system's CAs."""
     client_cert_auth: bool = False
     allowed_hostnames: tuple[str, ...] = ()
-    """One of them is in a client's certificate. Empty: any may be."""
+    """A client's certificate must name one of these hosts. Empty: any host."""
     crl_file: str = ""
     min_version: str = "TLS1.2"
     max_version: str = ""
     """Empty: the newest."""
     cipher_suites: tuple[str, ...] = ()
-    """Empty: those that the machine thinks well of."""
+    """Empty: the system's default cipher suites."""
     client_cert_file: str = ""
-    """What the cluster's own clients show, if it is not the gateway's own certificate."""
+    """The certificate that the cluster's own clients present. Empty: `cert_file`."""
     client_key_file: str = ""
 
     @property
     def asks_for_certificates(self) -> bool:
-        """As in etcd, an authority for clients is enough to say so."""
+        """As in etcd, a trusted CA file alone makes client certificates mandatory."""
         return self.client_cert_auth or bool(self.trusted_ca_file)
 
 
 class Authority(msgspec.Struct, frozen=True):
-    """A cluster's own; see `authority`. Both are text, in PEM."""
+    """The cluster's own CA, as PEM text; see `runtime.authority`."""
 
     cert: str
     key: str
 
     def __repr__(self) -> str:
-        """Without the key."""
+        """Omits the private key."""
         return "Authority(...)"
 
 
 class ClientAuth(msgspec.Struct, frozen=True, kw_only=True):
-    """How clients prove who they are, if users and roles count, by etcd's options."""
+    """The settings for authentication and CORS, named after etcd's flags."""
 
     token: str = "simple"
-    """Or `jwt,...`, as `--auth-token` has it; files are absolute paths then, the same on each machine."""
+    """The value of `--auth-token`: `simple` or `jwt,...`. Key paths are absolute, and the same on each
+    machine."""
     token_ttl_seconds: int = 300
     bcrypt_cost: int = 10
     cors: str = "private"
-    """Whose pages may ask: origins with commas, as `gateway.http.origins` reads them."""
+    """The comma-separated origins that CORS allows; see `gateway.http.origins`."""
 
 
 DEFAULT_AUTH: Final = ClientAuth()
 
 
 TXN_OPS_MAX: Final = 128
-"""The default for the longest of the compare, success and failure lists of a transaction."""
+"""The default limit on the length of each list in a transaction: compare, success and failure."""
 
 
 class ClientApi(msgspec.Struct, frozen=True, kw_only=True):
-    """Where gateways listen and what they allow, by the names of the options. Empty or None: the default."""
+    """The gateways' addresses and request limits, named after the options. Empty or None: the default."""
 
     listen: str = ""
     gateways: int | None = None
@@ -335,8 +337,8 @@ class ClientApi(msgspec.Struct, frozen=True, kw_only=True):
     max_request_bytes: int = REQUEST_BYTES_MAX
     watch_progress_seconds: float = 600.0
     gateway_idle_seconds: float | None = None
-    """The gateway of an unused machine is stopped after this long. 0: never. None: only with an
-    autoscaler."""
+    """The gateway of an idle machine is stopped after this long. 0: never. None: a default that applies only
+    with an autoscaler."""
 
 
 class ListenAddress(msgspec.Struct, frozen=True, kw_only=True):
@@ -357,51 +359,52 @@ class ListenAddress(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Transport(StrEnum):
-    """What carries the messages between a cluster's actors; see `etcray.transport`."""
+    """The transport for messages between a cluster's actors; see `etcray.transport`."""
 
     RAY = "ray"
     DIRECT = "direct"
 
 
 class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """One cluster. Stored beside the members' directories as `cluster.json`.
+    """One cluster. Stored next to the members' directories as `cluster.json`.
 
-    The defaults are those of a new cluster. What an earlier release wrote may lack fields, and may mean
-    something else by that: read it with `decode_spec` or `with_old_defaults`."""
+    The defaults are those of a new cluster. A spec from an earlier release may lack fields, which then need
+    other defaults: read it with `decode_spec` or `with_old_defaults`."""
 
     name: str
     token: str
-    """Drawn once, when the cluster is created: two clusters of one name have different ids."""
+    """A random value chosen when the cluster is created, so that clusters of the same name get different
+    IDs."""
     cluster_id: ClusterId
     members: tuple[MemberSpec, ...]
     gateways: tuple[GatewaySpec, ...]
     gateway_plan: GatewayPlan | None = None
-    """None: there will never be others than these."""
+    """None: `gateways` is fixed, and new machines get no gateway."""
     placement: Placement = Placement()
     timing: Timing = DEFAULT_TIMING
     history: HistorySpec | None = None
-    """None: the cluster runs without; its directory stays for a later launch,"""
+    """None: the history is off. Its directory is kept for a later launch."""
     history_before: HistorySpec | None = None
-    """and so does its retention: as the launch before this one had it."""
+    """The history's settings from before it was turned off, kept for a later launch."""
     history_copies: tuple[HistoryCopy, ...] = ()
-    """Kept by the supervisor; empty while there is only the first. Use `history_copies.copies_of`."""
+    """Maintained by the supervisor; empty while there is only one copy. Use `history_copies.copies_of`."""
     last_history_copy: int = 1
     """The highest number in the name of a copy so far."""
     formed: bool = False
-    """True once every member has opened its directory. From then on a member whose directory is
-    empty has lost what it promised and must not vote: its actor refuses to open it."""
+    """True once every member has opened its directory. From then on, a member with an empty directory has
+    lost its votes and its log, and must not vote: its actor refuses to open the directory."""
     founders: tuple[Founder, ...] = ()
-    """Never changes; the members of today are in `members`. A file of an older etcray has none, and
-    the members of today are the founders then: use `first_members`."""
+    """The initial membership, which never changes. Files of older releases lack it, and their `members` are
+    the founders: use `first_members`."""
     epoch: int = 0
-    """Raised by `etcray recover`: the cluster id depends on it, so that members that were lost and
-    come back are not heard by the cluster that went on without them."""
+    """Incremented by `etcray recover`. The cluster ID depends on it, so the recovered cluster rejects lost
+    members that come back."""
     ancestors: tuple[Ancestor, ...] = ()
     """The clusters from which this one was restored or recovered."""
     replace_after_seconds: float = 60.0
-    """A member whose Ray node has been gone for so long is replaced on another; 0: never."""
+    """A member whose Ray node has been gone for this long is replaced on another node; 0: never."""
     replicas: int = 0
-    """So many members without a vote are kept besides, for reads."""
+    """The number of additional non-voting members, which serve reads."""
     transport: Transport = Transport.RAY
     transport_ports: tuple[int, int] | None = None
     """The first and the last TCP port that members may listen on with DIRECT. None: the system chooses."""
@@ -412,26 +415,26 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     source: SourceSpec = SourceSpec()
     upkeep: Upkeep = DEFAULT_UPKEEP
     client_tls: ClientTls | None = None
-    """None: clients speak without. Stays until a launch says something else, as a closed door should."""
+    """None: clients connect without TLS. Once enabled, TLS stays on until a launch explicitly disables it."""
     authority: Authority | None = None
-    """Made by the first launch with TLS, and as secret as the token. None: TLS ends at the gateways."""
+    """Generated by the first launch with TLS, and as secret as the token. None: TLS ends at the gateways."""
     client_auth: ClientAuth = DEFAULT_AUTH
     client_api: ClientApi = ClientApi()
     extra_addresses: tuple[ListenAddress, ...] = ()
-    """Of the first gateway, beside its main address; they follow from `client_api`."""
+    """The first gateway's addresses other than its main one, derived from `client_api`."""
     has_history: bool = True
     """The stored `--history`."""
     version: int = 0
-    """Raised with every change of this spec; see `age`."""
+    """Incremented with every change of this spec; see `age`."""
 
     @property
     def age(self) -> tuple[int, int]:
-        """Of several specs of one cluster the one with the highest is the newest."""
+        """Orders the specs of one cluster: the newest has the highest value."""
         return self.epoch, self.version
 
     @property
     def nodes(self) -> int:
-        """How many members vote, or are on their way to it."""
+        """The number of members that are not read replicas: the voters, and the learners."""
         return len([member for member in self.members if not member.is_replica])
 
     def extra_addresses_of(self, gateway: GatewaySpec) -> list[ListenAddress]:
@@ -445,7 +448,7 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def first_members(self) -> tuple[Founder, ...]:
-        """The founders, whichever etcray wrote this."""
+        """The founders, also for a spec from an older release."""
         return self.founders or tuple(Founder(id=member.id, name=member.name) for member in self.members)
 
 
@@ -453,8 +456,8 @@ encode_spec = msgspec.msgpack.Encoder().encode
 
 
 def with_old_defaults(fields: dict[str, Any]) -> dict[str, Any]:
-    """The fields of an encoded spec. A release that did not write one of these used sockets, had no quota,
-    or was at the first cluster version, and its cluster goes on like that."""
+    """Fills in the fields that older releases did not write. Those releases used the direct transport, had no
+    quota, or were at the first cluster version, and their clusters keep those settings."""
     upkeep = fields.get("upkeep", {})
     if isinstance(upkeep, dict):  # anything else is left for the typed decoder to refuse
         upkeep = {"cluster_version": versions.FIRST, **upkeep}
@@ -462,13 +465,13 @@ def with_old_defaults(fields: dict[str, Any]) -> dict[str, Any]:
 
 
 def decode_spec(encoded: bytes) -> ClusterSpec:
-    """During a rolling upgrade it may come from an earlier release. Raises msgspec.DecodeError."""
+    """Also accepts a spec from an earlier release, as in a rolling upgrade. Raises msgspec.DecodeError."""
     fields = with_old_defaults(msgspec.msgpack.decode(encoded, type=dict[str, Any]))
     return msgspec.msgpack.decode(msgspec.msgpack.encode(fields), type=ClusterSpec)
 
 
 def client_urls(gateways: Iterable[GatewaySpec]) -> tuple[str, ...]:
-    """Where clients find them. Several may be behind one."""
+    """The gateways' distinct URLs. Several gateways may advertise the same one."""
     return tuple(dict.fromkeys(gateway.url for gateway in gateways))
 
 
@@ -478,18 +481,18 @@ def endpoint_of(host: str, port: int) -> str:
 
 
 def derive_cluster_id(name: str, token: str, epoch: int = 0) -> ClusterId:
-    """63 bits, so that it fits every integer type on the way; never 0."""
+    """The ID has 63 bits, so that it fits signed and unsigned 64-bit integers. It is never 0."""
     of_epoch = f"/{epoch}" if epoch else ""
     return ClusterId(_hash63(f"cluster/{name}/{token}{of_epoch}"))
 
 
 def derive_member_id(name: str, token: str, member_name: str) -> MemberId:
-    """63 bits and never 0, which means nobody."""
+    """The ID has 63 bits. It is never 0, which means no member."""
     return MemberId(_hash63(f"member/{name}/{token}/{member_name}"))
 
 
 def peer_url(cluster: str, member: str) -> str:
-    """Members find each other through Ray; to clients, their address is a name."""
+    """The peer URL shown to clients. It is only a name, because members find each other through Ray."""
     return f"ray://{cluster}/{member}"
 
 
@@ -515,7 +518,7 @@ def compose_members(
 
 
 def cluster_directory(cluster: ClusterSpec) -> str:
-    """The directory in which all members' directories are, the same path on every node."""
+    """The parent of all members' directories. The path is the same on every node."""
     return cluster.members[0].data_directory.rpartition("/")[0]
 
 
