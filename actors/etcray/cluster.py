@@ -59,7 +59,7 @@ JOB_VARIABLE: Final = "RAY_JOB_CONFIG_JSON_ENV_VAR"
 where its packages do not exist."""
 
 HISTORY_START_SECONDS: Final = 30.0
-"""A query waits so long for the history, which may still be starting when a launch returns."""
+"""How long a query waits for the history, which may still be starting when a launch returns."""
 
 LOOK_SECONDS: Final = 0.5
 """How long one poll of the status may block."""
@@ -73,7 +73,8 @@ def _warn(step: str) -> None:
 
 
 def _warn_also_of_history(step: str) -> None:
-    """For a launch that did not ask for the history: one that was off begins to keep old values."""
+    """Like `_warn`, for a launch without a `history` argument. It also warns if the default turns the history
+    on, because the cluster then begins to keep old values."""
     if step.startswith("--history is now"):
         step = "warning: the history was off, and is on now: pass history=None to keep the stored setting"
     _warn(step)
@@ -89,7 +90,7 @@ class Cluster(Membership, Programs):
     def __init__(
         self, name: str, supervisor: Any, session: RaySession, launched: launching.Launched | None
     ) -> None:
-        """For `launch` and `connect`."""
+        """Use `launch` or `connect` instead."""
         self._set_up(name, session.address, launched)
         self._connection: tuple[Any, RaySession] | None = supervisor, session
         """The supervisor and the session; None in a copy that has not been used yet."""
@@ -100,7 +101,7 @@ class Cluster(Membership, Programs):
         self._connection = None
         self._launched = launched
         self._asked: Any = None
-        """The call of a `look` that had no answer in time."""
+        """The pending status call, if the last `look` timed out."""
         self._is_held = True
         self._ending = threading.RLock()
 
@@ -124,7 +125,7 @@ class Cluster(Membership, Programs):
                 if self._connection is None:
                     if not self._is_held:
                         raise ClusterNotFoundError("this program has closed the cluster: use Cluster.connect")
-                    # A task may know its Ray by another address than the sender does.
+                    # A task may reach the same Ray at another address than the process that sent the handle.
                     address = "auto" if ray_connection.is_connected() else self._address
                     self._connection = Cluster.connect(self.name, address)._connected()
         return self._connection
@@ -145,17 +146,19 @@ class Cluster(Membership, Programs):
     ) -> Cluster:
         """Start a cluster, or restart the one in `data_dir`, and wait until it serves (see `wait_ready`).
 
-        `nodes` is 1, 3, 5 or 7 (default: as stored, else 3). Runs in the Ray at `address` ("auto" finds one),
-        else in this program's or job's Ray, and outlives the program; else in a new local Ray, and ends with
-        it. In its own Ray, gateways listen on `listen` (127.0.0.1:2379) and the next ports; port 0 picks a
-        free one. In another Ray, each machine (up to `gateways`) has one at its own address, unless `listen`
-        names one.
+        `nodes` is 1, 3, 5 or 7 (default: as stored, else 3). The cluster runs in the Ray at `address` ("auto"
+        finds one), or else in this program's or job's Ray, and outlives the program. Without either, it runs
+        in a new local Ray and ends with the program.
+
+        In a new Ray, gateways listen on consecutive ports from `listen` (127.0.0.1:2379); port 0 picks free
+        ones. In an existing Ray, each machine (up to `gateways`) has a gateway at its own address, unless
+        `listen` names a host.
 
         Every option of `etcray up` is a keyword, with underscores for dashes. Its value is the flag's text or
         a Python value: `quota_backend_bytes="8G"`, `history=False`, `backup_every=3600`,
-        `tune={"append_bytes": 65536}`. Omitted options keep their stored values, except that `history` is
-        True unless it is given; None keeps that too. `client_tls`, `client_auth`, `backups` and `from_backup`
-        also take several options as one object.
+        `tune={"append_bytes": 65536}`. Omitted options keep their stored values, except `history`, which
+        defaults to True; pass None to keep its stored value. `client_tls`, `client_auth`, `backups` and
+        `from_backup` also take several options as one object.
 
         Raises ClusterError (see `etcray.errors`) or DataDirectoryError; nothing is left running then."""
         first = {"nodes": nodes, "gateways": gateways, "name": name, "data_dir": data_dir}
@@ -186,7 +189,7 @@ class Cluster(Membership, Programs):
             launched = launch(options, tell, factories)
         cluster = cls(options.name, launched.supervisor, launched.session, launched)
         if launched.session.is_own:
-            # Registered after Ray's own, so it runs before it.
+            # atexit runs handlers in reverse order, so this one runs before Ray's.
             atexit.register(cluster.stop)
         return cluster
 
@@ -224,7 +227,7 @@ class Cluster(Membership, Programs):
 
     @property
     def runtime_env(self) -> dict[str, Any]:
-        """For tasks that use etcray on nodes to which the launch had to ship it:
+        """The runtime environment for tasks that use etcray on nodes to which the launch shipped it:
         `task.options(runtime_env=cluster.runtime_env)`. Empty if the launch added nothing."""
         return self._task_environment(None)
 
@@ -248,7 +251,7 @@ class Cluster(Membership, Programs):
         raise self._ended(answer) from answer
 
     def _ended(self, error: Exception) -> ClusterNotFoundError | NodeError:
-        """For Ray's error from a call to the supervisor."""
+        """Translates Ray's error from a call to the supervisor."""
         if problem := ray_runtime.start_problem(error):
             node = ray_runtime.node_in(error)
             where = f"Ray node {node}" if node else "its Ray node"
@@ -274,7 +277,7 @@ class Cluster(Membership, Programs):
         return AsyncClient(timeout=timeout, user=user, password=password, **access)._follow(finder)
 
     def _access(self) -> tuple[dict[str, Any], GatewayFinder | None]:
-        """A client's endpoints and certificates, and what finds later endpoints."""
+        """A client's endpoint and TLS arguments, and a finder for gateways that start later."""
         status = self.status()
         with ray_connection.calls(self._session):
             endpoints = nearest_first(status, ray_runtime.own_address())
@@ -306,10 +309,10 @@ class Cluster(Membership, Programs):
         )
 
     def backup(self, directory: str | PathLike[str], *, keep: int | None = None) -> BackupReply:
-        """Back up the history to the URL of an object store, or into a directory on its machine. With `keep`,
-        remove all but so many of the newest backups there.
+        """Back up the history to the URL of an object store, or into a directory on the history's machine.
+        With `keep`, only that many of the newest backups are kept there.
 
-        The reply's `warnings` list damage found in earlier ones."""
+        The reply's `warnings` list damage found in earlier backups."""
         wait_for_history(self.status)
         with ray_connection.calls(self._session):
             ray_client.check_absolute(directory)
@@ -357,7 +360,7 @@ class Cluster(Membership, Programs):
         Raises NotReadyError after `timeout` seconds, or without a timeout after two minutes without progress,
         or once too many members have failed to open for a quorum. The message says what is missing.
         """
-        # A laptop that slept has not stood still for a night; but who gives a limit means the real time.
+        # An explicit timeout is real time. The progress check skips pauses, such as a laptop's sleep.
         clock = time.monotonic if timeout is not None else TickClock(time.monotonic, 2 * LOOK_SECONDS)
         waiting = Waiting(self.name, clock(), timeout)
         while True:
@@ -404,8 +407,8 @@ class Cluster(Membership, Programs):
     # --- end ----------------------------------------------------------------------------------
 
     def stop(self) -> None:
-        """Stop every member cleanly and end all actors, whoever launched them. The data stays.
-        A Ray that this program started for the cluster is stopped too. Idempotent."""
+        """Stop every member cleanly and end all actors, even if another program launched them. The data is
+        kept. If this program started Ray for the cluster, Ray is stopped too. Idempotent."""
         with self._ending:
             if not self._is_held:
                 return

@@ -1,6 +1,6 @@
-"""Errors of starting, finding and stopping a cluster.
+"""Errors of starting, finding, operating and stopping a cluster.
 
-The classes differ in what the user can do, and each message says what. Errors of the key-value API and of a
+Each class calls for a different remedy, which the message gives. Errors of the key-value API and of a
 member's storage are in `etcray_storage.errors`.
 
 Messages name options as flags; `naming_parameters` rewrites them for callers in Python.
@@ -17,11 +17,11 @@ from etcray_storage.errors import OperatingError
 
 
 class ClusterError(Exception):
-    """Nothing was started, or what was started is stopped again. Never raise the base itself."""
+    """The base class, which is never raised itself. A failed launch leaves nothing running."""
 
 
 class OptionsError(ClusterError):
-    """An option makes no sense, or contradicts the cluster that is stored in the data directory."""
+    """An option is invalid, or contradicts the cluster that is stored in the data directory."""
 
 
 class PortInUseError(ClusterError):
@@ -53,22 +53,22 @@ class MembershipError(ClusterError):
 
 
 class CommandFailedError(ClusterError):
-    """A command that was to be run for an event could not do its work."""
+    """An operation failed, such as a backup, an export, a migration or a command run for a watch event."""
 
 
 _OPTION: Final = re.compile(r"(`[^`]*`)|--([a-z]+(?:-[a-z]+)*)")
-"""What is in backticks is a command, and stays."""
+"""Matches a flag, or a command in backticks, which is left unchanged."""
 _PARAMETERS: Final = {
     "history-retention-age": "history_retention_seconds",
     "no-history": "history=False",
     "at-revision": "revision",
 }
-"""Those that have another name than their option."""
+"""The parameters whose names differ from their flags."""
 
 
 @contextmanager
 def naming_parameters() -> Iterator[None]:
-    """Errors that leave the block say `heartbeat_interval` where they had --heartbeat-interval."""
+    """Rewrites flags in errors raised in the block: --heartbeat-interval becomes `heartbeat_interval`."""
     try:
         yield
     except (ClusterError, OperatingError) as error:
