@@ -1,11 +1,17 @@
-"""What both the actors and the launcher need of Ray and of the machine.
+"""Access to Ray and to the local machine, shared by the actors and the launcher.
 
-ray_runtime  Ray's nodes, actors, tasks and errors; `client_handles` adapts handles of Ray Client
-ray_private  every use of a private name of Ray, each with a fallback or an error
-actor_settings  the settings of Ray that actors need: large inline messages, a short TCP timeout
-autoscaler   Ray's autoscaler: detecting it, its view of the nodes, and requests for more
-state_file   the cluster's `cluster.json`, and its launch lock
-run_file     the record by which a user's commands find a running cluster
-log_places   collects event logs from all Ray nodes
-authority    the cluster's own certificate authority
+ray_connection  this process's connection to Ray; starts a local Ray or joins a running one
+ray_settings    the environment for one `ray.init`; `idle_agent` replaces Ray's unused agents
+ray_directory   the directory of a Ray that etcray started; `ray_logs` bounds its logs
+ray_protection  warnings about a joined Ray without authentication or TLS
+ray_runtime     Ray's nodes, actors, tasks and errors; `client_handles` adapts Ray Client's handles
+ray_private     every use of a private name of Ray, each with a fallback or an error
+actor_settings  the Ray settings that actors need: large inline messages, a short TCP timeout
+autoscaler      Ray's autoscaler: detecting it, its view of the nodes, and requests for more
+state_file      the cluster's `cluster.json`, and its launch lock
+inventory       lists, sets aside and deletes a cluster's data on all nodes
+identity        decides which of the stored clusters a launch opens
+run_file        the record by which a user's commands find a running cluster
+log_places      collects event logs from all Ray nodes
+authority       the cluster's own certificate authority
 """

@@ -1,8 +1,8 @@
-"""The settings of Ray that etcray's actors need, whichever Ray they run in.
+"""The Ray settings that etcray's actors need in any Ray cluster.
 
-A worker reads them from its environment when it starts. An own Ray passes them to all its workers, and its
-node has a label that says so. On any other node an actor gets them as a runtime environment, which costs its
-start about a second of CPU. Ray's `--system-config` overrides both.
+A worker reads them from its environment when it starts. A Ray started by etcray passes them to all its
+workers, and labels its node accordingly. On any other node an actor gets them through a runtime environment,
+which adds about a second of CPU to its start. Ray's `--system-config` overrides both.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from etcray_storage.limits import KIB, MIB
 INLINE_BYTES: Final = 4 * MIB
 """An argument or a reply below this size travels in the call's own message, not through the object store."""
 CALL_BYTES_MAX: Final = 128 * MIB
-"""The same for all arguments of a call together: twice the largest request to a member."""
+"""The inline limit for all arguments of a call together: twice the largest request to a member."""
 UNACKNOWLEDGED_SECONDS: Final = 3
 """A connection is closed when data sent on it is not acknowledged for this long. The next call reconnects."""
 
@@ -40,11 +40,11 @@ OF_NODE: Final = {
 }
 """For all processes of a node with `NODE_LABELS`."""
 NODE_LABELS: Final = {"etcray/actor-settings": "1"}
-"""The number changes with the settings, because an own Ray outlives a rolling upgrade."""
+"""Bump the number when the settings change, because a Ray started by etcray outlives a rolling upgrade."""
 
 OF_ACTOR: Final = {
     **_EVERYWHERE,
-    # With the short timeout an actor would give up on a silent head before its raylet, with which it ends.
+    # The short timeout would make an actor give up on a silent head early. It exits with its raylet anyway.
     "RAY_gcs_rpc_server_reconnect_timeout_s": "100000000",
 }
 

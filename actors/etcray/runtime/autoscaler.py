@@ -12,7 +12,7 @@ from etcray.runtime import ray_private, ray_runtime
 CALL_SECONDS: Final = 30.0
 HEAD_RESOURCE: Final = ray_private.HEAD_RESOURCE
 RESOURCE_SHARE: Final = 0.001
-"""What a placeholder takes of a resource that selects nodes."""
+"""The amount of a node-selecting resource that a placeholder actor reserves."""
 
 
 def head_of(nodes: Iterable[dict[str, Any]]) -> str:
@@ -22,7 +22,7 @@ def head_of(nodes: Iterable[dict[str, Any]]) -> str:
 
 def has_autoscaler(head: str, *, is_here: bool = False) -> bool:
     """Whether an autoscaler can add and remove nodes. `is_here`: this process runs on the head node. Raises
-    TimeoutError, or Ray's error, if the head does not tell."""
+    TimeoutError, or Ray's error, if the head does not answer."""
     import ray
 
     detect, find_logs = detector(), ray_private.logs_finder()
@@ -74,11 +74,11 @@ class NodeUsage:
     idle_seconds: float
     """0 while any task or actor runs there, or the node holds objects."""
     uses_resources: bool
-    """Tasks, actors, placement groups or objects take some. Gateways take none."""
+    """A task, actor, placement group or object uses resources of the node. Gateways use none."""
 
 
 def node_usage() -> dict[str, NodeUsage]:
-    """By node id, without draining nodes. Raises MissingNameError."""
+    """The usage by node id, excluding draining nodes. Raises MissingNameError."""
     return {node: NodeUsage(*usage) for node, usage in ray_private.node_usage(CALL_SECONDS).items()}
 
 
@@ -108,9 +108,9 @@ class NodeRequest:
     """Asks the autoscaler for `count` nodes that match a selector, existing ones included, and keeps them
     until `cancel` or the end of this process.
 
-    It is made of placeholder actors, of which a node can hold only one: each takes the whole of an implicit
-    resource, which every node has once. `ray.autoscaler.sdk.request_resources` would replace the user's own
-    request, and a placement group would have to reserve CPUs."""
+    The request consists of placeholder actors. Only one fits on a node, because each reserves an implicit
+    resource of which every node has one unit. `ray.autoscaler.sdk.request_resources` would replace the user's
+    own request, and a placement group would have to reserve CPUs."""
 
     def __init__(self, cluster: str, count: int, selector: str) -> None:
         import ray

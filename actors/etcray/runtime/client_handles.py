@@ -12,7 +12,7 @@ from typing import Any
 
 
 def with_positional_arguments(handle: Any) -> Any:
-    """Changes a `ClientActorHandle` in place; it stays one, because Ray checks its class."""
+    """Patches a `ClientActorHandle` in place. It remains an instance of that class, which Ray checks."""
     find_method = type(handle).__getattr__
 
     def get_method(self: Any, name: str) -> Any:

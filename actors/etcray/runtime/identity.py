@@ -1,9 +1,9 @@
 # etcray: pure
-"""Decides which cluster a launch opens, from what the nodes have in the cluster's directory.
+"""Decides which cluster a launch opens, from the cluster directory's contents on all nodes.
 
 One name can come to have several cluster IDs: a cluster was created while the disks of an earlier one were
-away, or was restored while they still existed. Versions of different clusters cannot be compared, so a launch
-chooses between them only if one was restored from the other, or if the operator names one.
+offline, or was restored while they still existed. Versions of different clusters cannot be compared, so a
+launch chooses between them only if one was restored from the other, or if the operator names one.
 
 `etcray recover` also changes the ID, but keeps the token. The IDs of all its epochs count as one cluster.
 """
@@ -33,7 +33,7 @@ class Record(NamedTuple):
 
     @property
     def age(self) -> tuple[int, int]:
-        """Comparable only within one cluster; the highest is the newest."""
+        """A sort key within one cluster: higher is newer."""
         return len(self.ids), self.version
 
 
@@ -55,7 +55,7 @@ class Found(NamedTuple):
 
     cluster_id: str
     record: Record | None
-    """The newest. None if only directories without a readable cluster file were found."""
+    """The newest record. None if only directories without a readable cluster file were found."""
     entries: tuple[Entry, ...]
 
     @property
@@ -120,7 +120,7 @@ def decide(
 
 
 def clusters_in(entries: Iterable[Entry], known: Sequence[Record] = ()) -> tuple[Found, ...]:
-    """Groups entries by cluster, ordered by ID. `known` are records from elsewhere than these entries."""
+    """Groups entries by cluster, ordered by ID. `known` are additional records from other sources."""
     entries = tuple(entries)
     records = [*known, *(entry.record for entry in entries if entry.record is not None)]
     newest = {id: record for record in sorted(records, key=lambda one: one.age) for id in record.ids}
@@ -133,7 +133,8 @@ def clusters_in(entries: Iterable[Entry], known: Sequence[Record] = ()) -> tuple
 
 def replaced_in(cluster: Found, members: Collection[str] | None) -> list[Entry]:
     """The directories that a cluster no longer uses. `members` are the names of its current members, or None
-    if it is stopped: a member that was replaced while its node was away is recognised only by that list."""
+    if it is stopped: a member that was replaced while its node was offline is recognised only by that
+    list."""
     return [
         entry
         for entry in cluster.entries

@@ -1,11 +1,11 @@
-"""Stands for an agent of a Ray node. The node wants such a process, waits for it, and ends with it; but
-importing Ray costs each agent a second of CPU, and 100 MiB from then on.
+"""A lightweight stand-in for a Ray node's agent. The raylet waits for its agents at start-up and exits when
+one dies, but a real agent imports Ray, which costs a second of CPU and 100 MiB.
 
-    python -IS idle_agent.py never AGENT...        for the dashboard's, where there is no dashboard
-    python -IS idle_agent.py PORT_FILE AGENT...    for that of runtime environments, until a task has one
+    python -IS idle_agent.py never AGENT...        replaces the dashboard agent if there is no dashboard
+    python -IS idle_agent.py PORT_FILE AGENT...    replaces the runtime env agent until a task needs it
 
-The second listens in the agent's place, and becomes the agent when the node calls. That call fails, and the
-node repeats it, as it does for any agent that is still starting.
+The second form listens on the agent's port, and execs the real agent when the raylet calls. That call fails,
+and the raylet retries it, as it does for any agent that is still starting.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import sys
 
 NEVER = "never"
 LOOK_SECONDS = 1.0
-"""Whether the node is still there."""
+"""How often to check that the raylet is alive."""
 
 
 def main() -> None:

@@ -1,8 +1,8 @@
-"""Lists, sets aside and deletes what the nodes have in a cluster's directory.
+"""Lists, sets aside and deletes the contents of a cluster's directory on all nodes.
 
-Only what names its cluster is touched: `cluster.json`, and directories with a member's `identity.json` or a
-history's `manifest.json`. Data of another cluster is set aside in `cluster.removed-ID/`, from where
-`--cluster-id` brings it back.
+Only entries that identify their cluster are touched: `cluster.json`, and directories with a member's
+`identity.json` or a history's `manifest.json`. Data of another cluster is set aside in `cluster.removed-ID/`,
+from where `--cluster-id` brings it back.
 
 The functions that run on nodes are closures without globals. Ray sends those by value, so they also work on a
 node that has no etcray, or another version of it. Only reading a revision needs etcray there.
@@ -37,7 +37,8 @@ class Inventory(NamedTuple):
 
 
 def machines(nodes: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """`Nodes` from Ray's descriptions, of which the first is this process's. Without any, this machine."""
+    """Build `Nodes` from Ray's node descriptions, of which the first must be this process's node. If there
+    are none, the result is this machine alone."""
     first: dict[tuple[str, str, str], str] = {}
     for node in nodes:
         machine = node["NodeManagerHostname"], node["NodeManagerAddress"], node.get("NodeName", "")
@@ -81,8 +82,8 @@ def delete(directory: Path, entries: Iterable[Entry], nodes: Nodes) -> None:
 
 
 def delete_remains(directory: Path, nodes: Nodes) -> None:
-    """Once no cluster has data there: removes etcray's logs, generated certificates and lock, and then the
-    directory if it is empty. Raises DataDirectoryError."""
+    """Remove etcray's logs, generated certificates and lock, and then the directory if it is empty. Call it
+    once no cluster has data there. Raises DataDirectoryError."""
 
     def sweep(directory: str) -> None:
         import contextlib
@@ -186,7 +187,7 @@ def _mover() -> Callable[[str, list[tuple[str, str | None]], bool], None]:
                     new.parent.mkdir(mode=0o700, exist_ok=True)
                     path.rename(new)
                 elif path.is_dir():
-                    # The files that name its cluster go last, so that a deletion can be resumed.
+                    # Files that identify the cluster go last, so that a deletion can be resumed.
                     last = ("cluster.json", "identity.json", "manifest.json")
                     for part in sorted(path.iterdir(), key=lambda one: one.name in last):
                         shutil.rmtree(part) if part.is_dir() and not part.is_symlink() else part.unlink()

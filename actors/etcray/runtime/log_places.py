@@ -1,5 +1,5 @@
-"""Where the lines of `event_log` are: on this machine, and on those over which a joined Ray has spread the
-cluster. Each place remembers how far it was read."""
+"""Collects event logs from this machine and from the cluster's other Ray nodes. Each reader keeps its own
+read offsets."""
 
 from __future__ import annotations
 
@@ -18,27 +18,27 @@ NODE_SECONDS: Final = 10.0
 """How long another machine may take to send its lines, before it is asked again."""
 
 LATE_SECONDS: Final = 0.5
-"""For so long a later round waits for it. Its lines are shown when they come."""
+"""The wait for another machine after the first poll. Late lines are returned by a later poll."""
 
 PLACES_SECONDS: Final = 10.0
-"""As often is looked for machines on which the cluster is new."""
+"""How often to check for machines that the cluster has newly started to use."""
 
 
 class Here:
-    """The files of this machine."""
+    """Reads the logs of this machine."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = str(directory)
         self._places: Places = {}
 
     def __call__(self) -> list[str]:
-        """What is new since the last call."""
+        """Return the lines written since the last call."""
         lines, self._places = EventLogReader().read(self._directory, self._places)
         return lines
 
 
 class _There:
-    """The files of another Ray node's machine, by an actor that ends with this object."""
+    """Reads the logs of another Ray node, through an actor that lives as long as this object."""
 
     def __init__(self, node: str, directory: Path) -> None:
         self._directory = str(directory)
@@ -49,13 +49,13 @@ class _There:
         self._wait_seconds = NODE_SECONDS
 
     def ask(self) -> None:
-        """Unless an answer is still to come."""
+        """Request new lines, unless a request is pending and has not timed out."""
         now = time.monotonic()
         if self._asked is None or now - self._asked_at >= NODE_SECONDS:
             self._asked, self._asked_at = self._reader.read.remote(self._directory, self._places), now
 
     def answer(self) -> list[str]:
-        """Nothing from a node that is gone, or takes too long."""
+        """The new lines. Empty if the node is gone or slow."""
         answers = ray_runtime.wait_for([self._asked], self._wait_seconds)
         self._wait_seconds = LATE_SECONDS
         if not answers:
@@ -66,10 +66,10 @@ class _There:
 
 
 class Everywhere:
-    """The files of all machines on which the cluster has actors."""
+    """Reads the logs of all machines on which the cluster has actors."""
 
     def __init__(self, status: ClusterStatus, look: Callable[[], ClusterStatus | None]) -> None:
-        """`look`: at the cluster, some time later. It may raise ClusterError."""
+        """`look` fetches the cluster's current status. It may raise ClusterError."""
         self._look = look
         self._directory = Path(status.members[0].data_directory).parent
         self._here = Here(self._directory)
@@ -77,9 +77,9 @@ class Everywhere:
         self._add_places(status)
 
     def __call__(self) -> list[str]:
-        """What is new since the last call."""
+        """Return the lines written since the last call."""
         if time.monotonic() >= self._look_at:
-            with suppress(ClusterError):  # it was stopped; its last words may be on their way
+            with suppress(ClusterError):  # the cluster has stopped, but its last lines may still arrive
                 self._add_places(self._look())
         there = list(self._there.values())
         for one in there:

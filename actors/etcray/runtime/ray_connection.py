@@ -2,7 +2,7 @@
 
 A process has one connection at a time, shared by all clusters that the program holds. It ends when the last
 of them is released; an own Ray stops when the last cluster launched in it has stopped. A connection that the
-program made itself, or has as a Ray task, is used and never ended.
+program made itself, or that it has because it is a Ray task, is used but never closed.
 
 An own Ray listens on loopback only, requires a token that is in its private `ray_directory`, has no dashboard
 unless asked, and runs its workers at normal priority (Ray's default, nice 15, starves members on a busy
@@ -33,17 +33,17 @@ from etcray.support.own_address import is_loopback
 from etcray.support.processes import descendants, process_lives, wait_until_gone
 
 RAY_OLDEST: Final = (2, 52)
-"""The first that asks for tokens; `pyproject.toml` has it, too."""
+"""The first Ray version with token authentication. Keep it in sync with `pyproject.toml`."""
 
 OBJECT_STORE_BYTES: Final = 200 * 1024 * 1024
-"""For the program's own tasks: a cluster does not use it."""
+"""The object store is only for the program's own tasks. A cluster does not use it."""
 
 CLIENT_SCHEME: Final = "ray://"
 REACH_SECONDS: Final = 5.0
 CALLS_SECONDS: Final = 5.0
-"""For the calls of other threads to end, before this process disconnects."""
+"""How long to wait for other threads' calls before disconnecting."""
 VITAL_PROCESSES: Final = ("raylet", "gcs_server")
-"""Without either, Ray can start no actor."""
+"""Ray cannot start actors if one of these is dead."""
 
 _OWN_SETTINGS: Final = {
     **actor_settings.OF_NODE,
@@ -53,14 +53,14 @@ _OWN_SETTINGS: Final = {
     "RAY_USAGE_STATS_ENABLED": "0",
     # Every process logs its statistics this often. Once a minute, that is most of an idle Ray's logs.
     "RAY_event_stats_print_interval_ms": "3600000",
-    # Ray's own processes run with the jemalloc that it brings along, and pass it on to workers if asked to.
+    # Ray's own processes use its bundled jemalloc. This makes the workers use it too.
     "RAY_LD_PRELOAD_ON_WORKERS": "1",
-    # What one thread has freed serves the next, or goes back soon: Python's threads take turns anyway.
-    # Large blocks are reused like others.
+    # One arena, because the GIL serializes threads anyway. Freed memory is reused or soon returned to the OS.
+    # Large blocks get no arena of their own, so they are reused too.
     "MALLOC_CONF": "narenas:1,dirty_decay_ms:3000,oversize_threshold:0",
-    # Ray kills workers when the machine's memory runs out, whoever uses it: supervisor first.
+    # Ray's memory monitor kills workers, the supervisor first, even if another program uses the memory.
     "RAY_memory_monitor_refresh_ms": "0",
-    # For the workers, what `on_loopback` is for this process.
+    # Keeps the workers on loopback, as `on_loopback` does for this process.
     "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
     "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0",
 }
@@ -68,23 +68,23 @@ _OWN_SETTINGS: Final = {
 
 @dataclass(frozen=True, slots=True, eq=False, weakref_slot=True)
 class RaySession:
-    """One use of this process's connection to Ray, and whose Ray it is."""
+    """One reference to this process's Ray connection."""
 
     address: str
     worker: str
-    """Ray's id of this process, which is another one after each `ray.init`."""
+    """Ray's worker id for this process. It changes with each `ray.init`."""
     is_own: bool = False
-    """Started by this process for its clusters. It goes on for as long as there is such a session."""
+    """This process started the Ray for its clusters. It runs as long as such a session exists."""
     directory: str = ""
-    """Of our own Ray."""
+    """The directory of an own Ray."""
     token_path: str = ""
-    """Of our own Ray, unless the user's settings say otherwise."""
+    """The token file of an own Ray. Empty if the user configured authentication."""
     vital: tuple[tuple[str, int], ...] = ()
-    """Of our own Ray: the names and ids of its `VITAL_PROCESSES`."""
+    """The names and process ids of an own Ray's `VITAL_PROCESSES`."""
 
     @property
     def is_connected(self) -> bool:
-        """Not if the program has called `ray.shutdown`. Ray's functions would start a new Ray then."""
+        """False once the program has called `ray.shutdown`. A call into Ray would then start a new Ray."""
         return is_connected() and ray_runtime.connection()[1] == self.worker
 
 
@@ -113,8 +113,8 @@ class _Connection:
 
 
 class _Calls:
-    """Calls into Ray from any thread. Ray hangs in a call during which the process disconnects, and starts a
-    new instance for a call after that."""
+    """Tracks calls into Ray from all threads. A call hangs if the process disconnects during it, and a call
+    after the disconnect starts a new Ray."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -178,7 +178,7 @@ def calls(session: RaySession) -> Iterator[Any]:
 
 
 def is_connected() -> bool:
-    """Whether this process is connected to a Ray. Does not import it for that."""
+    """Whether this process is connected to Ray. Does not import Ray to find out."""
     if "ray" not in sys.modules:
         return False
     import ray  # waits if another thread is importing it
@@ -205,12 +205,12 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 def hides_logs() -> bool:
-    """Whether the connection was made here, and so without the workers' output."""
+    """Whether etcray made the connection, which then does not forward the workers' output."""
     return _connection is not None and _connection.ray.is_connected
 
 
 def connected_address() -> str:
-    """HOST:PORT of the Ray that this process is connected to; with Ray Client, `ray://` and its server's."""
+    """HOST:PORT of the connected Ray, or `ray://HOST:PORT` of the server with Ray Client."""
     return ray_runtime.connection()[0]
 
 
@@ -225,8 +225,8 @@ def is_lost(session: RaySession) -> bool:
 
 
 def _dead_process(session: RaySession) -> str:
-    """The name of one in an own Ray, or nothing. Does not reap it: workers exit once their raylet is reaped,
-    and until then they serve."""
+    """The name of a dead vital process of an own Ray, or empty. Does not reap it, because workers keep
+    serving until their raylet is reaped."""
     return next((name for name, process_id in session.vital if not process_lives(process_id)), "")
 
 
@@ -234,8 +234,8 @@ def start_own(*, dashboard: bool = False) -> RaySession:
     """Start a Ray on this machine for a cluster, and connect to it; or join the one that another thread
     has connected to meanwhile. Raises RayError.
 
-    Ray gives its own processes half a minute, which may be too short for a machine that is busy with
-    something else: then what has come of it is ended, and it is started once more."""
+    Ray gives its processes 30 seconds to start, which may be too short on a busy machine. After such a
+    timeout the partial start is cleaned up and retried once."""
     with _lock:
         if is_connected():
             return join("auto", for_new_cluster=True)
@@ -258,9 +258,11 @@ def start_own(*, dashboard: bool = False) -> RaySession:
 
 
 def join(address: str, token_path: str = "", *, for_new_cluster: bool = False) -> RaySession:
-    """Connect to a running Ray: `auto`, or its HOST:PORT. In a process that is connected already, as
-    in a Ray task, that connection is used if it is the same Ray. `for_new_cluster`: if that is one of our
-    own, it is not stopped before that cluster has. Raises RayError."""
+    """Connect to a running Ray at `auto` or HOST:PORT. Raises RayError.
+
+    An existing connection to the same Ray, as in a Ray task, is reused. With `for_new_cluster`, an own Ray
+    keeps running until that cluster has stopped.
+    """
     with _lock:
         _check_version()
         if is_connected():
@@ -329,7 +331,8 @@ def _start_in(directory: Path, dashboard: bool) -> RaySession:
 
 
 def _in_lasting_thread(start: Callable[[], None]) -> None:
-    """The kernel kills Ray's processes when the thread ends that started them. The program's may end soon."""
+    """Start Ray in a thread that outlives it. The kernel kills Ray's processes when the thread that started
+    them exits, and the caller's thread may exit early."""
     outcome: Future[None] = Future()
     _own_ray_ended.clear()
 
@@ -387,7 +390,7 @@ def _check_version() -> None:
 
 
 def _check_reachable(address: str) -> None:
-    """Ray itself would try for minutes. Raises RayError."""
+    """Fail fast if nothing listens at the address; Ray would retry for minutes. Raises RayError."""
     host, _, port = address.removeprefix(CLIENT_SCHEME).rpartition(":")
     if not port.isdecimal():
         return
@@ -399,7 +402,7 @@ def _check_reachable(address: str) -> None:
 
 def started_here() -> str:
     """The address in RAY_ADDRESS, or of the Ray that this machine joined by `ray start`; empty if none
-    answers. It is where Ray itself looks for `auto`."""
+    answers. Ray resolves `auto` the same way."""
     address = os.environ.get("RAY_ADDRESS", "")
     if not address:
         directory = os.environ.get("RAY_TMPDIR") or os.environ.get("TMPDIR") or "/tmp"
@@ -415,8 +418,8 @@ def started_here() -> str:
 
 
 def leave(session: RaySession) -> None:
-    """This use is over: disconnect if it was the last one. A Ray of our own is stopped then, and its
-    processes and files are gone when this returns. Idempotent."""
+    """Release the session, and disconnect if it was the last. An own Ray is then stopped, and its processes
+    and files are gone when this returns. Idempotent."""
     with _lock:
         ours = _ours()
         if ours is None or session not in ours.sessions:
@@ -428,7 +431,8 @@ def leave(session: RaySession) -> None:
 
 
 def _ours() -> _Connection | None:
-    """The connection, if it was made here. The program may have ended it since, by `ray.shutdown`."""
+    """The connection that etcray made, if any. Cleans it up if the program has since called
+    `ray.shutdown`."""
     if _connection is not None and not _connection.ray.is_connected:
         _end(_connection)
     return _connection
@@ -441,7 +445,7 @@ def _end(ours: _Connection) -> None:
         import ray
 
         has_failed = bool(_dead_process(ours.ray))
-        # Now, because a worker that has begun to exit can no longer be recognised.
+        # List them first, because a worker that has begun to exit can no longer be recognised.
         processes = _own_processes(ours.ray.directory) if ours.ray.is_own else []
         with _calls.none():
             ray.shutdown()
@@ -464,7 +468,7 @@ _TOO_SLOW: Final = "timed out during startup"
 
 
 def _discard(directory: Path) -> None:
-    """What is left of a Ray that did not start."""
+    """Clean up the processes and files of a Ray that failed to start."""
     ray_directory.end_processes(str(directory))
     ray_directory.remove(str(directory))
 
@@ -477,5 +481,5 @@ def _has_chosen_authentication() -> bool:
 
 
 def _with_token(path: str) -> ray_settings.Changes:
-    """Settings for the token in this file. RAY_AUTH_TOKEN would take precedence."""
+    """The settings that select this token file. RAY_AUTH_TOKEN is unset, because it would take precedence."""
     return {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN_PATH": path, "RAY_AUTH_TOKEN": None}

@@ -33,14 +33,14 @@ SESSION_PATH_LENGTH: Final = len("/session_2026-01-01_00-00-00_000000_4194304/so
 PARENT_BYTES_MAX: Final = SOCKET_PATH_MAX - SESSION_PATH_LENGTH - len(f"/{PREFIX}12345678/{OPEN_DIRECTORY}")
 REFRESH_SECONDS: Final = 3600.0
 END_SECONDS: Final = 10.0
-"""For killed processes to be gone."""
+"""How long to wait for killed processes to exit."""
 
 _protected: Final[dict[Path, tuple[int, Periodic, Periodic]]] = {}
 """The descriptor that holds the lock, and the threads that refresh timestamps and trim logs."""
 
 
 def create() -> Path:
-    """A new one, protected until `remove`. Raises RayError."""
+    """Create a directory, protected from /tmp cleaners until `remove`. Raises RayError."""
     parent = "/tmp"
     try:
         chosen = os.environ.get("ETCRAY_RAY_DIR") or tempfile.gettempdir()
@@ -61,7 +61,7 @@ def create() -> Path:
 
 
 def warnings() -> Iterator[str]:
-    """If `create` does not use the directory that the user chose."""
+    """Yield a warning if `create` will not use the directory that the user chose."""
     chosen = os.environ.get("ETCRAY_RAY_DIR")
     if chosen and (reason := _why_unfit(chosen)):
         yield f"warning: using /tmp instead of ETCRAY_RAY_DIR={chosen}, which {reason}"
@@ -78,7 +78,7 @@ def _why_unfit(parent: str) -> str:
 
 
 def _refresh(directory: Path) -> bool:
-    """The timestamps of everything but log files, which may age. False if the directory is gone."""
+    """Touch everything except log files, which may expire. Returns False if the directory is gone."""
     for folder, _, files in os.walk(directory):
         is_logs = "logs" in Path(folder).relative_to(directory).parts
         for name in (".", *(() if is_logs else files)):
@@ -102,8 +102,8 @@ def write_token(directory: Path) -> Path:
 
 
 def processes_of(directory: str) -> list[int]:
-    """Those of that Ray: children of this process with the directory on their command line, and workers,
-    even without their raylet, whose standard error is a file in the directory."""
+    """The processes of the Ray in `directory`: descendants of this process with the directory on their
+    command line, and workers whose standard error is a file in it, even if their raylet is dead."""
     below = set(descendants(os.getpid()))
     inside = os.path.realpath(directory) + os.sep
     found = []
@@ -117,7 +117,7 @@ def processes_of(directory: str) -> list[int]:
 
 
 def processes_named(directory: str, names: Sequence[str]) -> tuple[tuple[str, int], ...]:
-    """Those of `processes_of` that run a program of one of these names, with it and in their order."""
+    """The name and id of each process in `processes_of` that runs one of these programs, in `names` order."""
     found = []
     for process_id in processes_of(directory):
         with suppress(OSError):
@@ -127,7 +127,7 @@ def processes_named(directory: str, names: Sequence[str]) -> tuple[tuple[str, in
 
 
 def end_processes(directory: str) -> None:
-    """Kill what is left of that Ray, and wait for it."""
+    """Kill the remaining processes of the Ray in `directory`, and wait for them to exit."""
     left = processes_of(directory)
     for process_id in left:
         with suppress(OSError):
@@ -136,7 +136,7 @@ def end_processes(directory: str) -> None:
 
 
 def remove(directory: str) -> None:
-    """Only ever a directory that `create` made, in this process or in one that has ended."""
+    """Remove a directory, but only one that `create` made, in this process or in one that has exited."""
     path = Path(directory)
     if path in _protected:
         descriptor, refreshing, trimming = _protected.pop(path)

@@ -16,15 +16,15 @@ from etcray_storage.limits import MIB
 
 TRIM_SECONDS: Final = 60.0
 FILE_BYTES_MAX: Final = 4 * MIB
-"""A larger file is emptied, after its end was copied to NAME.1."""
+"""A larger file is truncated, and its tail is saved as NAME.1."""
 KEPT_BYTES: Final = 1 * MIB
 TOTAL_BYTES_MAX: Final = 64 * MIB
 FILES_MAX: Final = 2_000
-"""Above either, the oldest files that no process has open are removed."""
+"""Above either limit, the oldest files that no process has open are removed."""
 
 
 def trim(session: Path, find_processes: Callable[[], Collection[int]]) -> None:
-    """`session`: Ray's directory of that name. `find_processes`: those that may write there."""
+    """`session` is Ray's session directory. `find_processes` lists the processes that may write there."""
     files: list[tuple[float, int, str]] = []
     for folder, _, names in os.walk(os.path.realpath(session / "logs")):
         for path in (os.path.join(folder, name) for name in names):
@@ -45,7 +45,7 @@ def trim(session: Path, find_processes: Callable[[], Collection[int]]) -> None:
 
 
 def _used_bytes(status: os.stat_result) -> int:
-    """A worker goes on writing at its old offset in an emptied file, which leaves a hole."""
+    """The size on disk. A worker keeps its old offset in a truncated file, which makes the file sparse."""
     return min(status.st_size, status.st_blocks * 512)
 
 

@@ -1,8 +1,8 @@
-"""Every use of a name that Ray does not promise to keep. No other module has one.
+"""All uses of Ray's private names. No other module may use one.
 
 A newer Ray may lack any of them. Each function says what happens then: it falls back to something public,
-does without an optimisation, or raises `MissingNameError`, which names the remedy. Whoever calls one of the
-last kind loses that feature and no other.
+does without an optimisation, or raises `MissingNameError`, which names the remedy. That error must disable
+only the feature that needs the name.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from etcray.errors import RayError
 
 RAY_NEWEST_TESTED: Final = "2.61"
 HEAD_RESOURCE: Final = "node:__internal_head__"
-"""Without it no node counts as the head, and no autoscaler is detected."""
+"""If Ray renames this resource, neither the head nor an autoscaler is detected."""
 
 _CONSTANTS: Final = "ray._private.ray_constants"
 _SERVICES: Final = "ray._private.services"
@@ -74,7 +74,7 @@ def _replaced(owner: Any, name: str, value: Any) -> Iterator[None]:
 def reload_settings(needed: Mapping[str, str] | None = None) -> None:
     """Make this process read Ray's settings from the environment again. Only while it is disconnected.
 
-    Without the names nothing is reloaded, which is an error if there are `needed` variables."""
+    If Ray lacks the private names, nothing is reloaded. That is an error if there are `needed` variables."""
     paths = "ray._raylet:Config.initialize", "ray._raylet:AuthenticationTokenLoader.reset_cache"
     loader = "ray._raylet:AuthenticationTokenLoader.instance"
     if lost := next((path for path in (*paths, loader) if _find(path) is None), None):
@@ -90,7 +90,7 @@ def reload_settings(needed: Mapping[str, str] | None = None) -> None:
 def on_loopback(*, is_needed: bool) -> Iterator[None]:
     """Make `ray.init` keep a loopback address. On Linux it would substitute the machine's external one.
 
-    Without the name, that is an error if `is_needed`, unless the user has set Ray's variable for it."""
+    If Ray lacks the private name, this raises if `is_needed`, unless the user has set Ray's variable."""
     variable = "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"
     with _constant_off("ENABLE_RAY_CLUSTER", variable, is_needed, "keep its own Ray on loopback"):
         yield
@@ -99,9 +99,9 @@ def on_loopback(*, is_needed: bool) -> Iterator[None]:
 @contextmanager
 def without_uv_upload() -> Iterator[None]:
     """Under `uv run`, Ray would upload the working directory, which may hold the cluster's data and keys, and
-    start each worker through uv. That happens only if the user sets Ray's variable for it.
+    start each worker through uv. This disables both, unless the user has set Ray's variable.
 
-    Without the name, that is an error under `uv run`."""
+    If Ray lacks the private name, this raises under `uv run`."""
     name, is_under_uv = "RAY_ENABLE_UV_RUN_RUNTIME_ENV", "UV_RUN_RECURSION_DEPTH" in os.environ
     with ExitStack() as stack:
         if name not in os.environ:
@@ -111,7 +111,7 @@ def without_uv_upload() -> Iterator[None]:
 
 @contextmanager
 def _constant_off(name: str, variable: str, is_needed: bool, purpose: str) -> Iterator[None]:
-    """A constant that Ray reads from this variable when it is imported."""
+    """Temporarily set to False a constant that Ray reads from `variable` at import."""
     with ExitStack() as stack:
         if _find(f"{_CONSTANTS}:{name}") is not None:
             stack.enter_context(_replaced(_find(_CONSTANTS), name, False))
@@ -121,7 +121,7 @@ def _constant_off(name: str, variable: str, is_needed: bool, purpose: str) -> It
 
 
 def has_token_authentication() -> bool:
-    """Only while connected. Falls back to Ray's variable."""
+    """Valid only while connected. Falls back to RAY_AUTH_MODE."""
     if is_enabled := _find("ray._private.authentication.authentication_utils:is_token_auth_enabled"):
         return bool(is_enabled())
     return os.environ.get("RAY_AUTH_MODE", "").lower() == "token"
@@ -129,7 +129,7 @@ def has_token_authentication() -> bool:
 
 def is_client() -> bool:
     """Whether this process is connected through Ray Client, and so is on no Ray node. Falls back to the
-    client's own state, which is false while it reconnects; without that there is no Ray Client."""
+    client's own state, which is false while it reconnects; if that is missing too, the result is False."""
     ask = _find("ray._private.client_mode_hook:client_mode_should_convert") or _find(
         f"{_CLIENTS}.is_connected"
     )
@@ -150,13 +150,14 @@ def client_connection() -> tuple[str, str]:
 
 
 def directory_options(temporary: str, objects: str | None) -> dict[str, str]:
-    """Keywords of `ray.init`, for its files and, if given, for its object store. It refuses an unknown one by
-    its name."""
+    """The `ray.init` keywords for its temporary directory and, if given, its object store. If Ray drops one,
+    `ray.init` fails with an error that names it."""
     return {"_temp_dir": temporary} | ({"_plasma_directory": objects} if objects else {})
 
 
 def lacks_dashboard_packages() -> bool:
-    """Without the module that imports them this is false, and Ray reports them itself."""
+    """Returns False if Ray lacks the module that imports the packages. Ray then reports missing ones
+    itself."""
     module = "ray.dashboard.optional_deps"
     try:
         import_module(module)
@@ -168,8 +169,9 @@ def lacks_dashboard_packages() -> bool:
 
 @contextmanager
 def few_prestarted_workers(most: int) -> Iterator[None]:
-    """Ray derives this flag from `num_cpus`, which stays the machine's for the program's own tasks. Without
-    the name it starts a worker for each core."""
+    """Limit the number of prestarted workers. Ray derives it from `num_cpus`, which must stay at the
+    machine's count for the program's own tasks. If Ray lacks the private name, it starts one worker per
+    core."""
     start_process = _find(f"{_SERVICES}:start_ray_process")
 
     def limited(word: str) -> str:
@@ -188,7 +190,8 @@ def few_prestarted_workers(most: int) -> Iterator[None]:
 @contextmanager
 def without_helpers() -> Iterator[None]:
     """Start Ray without the autoscaler, the log monitor and the dashboard server. `ray start` has flags for
-    the first two, `ray.init` has none. Each is a Python process; one whose name is missing is started."""
+    the first two, `ray.init` has none. Each is a Python process; it still starts if Ray lacks the private
+    method that starts it."""
 
     def start_nothing(self: Any, *_arguments: Any, **_options: Any) -> None:
         self._webui_url = ""
@@ -203,10 +206,11 @@ def without_helpers() -> Iterator[None]:
 @contextmanager
 def with_stand_in_agents(command_for: Callable[[str | None], list[str]]) -> Iterator[None]:
     """Start a node with other programs in place of its two agents. `command_for` gets the file for the port
-    of the runtime environments' agent, or None for the dashboard's.
+    of the runtime env agent, or None for the dashboard agent.
 
     A node waits for the port files; the dashboard agent's are written here with -1, as that agent does when
-    the dashboard's packages are not installed. Without any one of the names the node has Ray's agents."""
+    the dashboard's packages are not installed. If Ray lacks one of the private names, the real agents
+    start."""
     builder = "_build_python_executable_command_memory_profileable"
     in_core = ("persist_port", "get_port_filename", "RUNTIME_ENV_AGENT_PORT_NAME", *_AGENT_PORTS)
     found = [_find(f"{_NODE}.start_raylet"), _find(f"{_SERVICES}:{builder}")]
@@ -241,7 +245,8 @@ def with_stand_in_agents(command_for: Callable[[str | None], list[str]]) -> Iter
 
 def package_uploader() -> Callable[[str, bytes], str]:
     """A function that stores a zip file in the GCS; Ray's public API uploads only in `ray.init`. It returns
-    the name that Ray lacks, for `check_upload`, or nothing. Ray can send it to a node without etcray."""
+    the private name that Ray lacks, for `check_upload`, or an empty string. Ray can send it to a node without
+    etcray."""
 
     def upload(uri: str, data: bytes) -> str:
         from importlib import import_module
@@ -300,8 +305,8 @@ def live_actors() -> list[tuple[str, str]]:
 
 
 def node_usage(seconds: float) -> dict[str, tuple[float, bool]]:
-    """By node id, without draining nodes: for how many seconds the autoscaler has seen it idle, and whether
-    any of its resources is taken. Raises MissingNameError."""
+    """For each node id, excluding draining nodes: its idle seconds according to the autoscaler, and whether
+    any of its resources is in use. Raises MissingNameError."""
     purpose, messages = "stop the gateways of idle nodes", "ray.core.generated.autoscaler_pb2"
     reply_class, *live = (
         _need(f"{messages}:{name}", purpose) for name in ("GetClusterStatusReply", "RUNNING", "IDLE")
@@ -321,7 +326,7 @@ def node_usage(seconds: float) -> dict[str, tuple[float, bool]]:
 
 
 def implicit_resource(name: str) -> str:
-    """A resource that every node has once, without declaring it. Raises MissingNameError."""
+    """A resource of which every node has one unit without declaring it. Raises MissingNameError."""
     return f"{_need('ray._raylet:IMPLICIT_RESOURCE_PREFIX', 'request nodes from the autoscaler')}{name}"
 
 
@@ -345,7 +350,8 @@ def tracked_classes() -> dict[str, Any]:
 
 
 def class_id(kind: type, *, create: bool) -> str:
-    """Its id among `tracked_classes` in every process to which Ray sends it; empty if it has none."""
+    """The class's id in `tracked_classes`, the same in every process that Ray sends it to. Empty if it has
+    none."""
     if (pickling := _pickling()) is None:
         return ""
     known = pickling._DYNAMIC_CLASS_TRACKER_BY_CLASS

@@ -20,7 +20,7 @@ def notes(session: RaySession) -> Iterator[str]:
 
 
 def exposure(*, asks_for_token: bool, is_encrypted: bool) -> str:
-    """What is unsecured, or nothing."""
+    """Describe what is unsecured. Empty if Ray has both token authentication and TLS."""
     unencrypted = "SQL queries, their results and the cluster's keys are sent unencrypted"
     if not asks_for_token:
         also = "" if is_encrypted else f"; and {unencrypted}"

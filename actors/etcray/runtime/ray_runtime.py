@@ -1,4 +1,4 @@
-"""Nodes, actors and tasks of the Ray that this process is connected to, as etcray needs them."""
+"""Helpers for the nodes, actors and tasks of the connected Ray."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from etcray.support.processes import wait_until_gone
 from etcray.support.release import UNNUMBERED
 
 STATUS_SECONDS: Final = 30.0
-"""A supervisor that was killed is back well within this."""
+"""A killed supervisor restarts well within this time."""
 STOP_SECONDS: Final = 60.0
 UPLOAD_SECONDS: Final = 300.0
 
@@ -42,7 +42,7 @@ def _in_environment() -> dict[str, Any]:
 
 
 def _in_environment_on(node: str) -> dict[str, Any]:
-    """With the `actor_settings` that the node lacks. A variable of the user's own environment is kept."""
+    """The runtime environment plus the `actor_settings` that the node lacks. The user's variables win."""
     described = next((one for one in living_nodes() if one["NodeID"] == node), {})
     if not (lacking := actor_settings.lacking_on(described)):
         return _in_environment()
@@ -75,7 +75,7 @@ def upload_package(uri: str, data: bytes) -> None:
     import ray
 
     upload = ray_private.package_uploader()
-    if is_client():  # its server does not pin for a connected client
+    if is_client():  # Ray Client's server does not pin packages for a connected client
         ray_private.check_upload(ray.get(run_on(own_node(), upload, uri, data), timeout=UPLOAD_SECONDS))
     else:
         ray_private.check_upload(upload(uri, data))
@@ -106,7 +106,7 @@ def living_nodes() -> list[dict[str, Any]]:
 
 
 def nodes_from_here() -> list[dict[str, Any]]:
-    """As `living_nodes`: that of this process first, the others in a fixed order."""
+    """The live nodes: this process's node first, then the others in a fixed order."""
     here = own_node()
     return sorted(
         living_nodes(),
@@ -120,13 +120,13 @@ class Failure(Enum):
     DEAD = 1
     """The actor's process ended, or will never start."""
     UNAVAILABLE = 2
-    """It did not answer, but may again in a moment."""
+    """The actor is temporarily unreachable."""
     RAISED = 3
-    """Its own code raised."""
+    """The actor's code raised an exception."""
 
 
 def failure_of(error: BaseException) -> Failure:
-    """Ray's errors first: a task error has the class of the actor's own exception as well."""
+    """Checks Ray's errors first, because a task error is also an instance of the actor's exception class."""
     from ray.exceptions import ActorDiedError, ActorUnschedulableError, RayActorError
 
     if isinstance(error, ActorDiedError | ActorUnschedulableError):
@@ -135,28 +135,28 @@ def failure_of(error: BaseException) -> Failure:
 
 
 def problem_of(error: BaseException) -> str:
-    """What happened, in one line. Ray's own errors begin with it; where an actor's code raised, at a call
-    or when it was created, its error is the last line of a traceback."""
+    """A one-line summary: the first line of an error of Ray, or the last line of the traceback if the actor
+    raised in a method or in its constructor."""
     lines = (str(error).strip() or type(error).__name__).splitlines()
     has_raised = failure_of(error) is Failure.RAISED or "creation task" in lines[0]
     return lines[-1] if has_raised else lines[0]
 
 
 def start_problem(error: BaseException) -> str:
-    """If a task or an actor failed because of its node's software: the cause, in one line. Otherwise, as when
-    it was killed or its node is gone, nothing."""
+    """The one-line cause, if a task or actor failed because of its node's software. Empty for other failures,
+    such as a kill or a lost node."""
     from ray.exceptions import RayTaskError, RuntimeEnvSetupError
 
     lines = [line.strip() for line in re.sub(r"\x1b\[\d+m", "", str(error)).splitlines() if line.strip()]
     if isinstance(error, RuntimeEnvSetupError):
-        causes = [line for line in lines if line.startswith("ERROR: ")] or lines  # pip's
+        causes = [line for line in lines if line.startswith("ERROR: ")] or lines  # pip's error lines
         return f"Ray cannot set up its runtime environment: {causes[-1]}"
     has_raised = isinstance(error, RayTaskError) or getattr(error, "actor_init_failed", False)
     return lines[-1] if has_raised or (lines and "creation task" in lines[0]) else ""
 
 
 def node_in(error: BaseException) -> str:
-    """The address of the node that an error of Ray names, or nothing."""
+    """The node address in an error of Ray, or an empty string."""
     found = re.search(r"\bip(?:=|: )([0-9a-fA-F.:]+)", str(error))
     return found[1] if found else ""
 
@@ -169,7 +169,7 @@ def own_node() -> str:
 
 
 def own_address() -> str:
-    """That of the Ray node of this process."""
+    """The IP address of this process's Ray node."""
     import ray
 
     address: str = ray.util.get_node_ip_address()  # type: ignore[no-untyped-call]
@@ -193,7 +193,7 @@ def locator() -> Callable[[object], tuple[int, str, str]]:
 
 
 def has_method(handle: Any, name: str) -> Any:
-    """Ask an actor that may be of an older version. Returns a reference to a bool.
+    """Ask an actor, which may be of an older version, whether it has a method. Returns a reference to a bool.
 
     `hasattr` on the handle does not tell: Ray builds a handle from the class in this process. And a call of a
     method that the actor lacks kills the actor."""
@@ -226,7 +226,7 @@ def find_actor(name: str) -> Any:
 def create_actor(
     actor_class: type[Any], arguments: Sequence[Any], *, name: str, node: str, options: dict[str, Any]
 ) -> Any:
-    """A detached actor that Ray never restarts, on that node and no other, unless the options say otherwise.
+    """Create a detached actor that is pinned to `node` and never restarted, unless `options` override that.
     Raises ValueError if Ray still has an actor of that name."""
     import ray
 
@@ -238,14 +238,14 @@ def create_actor(
 
 
 def end_actor(handle: Any, *, is_kept: bool = False) -> None:
-    """End its process, and free its name unless Ray is to keep it, and start it again. Idempotent."""
+    """Kill the actor and free its name. With `is_kept`, Ray keeps the name and restarts it. Idempotent."""
     import ray
 
     ray.kill(handle, no_restart=not is_kept)
 
 
 def wait_for(references: list[Any], seconds: float) -> list[Any]:
-    """The answers that have come within so many seconds, without those that were errors."""
+    """The results that arrive within `seconds`. Errors are left out."""
     import ray
 
     if not references:
@@ -259,7 +259,7 @@ def wait_for(references: list[Any], seconds: float) -> list[Any]:
 
 
 def outcomes(references: Mapping[str, Any], seconds: float) -> dict[str, Any]:
-    """By the same keys: the answers and errors that have come within so many seconds."""
+    """The results and errors that arrive within `seconds`, under the keys of `references`."""
     import ray
 
     waiting = list(references.values())
@@ -282,7 +282,7 @@ def cancel(task: Any) -> None:
 
 
 def answer_of(reference: Any) -> Any:
-    """Wait for it, as long as it takes; None if the actor has ended."""
+    """Wait for the result without a timeout. Returns None if the actor has died."""
     import ray
 
     try:
@@ -296,7 +296,7 @@ def stop_cluster(
     is_lost: Callable[[], bool],
     prepare: Callable[[Callable[[], ClusterStatus]], None] | None = None,
 ) -> None:
-    """Have the supervisor stop all its actors, and end it. `is_lost`: the connected Ray does not run.
+    """Have the supervisor stop all its actors, and end it. `is_lost` tells whether the connected Ray is dead.
     `prepare` is called first, with a function that returns the cluster's status."""
     if is_lost():
         return
@@ -312,7 +312,7 @@ def stop_cluster(
             prepare(status)
         _answer_within(supervisor.stop.remote(), STOP_SECONDS, is_lost)
     except (ray.exceptions.RayError, TimeoutError):
-        pass  # Gone already, or beyond help: what follows ends it in any case.
+        pass  # The supervisor is dead or stuck. It is killed below in either case.
     if not is_lost():
         ray.kill(supervisor, no_restart=True)
     if process:
@@ -320,8 +320,8 @@ def stop_cluster(
 
 
 def _answer_within(reference: Any, seconds: float, is_lost: Callable[[], bool]) -> Any:
-    """As ray.get, but does not wait for a Ray of our own that is dead. That happens: a signal to a whole
-    process group, as service managers send it, ends Ray beside this process."""
+    """Like `ray.get`, but stops waiting if an own Ray has died. That happens when a service manager signals
+    the whole process group, which includes Ray."""
     import ray
 
     deadline = time.monotonic() + seconds
@@ -333,7 +333,7 @@ def _answer_within(reference: Any, seconds: float, is_lost: Callable[[], bool]) 
 
 
 def run_on(node: str, function: Callable[..., Any], *arguments: Any, is_last: bool = False) -> Any:
-    """Run a function on a Ray node; the reference to its answer. `is_last`: its worker exits afterwards."""
+    """Run a function on a Ray node and return its ObjectRef. With `is_last`, the worker exits afterwards."""
     import ray
 
     decorator: Any = ray.remote
@@ -342,7 +342,7 @@ def run_on(node: str, function: Callable[..., Any], *arguments: Any, is_last: bo
 
 
 def actor_on(node: str, actor_class: type) -> Any:
-    """An actor on a Ray node. It ends with its handle."""
+    """Create an actor on a Ray node. It exits when its handle is dropped."""
     import ray
 
     actor: Any = ray.remote(actor_class)
@@ -350,14 +350,14 @@ def actor_on(node: str, actor_class: type) -> Any:
 
 
 def on_node(node: str, *, or_elsewhere: bool = False) -> Any:
-    """Where Ray has to put something, or only should."""
+    """A node-affinity scheduling strategy, which is soft if `or_elsewhere`."""
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
     return NodeAffinitySchedulingStrategy(node, soft=or_elsewhere)
 
 
 def actor_names(prefix: str) -> list[str]:
-    """The names of etcray's living actors that begin so."""
+    """The names of etcray's live actors that start with `prefix`."""
     import ray
 
     actors = ray.util.list_named_actors(all_namespaces=True)

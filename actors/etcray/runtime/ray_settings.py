@@ -1,4 +1,4 @@
-"""Settings that apply during one `ray.init`, and the restoring of what Ray changes in the process.
+"""Applies settings for one `ray.init`, and restores the process state that Ray changes.
 
 A program may use Ray itself before, during and after its clusters, and start other processes. Ray's settings
 are environment variables, which Ray's processes inherit and the driver reads on demand. So they are set only
@@ -32,8 +32,8 @@ Changes = dict[str, str | None]
 def settings(
     changes: Changes, *, on_loopback: bool, is_new: bool = False, alone: bool = False
 ) -> Iterator[None]:
-    """For one call of `ray.init`. `is_new`: it starts a Ray. `alone`: see `without_helpers`. Raises
-    MissingNameError."""
+    """Apply `changes` around one `ray.init`. `is_new` means that the call starts a Ray, and `alone` applies
+    `without_helpers`. Raises MissingNameError."""
     before = {name: os.environ.get(name) for name in (*changes, *CHANGED_BY_RAY)}
     # Other settings are for the processes that Ray starts, or are read again when this one connects.
     needed = {name: value for name, value in changes.items() if name.startswith("RAY_AUTH") and value}
@@ -56,7 +56,7 @@ def settings(
 
 
 def put_back() -> None:
-    """After the connection has ended."""
+    """Restore the program's Ray settings and SIGTERM handler after the connection has ended."""
     ray_private.reload_settings()
     if _is_main_thread() and signal.getsignal(signal.SIGTERM) is _exit:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)

@@ -44,13 +44,13 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
     ray_address: str = ""
     """Empty until Ray runs."""
     ray_directory: str = ""
-    """Of the Ray that the launcher started; empty if it joined a running one."""
+    """The directory of the Ray that the launcher started; empty if it joined a running one."""
     token_path: str = ""
     """Ray's authentication token, if etcray generated one."""
     endpoints: tuple[str, ...] = ()
     """Empty until the cluster serves."""
     boot_id: str = ""
-    """Of the kernel, because process ids and start times repeat after a reboot. Empty: unknown."""
+    """The kernel's boot id, because process ids and start times repeat after a reboot. Empty if unknown."""
 
     @property
     def is_from_this_boot(self) -> bool:
@@ -63,7 +63,7 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def options(self) -> str:
-        """Those of `etcray up` that select this cluster's data."""
+        """The options of `etcray up` that select this cluster's data."""
         return f"--name {self.name} --data-dir {shlex.quote(str(Path(self.data_directory).parent))}"
 
 
@@ -142,14 +142,14 @@ def write(record: RunRecord, directory: Path | None = None) -> None:
 
 
 def restore(record: RunRecord, directory: Path) -> None:
-    """Write it again if it was deleted. A failure is left to the next call."""
+    """Rewrite the record if it was deleted. Errors are ignored, because the next call retries."""
     if not os.path.exists(directory / f"{record.name}.json"):
         with suppress(OptionsError):
             write(record, directory)
 
 
 def _is_foreign(path: Path) -> bool:
-    """A power loss can leave a record empty, or full of zeros."""
+    """Whether another program wrote the file. An empty or zeroed file is a record damaged by a power loss."""
     return path.exists() and bool(path.read_bytes().strip(b"\0")) and _read(path) is None
 
 

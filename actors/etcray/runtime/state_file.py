@@ -1,13 +1,12 @@
-"""What the launcher keeps on disk: `<data-dir>/<cluster name>/cluster.json`, and a lock beside it.
+"""The launcher's state on disk: `<data-dir>/<cluster name>/cluster.json`, and a lock file next to it.
 
-The file is the cluster's birth certificate: its token, its founders, its members of today and where each
-of them lives. It is written before the first member starts, atomically (write, sync, rename, sync the
-directory), and again by the supervisor with each change of the membership. Every member's directory has
-a copy: on a node where only members are, or where the file was lost or damaged, the newest copy serves in its
-place. Without either a directory holds no cluster.
+The file defines the cluster: its token, its initial and current members, and the placement of each. It is
+written atomically (write, sync, rename, sync the directory) before the first member starts, and again by the
+supervisor on each membership change. Every member's directory has a copy. The newest copy is used on a node
+that has only members, or if the file is lost or damaged. A directory with neither holds no cluster.
 
-Paths are not believed: a data directory may have been moved, so the members' directories are derived
-from where the file was found.
+Stored paths are ignored, because a data directory may have been moved. The members' directories are derived
+from the file's location.
 """
 
 from __future__ import annotations
@@ -32,11 +31,11 @@ FORMAT: Final = 1
 FILE_NAME: Final = "cluster.json"
 LOCK_NAME: Final = "launch.lock"
 RESTORING: Final = ".restoring"
-"""A directory with data that do not count yet; see `restoring`. No member can have this name."""
+"""The staging directory of an unfinished restore. No member can have this name."""
 ETCDS: Final = Path("member", "snap", "db")
-"""Where an etcd has its keys, below its data directory."""
+"""The path of etcd's database within its data directory."""
 ASIDE: Final = ".removed-"
-"""In the name of a directory whose member was removed."""
+"""Marks the directory name of a removed member."""
 OTHER_CLUSTER: Final = f"cluster{ASIDE}"
 """Followed by a cluster ID: the directory in which that cluster's data is set aside."""
 
@@ -61,8 +60,8 @@ class _Content(msgspec.Struct, kw_only=True):
 
 
 def load(directory: Path, name: str) -> ClusterSpec | None:
-    """The cluster that is stored in `directory` (the cluster's own, not the data directory above
-    it), or None. Raises DataDirectoryError if what is there cannot be used as cluster `name`."""
+    """Load the spec from the cluster's own directory (not the data directory above it), or return None.
+    Raises DataDirectoryError if the contents cannot be used as cluster `name`."""
     copies = [spec for path in _copies(directory) if (spec := _read_copy(path)) is not None]
     try:
         own = read(directory)
@@ -106,7 +105,8 @@ def is_of_other_cluster(directory: Path, spec: ClusterSpec) -> bool:
 
 
 def read(directory: Path) -> ClusterSpec | None:
-    """The spec in this very directory as it is, or None. Raises DataDirectoryError if it is damaged."""
+    """Read this directory's file only, without adjusting paths. None if there is no file. Raises
+    DataDirectoryError if it is damaged."""
     path = directory / FILE_NAME
     try:
         raw = path.read_bytes()
@@ -131,8 +131,8 @@ def read(directory: Path) -> ClusterSpec | None:
 
 
 def keep_damaged(directory: Path) -> Path | None:
-    """Before the file is replaced: if it is damaged, as by an edit, where a copy of it is kept now. Raises
-    DataDirectoryError."""
+    """If the file is damaged, for example by an edit, save a copy and return its path. Call this before
+    replacing the file. Raises DataDirectoryError."""
     try:
         read(directory)
     except DamagedFileError:
@@ -147,12 +147,12 @@ def keep_damaged(directory: Path) -> Path | None:
 
 
 def _copies(directory: Path) -> list[Path]:
-    """The members' directories that hold one. Those of removed members were set aside, and do not count."""
+    """The member directories that have a copy of the file, except those of removed members."""
     return sorted(path.parent for path in directory.glob(f"*/{FILE_NAME}") if ASIDE not in path.parent.name)
 
 
 def _read_copy(directory: Path) -> ClusterSpec | None:
-    """A damaged copy is none: there are others."""
+    """Returns None for a damaged copy, because other copies can be used."""
     try:
         return read(directory)
     except DataDirectoryError:
@@ -167,7 +167,7 @@ def copy_directories(cluster_directory: Path) -> list[Path]:
 
 
 def set_aside(member_directory: Path) -> None:
-    """Out of the way, but not gone: the directory of a member that was removed. Its place is free then."""
+    """Rename a removed member's directory, which keeps its data and frees its path."""
     if member_directory.is_dir():
         number = 1
         while (target := member_directory.with_name(f"{member_directory.name}{ASIDE}{number}")).exists():
@@ -195,7 +195,7 @@ def save(directory: Path, spec: ClusterSpec) -> None:
 
 
 def make_directory(directory: Path) -> None:
-    """Create the cluster's directory, readable by its owner only, and see that it can be written."""
+    """Create the cluster's directory, readable by its owner only, and check that it is writable."""
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
@@ -209,9 +209,9 @@ def make_directory(directory: Path) -> None:
 
 
 class LaunchLock:
-    """Held by the process that launched the cluster, for as long as it has it in its hands.
+    """Held by the launching process for as long as it manages the cluster.
 
-    The lock is the kernel's (flock), so it goes with the process; the file stays, always.
+    It is an flock, so the kernel releases it when the process exits. Releasing it leaves the file in place.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -249,8 +249,8 @@ class LaunchLock:
 
 
 def _at_home(spec: ClusterSpec, directory: Path) -> ClusterSpec:
-    """The spec with the members' directories where the file was found. Members on other nodes have
-    the same path there: the data directory is one path for the whole cluster."""
+    """Rebase the member and history directories onto `directory`. This also holds for members on other nodes,
+    because the data directory has the same path on every node."""
     members = tuple(
         msgspec.structs.replace(member, data_directory=str(directory / member.name))
         for member in spec.members
@@ -262,7 +262,7 @@ def _at_home(spec: ClusterSpec, directory: Path) -> ClusterSpec:
 
 
 def _refuse_orphans(directory: Path) -> None:
-    """Members' data without any cluster file is never silently taken for a new cluster."""
+    """Raise if there is member data but no cluster file, so that it is never mistaken for a new cluster."""
     if not directory.is_dir():
         return
     refuse_etcds(directory)
@@ -278,7 +278,7 @@ def _refuse_orphans(directory: Path) -> None:
 
 
 def refuse_etcds(directory: Path) -> None:
-    """Whoever starts etcray with an etcd's options expects its keys, not an empty cluster beside them."""
+    """Raise if the directory holds etcd's data: the user expects those keys, not a new empty cluster."""
     if (directory / ETCDS).exists():
         raise DataDirectoryError(
             f"{directory} has the data of an etcd: choose another --data-dir, and import the data with "
