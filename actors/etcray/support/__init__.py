@@ -12,4 +12,6 @@ release        the version of etcray that this process runs
 clean_output   keeps Ray's messages out of a command's standard output
 terminal       escapes untrusted text
 tls_files      reads certificates and keys
+tls_session    TLS over memory buffers
+periodic       a background thread that repeats an action
 """

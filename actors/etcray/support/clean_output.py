@@ -14,7 +14,7 @@ class _Diverting:
         self._output = output
 
     def write(self, text: str) -> int:
-        # The whole stack, because Ray may replace `print` by a function of its own.
+        # Check the whole stack, because Ray may replace `print` with a function of its own.
         modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_stack(sys._getframe(1)))
         is_thread_of_ray = all(module.startswith("ray.") or module == "threading" for module in modules)
         return (sys.stderr if is_thread_of_ray else self._output).write(text)
@@ -25,7 +25,7 @@ class _Diverting:
 
 @contextmanager
 def ray_messages_on_stderr() -> Iterator[None]:
-    """Ray tells every driver of dead workers and nodes on `sys.stdout`, even with `log_to_driver=False`."""
+    """Ray prints worker and node deaths to every driver's `sys.stdout`, even with `log_to_driver=False`."""
     if sys.stdout is None:  # it was closed when the process started
         yield
         return

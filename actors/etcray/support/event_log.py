@@ -1,14 +1,14 @@
-"""What an actor did and met, for people who ask later: a small file beside the data, a line for each event.
+"""Writes an actor's event log: a small file next to the data, with one line per event.
 
     2026-12-20T10:15:01.123Z member2 slow_write seconds=0.412
     2026-12-20T10:15:01.140Z supervisor died who=member1 reason="process 4711 ended"
 
 Each line begins with the time, in UTC, and the actor, so the files of all actors can be sorted into one:
-`log_files` reads them, `etcray logs` shows them. Whoever notes something never waits: a thread that may wait
-for the disk writes it. What cannot be written is left out: nobody depends on it.
+`log_files` reads them, `etcray logs` shows them. Recording an event never blocks: another thread writes it to
+disk. An event that cannot be written is dropped, because nothing depends on the log.
 
-If ETCRAY_FAILURE_LOG names a file, deaths and internal errors are also appended to that, without a rate
-limit. It outlasts data directories, so that tests and benchmarks can tell that a cluster had to heal.
+If ETCRAY_FAILURE_LOG names a file, deaths and internal errors are also appended there, without a rate limit.
+That file outlasts data directories, so tests and benchmarks can detect that a cluster had to recover.
 """
 
 from __future__ import annotations
@@ -30,46 +30,46 @@ from pathlib import Path
 from typing import Final
 
 FILE_NAME: Final = "events.log"
-"""In the directory of an actor that has one. Those of the others are beside these: see `beside`."""
+"""The log's name in an actor's own directory. For actors without a directory, see `beside`."""
 
 BYTES_MAX: Final = 1024 * 1024
-"""Then it becomes `events.log.1`, in place of the one before."""
+"""At this size the file is rotated to `events.log.1`, which replaces the previous one."""
 
 NOTES_MAX: Final = 1_000
-"""That are not written yet; above it the oldest are forgotten."""
+"""The limit on queued events. Above it, the oldest are dropped."""
 
 LINES_MAX: Final = 10
 PERIOD_SECONDS: Final = 60.0
-"""So many events of one sort are written in so long. Further ones are only counted."""
+"""At most `LINES_MAX` events of one kind are written per period. Further ones are only counted."""
 
 WRITE_SECONDS: Final = 0.25
-"""Between two rounds of a log that writes by itself."""
+"""The interval of the background writer."""
 
 STUCK_SECONDS: Final = 1.0
-"""How long a last word waits for another thread that writes."""
+"""How long `write` and `close` wait for another thread that is writing."""
 
 TEXT_MAX: Final = 8_192
-"""Characters of one value."""
+"""The maximum length of a field's value, in characters."""
 
 FAILURE_LOG: Final = "ETCRAY_FAILURE_LOG"
 FAILURES: Final = frozenset({"died", "failed", "cannot_open", "request_failed", "internal_error"})
-"""The events that are copied there."""
+"""The events that are copied to the failure log."""
 PLANNED_STOP: Final = "planned_stop"
-"""Only there: a rolling restart is about to end this `process`."""
+"""Written only to the failure log: a rolling restart is about to end the named `process`."""
 
 NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 
 Value = str | int | float
 Note = Callable[..., None]
-"""As `EventLog.note`, for those who need nothing else of it."""
+"""The type of `EventLog.note`, for code that only records events."""
 
 
 def nothing(_event: str, **_fields: Value) -> None:
-    """A `Note` for whoever has no log."""
+    """A `Note` that discards the event."""
 
 
 def add_to_failure_log(at: float, actor: str, event: str, fields: dict[str, Value]) -> None:
-    """Nothing without the variable. Unless the fields name a `process`, it is this one."""
+    """Does nothing unless ETCRAY_FAILURE_LOG is set. The `process` field defaults to this process."""
     if path := os.environ.get(FAILURE_LOG):
         when = datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         line = f"{when} {quoted(actor)} {described(event, {'process': os.getpid(), **fields})}\n"
@@ -81,15 +81,15 @@ def add_to_failure_log(at: float, actor: str, event: str, fields: dict[str, Valu
 
 
 def _is_abandoned_call(record: LogRecord) -> bool:
-    """A call was refused or could not be made, after its caller had left. asyncio logs that as an error. The
-    classes are known by name, because the transport imports this package."""
+    """Whether this is asyncio's error about a call that was refused or unreachable after its caller had
+    stopped waiting. Classes are matched by name, because the transport imports this package."""
     kind = record.exc_info[0] if record.exc_info else None
     is_refusal = kind is not None and kind.__name__ in ("EtcdError", "MemberUnreachableError")
     return is_refusal and "Future exception was never retrieved" in record.getMessage()
 
 
 class ErrorHandler(logging.Handler):
-    """Notes as `internal_error` what the servers' code, or asyncio for it, logs as an error."""
+    """Records errors logged by etcray's server code or by asyncio as `internal_error` events."""
 
     def __init__(self, note: Note) -> None:
         super().__init__(logging.ERROR)
@@ -103,7 +103,7 @@ class ErrorHandler(logging.Handler):
 
 
 def note_logged_errors(note: Note) -> None:
-    """For the process of an actor. They still go to its standard error too."""
+    """Record the errors logged in an actor's process. They also still go to standard error."""
     root = logging.getLogger()
     if not root.handlers:
         root.addHandler(logging.StreamHandler())
@@ -112,11 +112,11 @@ def note_logged_errors(note: Note) -> None:
 
 class _File(RotatingFileHandler):
     def handleError(self, record: LogRecord) -> None:
-        """The disk may be full: there are others who say so."""
+        """Ignore write errors. A full disk is reported elsewhere."""
 
 
 class EventFile:
-    """The lines of one actor. It never holds more than two files of `bytes_max`."""
+    """One actor's log on disk: at most two files of `bytes_max` each."""
 
     def __init__(self, path: Path, actor: str, bytes_max: int) -> None:
         self._actor = quoted(actor)
@@ -126,18 +126,18 @@ class EventFile:
         self._file.setFormatter(formatter)
 
     def write(self, at: float, text: str) -> None:
-        """`text`: see `described`."""
+        """`text` is an event formatted by `described`."""
         record = LogRecord(self._actor, INFO, "", 0, text, None, None)
         record.created, record.msecs = at, at % 1 * 1000
         self._file.handle(record)
 
     def close(self) -> None:
-        with suppress(OSError):  # of what the disk did not take
+        with suppress(OSError):  # flushing fails if the disk is full
             self._file.close()
 
 
 class _Sort:
-    """How many events of one sort there were since `since`."""
+    """Counts the events of one kind in the period that began at `since`."""
 
     def __init__(self, since: float) -> None:
         self.since = since
@@ -146,7 +146,7 @@ class _Sort:
 
 
 class EventLog:
-    """All of it may be called from any thread."""
+    """A buffered, rate-limited event log. Thread-safe."""
 
     def __init__(self, path: Path, actor: str) -> None:
         self._notes: deque[tuple[float, str, dict[str, Value]]] = deque(maxlen=NOTES_MAX)
@@ -159,16 +159,17 @@ class EventLog:
         self._runner: threading.Thread | None = None
 
     def note(self, event: str, **fields: Value) -> None:
-        """Something happened. Never waits. `event` is one of a few words: others are values."""
+        """Queue an event without blocking. `event` must come from a small fixed set; details go in
+        `fields`."""
         self._notes.append((time.time(), event, fields))
 
     def start(self, look: Callable[[], None] = lambda: None) -> None:
-        """Write by itself from now on. `look` is called before, to note what is not as it was."""
+        """Start the background writer. It calls `look` before each write, to record state changes."""
         self._runner = threading.Thread(target=self._run, args=(look,), name="event-log", daemon=True)
         self._runner.start()
 
     def write(self, *, is_last: bool = False) -> None:
-        """Write what was noted. Only this waits for the disk."""
+        """Write the queued events. Blocks on disk I/O."""
         if self._is_closed or not self._writing.acquire(timeout=STUCK_SECONDS):
             return
         try:
@@ -182,7 +183,7 @@ class EventLog:
             self._writing.release()
 
     def close(self) -> None:
-        """Write what is left. Idempotent; what is noted later is lost."""
+        """Write the remaining events. Idempotent; later events are lost."""
         self._closing.set()
         if self._runner is not None:
             self._runner.join(STUCK_SECONDS)
@@ -207,7 +208,7 @@ class EventLog:
             sort.omitted += 1
 
     def _sum_up(self, before: float) -> None:
-        """Say how many were left out of each sort that began by then."""
+        """Write the count of omitted events for each period that began at or before `before`."""
         for event in [event for event, sort in self._sorts.items() if sort.since <= before]:
             self._end(event)
 
@@ -218,7 +219,7 @@ class EventLog:
 
 
 def beside(cluster_directory: str, actor: str) -> Path:
-    """The file of an actor that has no directory of its own. The cluster's may not be on its machine yet."""
+    """The log path for an actor without its own directory. Creates the cluster's directory if needed."""
     directory = Path(cluster_directory)
     with suppress(OSError):  # then there is no log
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -226,12 +227,12 @@ def beside(cluster_directory: str, actor: str) -> Path:
 
 
 def described(event: str, fields: dict[str, Value]) -> str:
-    """An event, and its fields."""
+    """Format an event as `event name=value ...`."""
     return " ".join((event, *(f"{name}={shown(value)}" for name, value in fields.items())))
 
 
 def shown(value: Value) -> str:
-    """A number as one; a text that looks like one in quotes."""
+    """Format a field's value. A string that looks like a number is quoted."""
     if isinstance(value, float):
         return f"{value:.3f}"
     if isinstance(value, int):
@@ -240,12 +241,12 @@ def shown(value: Value) -> str:
 
 
 def quoted(text: str) -> str:
-    """As it is if it is one plain word, else as a string of JSON."""
+    """Return a plain word unchanged, and anything else as a JSON string."""
     return text if re.fullmatch(r"[\w.-]+", text) else json.dumps(text)
 
 
 def own_output() -> str:
-    """The file into which this process writes its errors, as Ray has its actors do. Empty if it is none."""
+    """The file to which Ray redirected this process's standard error. Empty if that is not a file."""
     try:
         path = Path("/proc/self/fd/2").readlink()
     except OSError:
@@ -254,7 +255,7 @@ def own_output() -> str:
 
 
 def output_of(process_id: int) -> str:
-    """The same of another actor of Ray's on this machine, which may have ended. Empty if there is none."""
+    """The standard error file of another Ray worker on this machine, live or dead. Empty if not found."""
     own = own_output()
     found = Path(own).parent.glob(f"worker-*-{process_id}.err") if own else ()
     return str(next(iter(found), ""))

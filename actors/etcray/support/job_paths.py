@@ -1,8 +1,8 @@
 """Resolves the paths and URLs that users give, and keeps data out of Ray's package cache.
 
-A job with a `working_dir` runs in a copy of that directory. Ray names the copy by its content and deletes it
-when it likes, so the next submission has another one. Relative paths of data start at the home directory
-there.
+A job with a `working_dir` runs in a copy of that directory. Ray names the copy by its content and may delete
+it at any time, so the next submission gets a different one. In such a job, relative data paths are resolved
+against the home directory.
 """
 
 from __future__ import annotations
@@ -84,12 +84,13 @@ def lasting(path: str | os.PathLike[str]) -> Path:
 
 
 def to_read(path: str | os.PathLike[str]) -> Path:
-    """A directory that came with the job, or else that an earlier job wrote through `lasting`."""
+    """Resolve a path for reading: one shipped with the job, else one that an earlier job got from
+    `lasting`."""
     given = local(path).expanduser()
     return given if given.exists() or not is_cached(given) else lasting(given)
 
 
 @lru_cache(32)
 def _warn(text: str) -> None:
-    """Once for each text."""
+    """Log each distinct warning once."""
     logging.getLogger("etcray").warning(text)

@@ -1,7 +1,7 @@
-"""Reads what `event_log` wrote: all files of one cluster on one machine, from wherever one was before.
+"""Reads the event logs of one cluster on one machine, resuming where the last read ended.
 
-A file that is full is renamed, and keeps its inode. So a place is an inode and what was read of it, and
-nothing is missed or read twice across a rotation.
+Rotation renames a file and keeps its inode. Read offsets are kept by inode, so no line is missed or read
+twice across a rotation.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from typing import Any, Final, NamedTuple
 from etcray.support.event_log import NUMBER
 
 PATTERNS: Final = ("*.log", "*.log.1", "*/leader.log", "*/leader.log.1", "*/events.log", "*/events.log.1")
-"""In a cluster's directory. Those of members that were removed are among them."""
+"""Globs relative to a cluster's directory. They also match the logs of removed members."""
 
 Places = dict[int, int]
-"""How much was read of each file, by its inode."""
+"""The read offset of each file, by inode."""
 
 _TIME: Final = r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)"
 _TEXT: Final = r'("(?:[^"\\]|\\.)*"|\S+)'
@@ -29,10 +29,10 @@ _FIELD: Final = re.compile(rf" (\w+)={_TEXT}")
 
 
 class Event(NamedTuple):
-    """One line."""
+    """One parsed log line."""
 
     time: str
-    """As written: in UTC, so that texts are in the order of time."""
+    """The timestamp as written. It is in UTC, so the strings sort by time."""
     actor: str
     event: str
     fields: dict[str, Any]
@@ -44,10 +44,10 @@ class Event(NamedTuple):
 
 
 class EventLogReader:
-    """Keeps nothing, so that an answer that was lost can be asked for again."""
+    """Stateless, so a call whose reply was lost can be repeated."""
 
     def read(self, directory: str, places: Places) -> tuple[list[str], Places]:
-        """The whole lines behind these places, and the places behind those."""
+        """Return the complete lines after these offsets, and the new offsets."""
         lines: dict[Path, list[str]] = {}
         reached: Places = {}
         for path in sorted(path for pattern in PATTERNS for path in Path(directory).glob(pattern)):
@@ -55,12 +55,12 @@ class EventLogReader:
                 inode = os.fstat(file.fileno()).st_ino
                 if inode not in reached:
                     lines[path], reached[inode] = _read_behind(file, places.get(inode, 0))
-        # A file is read before its older part, which it may become meanwhile; its lines come behind.
+        # `x.log` is read before `x.log.1` in case it is rotated meanwhile, but its lines go last.
         return [line for path in sorted(lines, reverse=True) for line in lines[path]], reached
 
 
 def _read_behind(file: Any, place: int) -> tuple[list[str], int]:
-    """A file that is shorter than what was read of it is another one, with the inode of one that is gone."""
+    """A file shorter than the offset is a new file with a reused inode, and is read from the start."""
     place = place if place <= file.seek(0, 2) else 0
     file.seek(place)
     whole, newline, _ = file.read().rpartition(b"\n")
@@ -68,7 +68,7 @@ def _read_behind(file: Any, place: int) -> tuple[list[str], int]:
 
 
 def parse(line: str) -> Event | None:
-    """None if it is no event: an older etcray left other notes there."""
+    """None if the line is not an event, such as a line written by an older etcray."""
     found = _LINE.fullmatch(line)
     if found is None:
         return None
@@ -78,8 +78,8 @@ def parse(line: str) -> Event | None:
 
 
 def in_order(lines: Iterable[str], actor: str | None = None) -> list[Event]:
-    """The events among them, by time; only those of one actor if it is given. What several Ray nodes on one
-    machine have read is there once."""
+    """Parse the lines and sort them by time, optionally for one actor only. Duplicates are dropped, because
+    several Ray nodes on one machine read the same files."""
     events = (event for line in dict.fromkeys(lines) if (event := parse(line)) is not None)
     return sorted((event for event in events if actor in (None, event.actor)), key=lambda event: event.time)
 

@@ -1,4 +1,4 @@
-"""The address by which others reach this machine. Linux knows it: no name is looked up, nothing is sent."""
+"""Finds this machine's network address by asking Linux, without DNS lookups or network traffic."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 _SIOCGIFADDR: Final = 0x8915
-"""Asks for the IPv4 address of an interface."""
+"""The ioctl that returns an interface's IPv4 address."""
 _EVERYWHERE: Final = "00000000"
 """The destination of a default route."""
 _GLOBAL: Final = "00"
@@ -18,8 +18,8 @@ _GLOBAL: Final = "00"
 
 
 def outer_address(*, is_ipv6: bool) -> str:
-    """That of the interface with the default route, or else of any; loopback if there is no other. With
-    `is_ipv6` an IPv6 address if there is one."""
+    """The address of the interface with the default route, else of any other, else loopback. With `is_ipv6`,
+    an IPv6 address is preferred."""
     return (_ipv6_address() if is_ipv6 else "") or _ipv4_address() or ("::1" if is_ipv6 else "127.0.0.1")
 
 
@@ -31,7 +31,7 @@ def _ipv4_address() -> str:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
             try:
                 answer = fcntl.ioctl(any_socket, _SIOCGIFADDR, request)
-            except OSError:  # It has none.
+            except OSError:  # the interface has no IPv4 address
                 continue
         return socket.inet_ntoa(answer[20:24])
     return ""

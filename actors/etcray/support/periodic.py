@@ -1,4 +1,4 @@
-"""A background thread for the small repairs that keep a cluster's files through the host's housekeeping."""
+"""A background thread for periodic tasks, such as protecting a cluster's files from the host's cleanup."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 
 class Periodic:
-    """Calls `action` every so many seconds until it returns False or `stop` is called. It must not raise."""
+    """Calls `action` every `seconds` until it returns False or `stop` is called. `action` must not raise."""
 
     def __init__(self, name: str, seconds: float, action: Callable[[], bool]) -> None:
         self._stopped = threading.Event()

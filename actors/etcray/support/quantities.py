@@ -77,27 +77,27 @@ def parse_count(text: str) -> int:
 
 
 def parse_limit(text: str | None, parse: Callable[[str], int]) -> Limit:
-    """`off`, or what `parse` makes of it. Raises OptionsError."""
+    """Parse `off` as OFF, and any other text with `parse`. Raises OptionsError."""
     if text is None:
         return None
     return OFF if text.strip().lower() == OFF else parse(text)
 
 
 def show_seconds(seconds: int) -> str:
-    """In the largest unit that holds it exactly."""
+    """Format the value in the largest unit that divides it evenly."""
     unit = max((unit for unit, size in _SECONDS.items() if seconds % size == 0), key=_SECONDS.__getitem__)
     return f"{seconds // _SECONDS[unit]}{unit}"
 
 
 def show_duration(seconds: float) -> str:
-    """As `parse_duration` reads it."""
+    """Format a duration so that `parse_duration` can read it."""
     if seconds % 1:
         return f"{seconds * 1000:f}".rstrip("0").rstrip(".") + "ms"
     return show_seconds(int(seconds)) if seconds else "0"
 
 
 def show_size(count: float) -> str:
-    """About so much."""
+    """Format a byte count, rounded for display."""
     for unit in ("B", "KiB", "MiB"):
         if count < 1024:
             return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
@@ -106,16 +106,16 @@ def show_size(count: float) -> str:
 
 
 def show_key(key: bytes) -> str:
-    """For people: harmless, and with what is no text written out."""
+    """Format a key for display, with control characters and invalid UTF-8 escaped."""
     return harmless(key.decode(errors="surrogateescape"))
 
 
 def show_time(time_ms: int) -> str:
-    """As a clock here shows it."""
+    """Format a timestamp in the local time zone."""
     return datetime.fromtimestamp(time_ms / 1000).astimezone().isoformat(" ", "milliseconds")
 
 
 def show_bytes(count: int) -> str:
-    """In the largest unit that holds it exactly."""
+    """Format the value in the largest unit that divides it evenly."""
     unit = max((unit for unit, size in _BYTES.items() if count % size == 0), key=_BYTES.__getitem__)
     return f"{count // _BYTES[unit]}{unit.upper()}"

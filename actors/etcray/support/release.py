@@ -6,7 +6,7 @@ from importlib import metadata
 from typing import Final
 
 UNNUMBERED: Final = "0.1.0"
-"""That of all releases whose actors do not report one."""
+"""The version assumed for releases whose actors do not report one."""
 
 
 def _installed() -> str:

@@ -1,8 +1,7 @@
-"""Text that a terminal shows and does not obey.
+"""Escapes untrusted text for a terminal.
 
-Keys and values are anybody's bytes. A terminal takes some of them for commands: they clear the screen, change
-the title, turn the direction of writing round, or make it answer as if somebody typed. So on their way to a
-terminal they are written as what they are: `\\x1B`.
+Keys and values are arbitrary bytes. Control sequences in them could clear the screen, change the title,
+reverse the text direction or inject input. So they are printed to a terminal as escapes, such as `\\x1B`.
 """
 
 from __future__ import annotations
@@ -14,22 +13,22 @@ from typing import Final, TextIO
 _COMMANDS: Final = re.compile(
     r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069\udc80-\udcff]|\r(?!\n)"
 )
-"""Control characters, but for tabs and ends of lines; what turns the direction of writing round; and bytes
-that are no UTF-8, as Python keeps them."""
+"""Matches control characters except tabs and line endings, bidirectional controls, and the surrogates that
+represent invalid UTF-8."""
 
 
 def harmless(text: str) -> str:
-    """The text with its commands written out."""
+    """Escape control characters and invalid UTF-8."""
     return _COMMANDS.sub(_written_out, text)
 
 
 def harmless_json(text: str) -> str:
-    """Encoded JSON without commands, and with the same meaning."""
+    """Escape control characters in encoded JSON without changing its value."""
     return _COMMANDS.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def say(text: str, file: TextIO | None = None) -> None:
-    """Print a line: harmless on a terminal, unchanged anywhere else."""
+    """Print a line, escaped if the output is a terminal."""
     target = sys.stdout if file is None else file
     print(harmless(text) if target.isatty() else text, file=target)
 

@@ -1,19 +1,17 @@
 # etcray: compiled
-"""A clock for patience: time that nobody could have used does not count.
+"""A timeout clock that skips process pauses.
 
-A machine may stand still, and all that runs on it: a virtual machine that is moved or saved, a container
-that has used up its share, a laptop that sleeps. When it goes on, the system's clock has jumped. Whoever
-waits then finds that his time-out has passed, although the other side had no chance to answer in time, nor
-he to hear it. So whoever is patient with others goes by this clock, on which a jump is a single tick. etcd's
-members count the ticks of a timer, to the same end.
+A whole machine can pause: a VM is migrated or snapshotted, a container is throttled, a laptop sleeps. On
+resume the system clock has jumped, and timeouts expire although the peer had no chance to reply, nor the
+caller to receive the reply. Timeouts on peers therefore use this clock, which counts a jump as one tick.
+etcd's members count timer ticks for the same reason.
 
-The clock has to be read more often than once a tick by whoever keeps time, as long as somebody is waited
-for. A longer gap then means that the process did not run, or had no time for this, which is the same to who
-waits. Under a process that is starved the clock runs slow, but it never stands: each look at it is worth up
-to a tick, so whoever is gone is given up after so many looks.
+While a timeout is pending, the clock must be read more than once per tick. A longer gap then means that the
+process was paused or too busy, which is the same for a timeout. In a starved process the clock runs slow but
+never stops: each read advances it by up to a tick, so a dead peer times out after a bounded number of reads.
 
-Nothing that has to be true may depend on it, as on any other clock: a process may stand still alone. What a
-client believes about its own lease goes by real time.
+Safety must not depend on this or any other clock, because one process can pause while the others run. A
+client tracks the expiry of its own lease in real time.
 """
 
 from __future__ import annotations
@@ -27,11 +25,11 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 TICK_SECONDS: Final = 0.1
-"""For patience of a second or more."""
+"""The default tick, suitable for timeouts of a second or more."""
 
 
 class TickClock:
-    """Seconds, monotonic. Call it for a reading, from any thread."""
+    """A monotonic clock in seconds. Call it to read it. Thread-safe."""
 
     def __init__(self, monotonic: Callable[[], float], tick_seconds: float = TICK_SECONDS) -> None:
         """`monotonic` is the system's clock."""
@@ -40,7 +38,7 @@ class TickClock:
         self._lock = threading.Lock()
         self._read_at = monotonic()
         self._lost = 0.0
-        """What the system's clock has jumped over so far."""
+        """The total time skipped so far."""
 
     def __call__(self) -> float:
         with self._lock:
@@ -51,8 +49,7 @@ class TickClock:
             return now - self._lost
 
     def wait(self, attempt: Callable[[float], bool], seconds: float) -> bool:
-        """Have `attempt` wait for something, for as long as it is told, until it says that it has it. False
-        if so many seconds of this clock were not enough."""
+        """Call `attempt(timeout)` until it returns True. Returns False after `seconds` on this clock."""
         deadline = self() + seconds
         left = seconds
         while not attempt(min(left, self.tick_seconds / 2)):
@@ -62,8 +59,7 @@ class TickClock:
         return True
 
     async def within(self, seconds: float, call: Awaitable[T]) -> T:
-        """What the call returns. Raises TimeoutError, and cancels it, if so many seconds of this clock were
-        not enough."""
+        """Await `call`. After `seconds` on this clock, cancel it and raise TimeoutError."""
         task = asyncio.ensure_future(call)
         deadline = self() + seconds
         try:
@@ -78,5 +74,5 @@ class TickClock:
 
 
 def wall_ms() -> int:
-    """The time of day, in milliseconds since 1970: for records, never for patience."""
+    """Unix time in milliseconds. Use it for timestamps, never for timeouts."""
     return time.time_ns() // 1_000_000

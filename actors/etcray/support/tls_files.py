@@ -96,7 +96,7 @@ def source(path: str, what: str, content: bytes | None) -> Iterator[str]:
 
 
 def _unnamed_file(content: bytes) -> IO[bytes]:
-    """In memory if possible, because it may hold a key. The caller closes it."""
+    """An unnamed temporary file, in memory if possible because it may hold a key. The caller closes it."""
 
     def written(directory: str | None) -> IO[bytes]:
         with ExitStack() as on_error:
@@ -118,7 +118,7 @@ def load_identity(
     key: str,
     contents: tuple[bytes | None, bytes | None] = (None, None),
 ) -> None:
-    """Load our own certificate chain and key; `contents` in place of the files. Raises TlsFileError."""
+    """Load our certificate chain and key, from `contents` if given. Raises TlsFileError."""
     try:
         with source(certificate, "certificate", contents[0]) as chain, source(key, "key", contents[1]) as own:
             context.load_cert_chain(chain, own, password=bytes)  # or OpenSSL would prompt for one
@@ -134,7 +134,7 @@ def load_identity(
 
 
 def load_authorities(context: ssl.SSLContext, path: str, content: bytes | None = None) -> None:
-    """Load trusted certificates; `content` in place of the file. Raises TlsFileError."""
+    """Load trusted certificates, from `content` if given. Raises TlsFileError."""
     before = context.cert_store_stats()["x509"]
     try:
         with source(path, "CA certificate", content) as readable:

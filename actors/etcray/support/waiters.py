@@ -1,9 +1,9 @@
 # etcray: compiled
-"""Waiting for something that another thread, or a later turn of the same one, brings.
+"""Waiting for a value from another thread, or from a later step of the same thread.
 
-A call that has to wait is written as a generator (`Steps`): it yields what it waits for and goes on when
-that is resolved, or the time is up. So the same code runs on a thread that blocks (`run`), and in a
-simulation that has one thread for everything.
+A call that has to wait is written as a generator (`Steps`): it yields a waiter, and resumes when that is
+resolved or times out. So the same code runs on a blocking thread (`run`) and in the single-threaded
+simulation.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ T = TypeVar("T")
 
 
 class Waiter(Generic[T]):
-    """One wait for one value. A bare lock: half the cost of a threading.Event."""
+    """A one-shot future. It uses a bare lock, which costs half as much as a threading.Event."""
 
     __slots__ = ("_lock", "_then", "value")
 
     def __init__(self) -> None:
         self.value: T | None = None
-        """None after the wait: given up (leadership lost, member stopping), or not there in time."""
+        """None after the wait means that it timed out or was aborted (leadership lost, member stopping)."""
         self._lock = threading.Lock()
         self._lock.acquire()
         self._then: Callable[[], None] | None = None
 
     def resolve(self, value: T | None) -> None:
-        """At most once: whoever resolves a waiter has first taken it out of its table."""
+        """Call at most once. Callers ensure that by first removing the waiter from its table."""
         self.value = value
         self._lock.release()
         then = self._then
@@ -36,16 +36,18 @@ class Waiter(Generic[T]):
             then()
 
     def then(self, call: Callable[[], None]) -> None:
-        """Instead of `wait`: have something done when it is resolved, by whoever resolves it, who may hold
-        the driver's mutex. It is done now if it is resolved already; and it may be done twice, if that
-        happens at this moment."""
+        """Register a callback instead of blocking in `wait`.
+
+        It runs on the resolving thread, which may hold the driver's mutex, or at once if the waiter is
+        already resolved. It may run twice if this call races with `resolve`.
+        """
         self._then = call
         if not self._lock.locked():
             call()
 
     @property
     def is_resolved(self) -> bool:
-        """For whoever waits without blocking. False after `wait`, which takes it."""
+        """For polling. It is False again after `wait`, which takes the lock."""
         return not self._lock.locked()
 
     def wait(self, timeout_seconds: float) -> T | None:
@@ -55,17 +57,17 @@ class Waiter(Generic[T]):
 
 
 class Wait(NamedTuple):
-    """What a call waits for, and for how long at most."""
+    """A waiter and its timeout."""
 
     waiter: Waiter[Any]
     seconds: float
     is_brief_then: bool = False
-    """What follows takes moments, and no lock that anybody holds for longer: any thread may go on with it."""
+    """The next step is short and takes no long-held lock, so any thread may run it."""
 
 
 Steps = Generator[Wait, None, T]
-"""A call that waits. Abandoning it in the middle does no harm: what it registered is answered or given
-up by the part with which it registered."""
+"""A call that waits. It is safe to abandon midway: the component with which it registered a waiter resolves
+or aborts that waiter."""
 
 
 def run(steps: Steps[T]) -> T:
