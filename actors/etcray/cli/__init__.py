@@ -17,27 +17,16 @@ Guarantees
 
 Modules
 -------
-    main         the application; each command imports its implementation when it runs. Declarations of larger
-                 groups: `kv_commands`, `history_commands`, `log_commands`, `backup_commands`
-    option_classes  groups of options as one parameter; `options`: shared options;
-                 `client_options`: endpoints, TLS and credentials; `up_options`: those of `up`
-    kv           get, put, del and txn; `txn_grammar` parses etcdctl's transaction syntax
-    watch        one watch, or several interactively; runs a command per event
-    lease, lock  leases; locks and elections. `queue`: work queues; `maps`: resumable jobs
-    users        users, roles and auth; `passwords` prompts for and hides passwords
-    interrupts   signal handling for commands that run until stopped
-    output       printing bytes, text and JSON
-    up           runs a cluster in the foreground or background; `screen` is its live output
-    configuration  merges options, environment and file; `etcd_flags`: etcd's flags; `config_commands`
-    clusters     status and down; `console` opens the web console
-    logs, top    the merged event log; the busiest prefixes
-    member       membership changes
-    backups      makes and verifies backups
-    migration    the output of `etcray migrate`; `migration_commands` has its options
-    recover      offline recovery from the loss of a quorum
-    sql          one query; `sql_prompt`: the interactive prompt; `tables` formats results
-    history      log and diff; `history_export`, `history_restore`, `history_status`, `history_prune`,
-                 `history_erase`, `history_follow`
+    main            the application; each command imports its implementation when it runs
+    option_classes  groups of options as one parameter
+    options         shared options; `client_options` has endpoints, TLS and credentials
+    auth            users, roles and authentication; `passwords` prompts for and masks passwords
+    interrupts      signal handling for commands that run until stopped
+    output          printing bytes, text and JSON
+    cluster/        up, down, list, status, config, console, logs and top
+    keys/           get, put, del, txn, watch, leases, locks, elections, queues and maps
+    history/        SQL and the commands that read or manage the history
+    operations/     membership, restart, backup, migrate, recover and delete
 
 Importing `main` imports neither Ray nor DuckDB, which would take longer than a whole `get`.
 """

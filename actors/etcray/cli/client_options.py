@@ -1,5 +1,4 @@
-"""The cluster that a command talks to as any client does: its endpoints, certificates and who asks, with
-etcdctl's names; and how it answers."""
+"""Options of the client commands: endpoints, TLS and credentials, with etcdctl's names."""
 
 from __future__ import annotations
 
@@ -21,7 +20,7 @@ SQL_TIMEOUT_SECONDS: Final = 30.0
 
 
 def _variables(option: str) -> list[str]:
-    """They say the same: etcdctl's and ours."""
+    """The option's two equivalent environment variables: etcray's and etcdctl's."""
     name = option[2:].replace("-", "_").upper()
     return [f"ETCRAY_{name}", f"ETCDCTL_{name}"]
 
@@ -33,7 +32,8 @@ def _option(option: str, metavar: str | None, text: str, *, default: bool | None
 
 @dataclass(frozen=True)
 class Login(Options):
-    """What it takes to be let in. A KEY is an argument of many commands, too."""
+    """TLS options and credentials. The field names have prefixes, because many commands have a `key`
+    argument."""
 
     tls_cacert: str | None = _option(
         "--cacert",
@@ -63,12 +63,13 @@ class Login(Options):
 
     @property
     def is_secure(self) -> bool:
-        """Endpoints without a scheme speak TLS."""
+        """Whether endpoints without a scheme use TLS."""
         return bool(self.tls_cacert or self.tls_cert or self.tls_key or self.insecure_skip_tls_verify)
 
     @cached_property
     def for_client(self) -> dict[str, Any]:
-        """As `Client` takes it. A password is asked for once. Raises OptionsError if nobody is there."""
+        """The keyword arguments for `Client`. Prompts for a missing password once, and raises OptionsError if
+        there is no terminal."""
         return {
             "ca": self.tls_cacert,
             "cert": self.tls_cert,
@@ -91,8 +92,8 @@ class Login(Options):
 
 
 def login_of(user: str | None, otherwise: str = "write NAME:PASSWORD") -> dict[str, str]:
-    """Of NAME or NAME:PASSWORD, as `Client` takes it. Without a terminal to ask raises OptionsError, with
-    what to do `otherwise`."""
+    """Turn NAME or NAME:PASSWORD into keyword arguments for `Client`, prompting for a missing password.
+    Without a terminal, raises OptionsError with the advice in `otherwise`."""
     if not user:
         return {}
     name, password = passwords.parted(user)
@@ -117,25 +118,26 @@ CommandTimeout = Annotated[
 
 @dataclass(frozen=True)
 class At(Answering, Login):
-    """Which cluster, and how to answer."""
+    """The cluster to connect to, and the output format."""
 
     endpoints: Endpoints = DEFAULT_ENDPOINTS
     command_timeout: CommandTimeout = 5.0
 
     def client(self) -> Client:
-        """Raises OptionsError if the endpoints are none."""
+        """Raises OptionsError if the endpoints are invalid."""
         return client_of(self.endpoints, "--endpoints", self.command_timeout, self.for_client)
 
 
 @dataclass(frozen=True)
 class PatientAt(At):
-    """The same, for what may take longer."""
+    """`At` with a longer default timeout, for slow commands."""
 
     command_timeout: CommandTimeout = SQL_TIMEOUT_SECONDS
 
 
 def client_of(endpoints: str, option: str, timeout: float, others: dict[str, Any]) -> Client:
-    """`option`: which gave the endpoints. Raises OptionsError if they, or files, are of no use."""
+    """Raises OptionsError for invalid endpoints or TLS files. `option` names the endpoints' option in
+    errors."""
     from etcray.client import Client
     from etcray.support.tls_files import TlsFileError
 

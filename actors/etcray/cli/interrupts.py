@@ -1,4 +1,4 @@
-"""Commands that go on until they are told to stop."""
+"""Signal handling for commands that run until they are interrupted."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from types import FrameType
 from typing import Final
 
 END_SECONDS: Final = 8.0
-"""What an interrupted command still has to do may take so long."""
+"""The time limit for cleanup after an interrupt."""
 
 
 @contextmanager
 def until_interrupted() -> Iterator[None]:
-    """Ctrl-C and SIGTERM end the block. That is no error: locks are released, leases are ended, and the
-    command is done."""
+    """Ctrl-C and SIGTERM end the block without an error, so the command releases its locks and leases and
+    exits normally."""
     was_interrupted = False
 
     def interrupt(number: int, frame: FrameType | None) -> None:
-        # It may come between two steps of a `Condition`, which then leaves its lock held, or released too
-        # early. The first would have us wait for ever, the second raises RuntimeError.
+        # The interrupt may hit inside a `Condition`, and leave its lock held or release it too early.
+        # The first case would hang, hence the timer. The second raises RuntimeError, which is caught below.
         nonlocal was_interrupted
         was_interrupted = True
         signal.signal(signal.SIGALRM, lambda number, frame: os._exit(0))

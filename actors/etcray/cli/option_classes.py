@@ -1,4 +1,4 @@
-"""Options that several commands have: a class lists them, and a command takes an object of it as a parameter.
+"""Groups of shared options: a class lists them, and a command takes an instance as one parameter.
 
     class At(Options):                             @app.command()
         endpoints: Endpoints = "..."               def get(key: Key, *, at: At) -> None: ...
@@ -20,17 +20,17 @@ import typer
 
 
 class Options:
-    """Its subclasses are dataclasses, whose fields all have defaults."""
+    """The base of option groups. Subclasses are dataclasses whose fields all have defaults."""
 
     @classmethod
     def out_of(cls, given: dict[str, Any]) -> Self:
-        """Takes away what is its own."""
+        """Build an instance from `given`, and remove the used entries from it."""
         kind: Any = cls
         return cls(**{option.name: given.pop(option.name) for option in options_of(kind)})
 
 
 class Commands(typer.Typer):
-    """Whose commands may have such parameters."""
+    """A Typer application whose commands may take `Options` parameters."""
 
     def command(self, *arguments: Any, **settings: Any) -> Callable[..., Any]:
         register = super().command(*arguments, **settings)
@@ -43,7 +43,7 @@ class Commands(typer.Typer):
 
 
 def spelled_out(function: Callable[..., Any]) -> Callable[..., Any]:
-    """The same with a parameter for each option, as Typer needs it."""
+    """Wrap a command so that Typer sees one parameter for each field of its option groups."""
     kinds = get_type_hints(function, include_extras=True)
     classes: dict[str, Any] = {
         name: kind for name, kind in kinds.items() if isinstance(kind, type) and issubclass(kind, Options)
@@ -59,7 +59,7 @@ def spelled_out(function: Callable[..., Any]) -> Callable[..., Any]:
             function(**given)
             sys.stdout.flush()
         except BrokenPipeError:
-            # Whoever reads our output has enough of it. Python flushes it once more when it ends.
+            # The reader closed the pipe. Redirect stdout, because Python flushes it again at exit.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
     run.__name__, run.__doc__ = function.__name__, function.__doc__
@@ -70,7 +70,7 @@ def spelled_out(function: Callable[..., Any]) -> Callable[..., Any]:
 
 @cache
 def options_of(kind: Any) -> tuple[inspect.Parameter, ...]:
-    """Its own come first, in the help too, and then those of what it is derived from."""
+    """The options of a class, in help order: its own first, then the inherited ones."""
     kinds, known = get_type_hints(kind, include_extras=True), kind.__dataclass_fields__
     names = dict.fromkeys(name for base in kind.__mro__ for name in inspect.get_annotations(base))
     return tuple(

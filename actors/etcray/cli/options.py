@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class SortBy(StrEnum):
-    """As etcdctl's."""
+    """The same values as in etcdctl."""
 
     KEY = "KEY"
     VERSION = "VERSION"
@@ -32,14 +32,14 @@ class SortBy(StrEnum):
 
 
 class Order(StrEnum):
-    """As etcdctl's."""
+    """The same values as in etcdctl."""
 
     ASCEND = "ASCEND"
     DESCEND = "DESCEND"
 
 
 class Consistency(StrEnum):
-    """As etcdctl's."""
+    """The same values as in etcdctl."""
 
     LINEARIZABLE = "l"
     SERIALIZABLE = "s"
@@ -113,7 +113,7 @@ class Answering(Options):
 
 @dataclass(frozen=True)
 class Running(Answering):
-    """A cluster that runs, found by its name."""
+    """The options that select a running cluster by name."""
 
     given_name: RunningName = None
     address: Address = None
@@ -132,8 +132,8 @@ class Running(Answering):
         return name
 
     def or_stored_in(self, data_dir: str) -> Self:
-        """For commands that also work on a stopped cluster: if the user chose a data directory, or it has a
-        `default`, the only running cluster is not what they mean."""
+        """For commands that also work on a stopped cluster. If the user chose a data directory, or it holds a
+        cluster named `default`, the name defaults to `default` instead of the only running cluster."""
         is_chosen = data_dir != "./etcray-data"
         is_stored = self.address is None and (is_chosen or (to_read(data_dir) / "default").is_dir())
         return replace(self, given_name="default") if self.given_name is None and is_stored else self

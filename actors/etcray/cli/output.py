@@ -1,4 +1,4 @@
-"""What commands print: bytes as they are, or JSON."""
+"""Prints command output as raw bytes or as JSON."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def print_json(content: Any) -> None:
 
 
 def print_lines(lines: Iterable[str | bytes]) -> None:
-    """Each line with a newline after it: its bytes unchanged, but for what a terminal would obey."""
+    """Print each line and a newline. The bytes are unchanged, except that they are escaped on a terminal."""
     content = b"".join(
         (line.encode(errors="surrogateescape") if isinstance(line, str) else line) + b"\n" for line in lines
     )
@@ -39,7 +39,7 @@ def print_lines(lines: Iterable[str | bytes]) -> None:
 
 
 def columns(rows: Sequence[Sequence[str]]) -> list[str]:
-    """A line for each row, with the cells of all below each other."""
+    """Format the rows as lines with aligned columns."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return [
         "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows
@@ -47,7 +47,7 @@ def columns(rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def pair_json(pair: KeyValue) -> dict[str, Any]:
-    """A pair as JSON; see the package for bytes that are not UTF-8."""
+    """A key-value pair as JSON. `etcray.cli` describes the encoding of bytes that are not UTF-8."""
     return {
         **bytes_json("key", pair.key),
         **bytes_json("value", pair.value),
@@ -59,7 +59,7 @@ def pair_json(pair: KeyValue) -> dict[str, Any]:
 
 
 def bytes_json(name: str, data: bytes) -> dict[str, str | None]:
-    """One key or value as JSON; see the package for bytes that are not UTF-8."""
+    """One key or value as JSON. Bytes that are not UTF-8 go into `NAME_base64`."""
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:

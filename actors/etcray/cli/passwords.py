@@ -1,5 +1,5 @@
-"""Passwords on their way from a person: asked for without echo, or read from standard input, and taken out of
-the command line that the system shows to everybody."""
+"""Reads passwords from a prompt or from standard input, and masks them in the process's command line, which
+other users can see."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from etcray.errors import OptionsError
 
 
 def ask(prompt: str, otherwise: str) -> str:
-    """On the terminal, which standard input need not be. Without one raises OptionsError, with what to do
-    `otherwise`."""
+    """Prompt on the controlling terminal, even if standard input is redirected. Without a terminal, raises
+    OptionsError with the advice in `otherwise`."""
     try:
         os.close(os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY))
     except OSError as error:
@@ -23,7 +23,7 @@ def ask(prompt: str, otherwise: str) -> str:
 
 
 def of_new(user: str, *, is_interactive: bool) -> str:
-    """What it will be. Raises OptionsError."""
+    """Get a new password, from a prompt with confirmation or from standard input. Raises OptionsError."""
     if not is_interactive:
         return read()
     first = ask(f"Password of {user}: ", "pass it on standard input with --interactive=false")
@@ -43,7 +43,7 @@ def read() -> str:
 
 
 def parted(user: str) -> tuple[str, str | None]:
-    """NAME or NAME:PASSWORD."""
+    """Split NAME or NAME:PASSWORD, and mask the password in the command line."""
     name, colon, password = user.partition(":")
     if colon:
         hide(password)
@@ -51,12 +51,12 @@ def parted(user: str) -> tuple[str, str | None]:
 
 
 def hide(password: str) -> None:
-    """From whoever lists processes, as far as this system lets a process change what is shown of it."""
+    """Mask the password in the command line that `ps` shows, if the system allows it."""
     try:
         fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
         start, end = int(fields[45]), int(fields[46])
     except (OSError, IndexError, ValueError):
-        return  # no Linux
+        return  # not Linux
     secret, place = os.fsencode(password), start
     if not secret or not 0 < start < end:
         return

@@ -71,8 +71,8 @@ def status(at: Running) -> None:
 
 
 def down(at: Running) -> None:
-    """Let the launching command stop its cluster; or do it here, if a program launched it, or if it
-    runs in a Ray where its launcher has gone. Raises ClusterNotFoundError, NotReadyError."""
+    """Signal the `etcray up` process to stop its cluster. If a program launched the cluster, or its launcher
+    has exited, stop it from here. Raises ClusterNotFoundError or NotReadyError."""
     record = run_file.read(at.name)
     if at.address is None and record is not None and record.is_command and record.launcher_lives:
         _end_launcher(record)

@@ -99,7 +99,7 @@ def change(
 
 
 def parse_settings(words: Iterable[str]) -> LaunchOptions:
-    """Each as NAME=VALUE or NAME VALUE, with or without dashes. Raises OptionsError."""
+    """Parse settings given as NAME=VALUE or NAME VALUE, with or without dashes. Raises OptionsError."""
     values: dict[str, Any] = {}
     rest = iter(words)
     for word in rest:

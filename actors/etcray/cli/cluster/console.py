@@ -1,4 +1,4 @@
-"""The console: find a gateway that listens, and have the browser show its page."""
+"""`etcray console`: finds a listening gateway and opens its web console in the browser."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CONNECT_SECONDS_MAX: Final = 3.0
 
 
 def open_console(endpoints: str, *, is_secure: bool = False) -> None:
-    """Where there is no screen, as on a server, the address alone is printed."""
+    """Print the console's URL, and open it in a browser if there is a display."""
     address = find_console(endpoints, is_secure=is_secure)
     say(address)
     if sys.platform == "linux" and not {"DISPLAY", "WAYLAND_DISPLAY", "BROWSER"} & os.environ.keys():
@@ -26,7 +26,7 @@ def open_console(endpoints: str, *, is_secure: bool = False) -> None:
 
 
 def find_console(endpoints: str, *, is_secure: bool) -> str:
-    """Of the first gateway that listens. Raises OptionsError, ClusterError."""
+    """The console URL of the first listening gateway. Raises OptionsError or ClusterError."""
     try:
         addresses = parse_endpoints(endpoints, is_secure=is_secure)
     except ValueError as error:

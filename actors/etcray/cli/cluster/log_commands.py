@@ -1,5 +1,4 @@
-"""The command line of `etcray logs` and `top`. As in `main`: names, options and help. The rest is in the
-modules of these names."""
+"""Declares `etcray logs` and `etcray top`. The modules `logs` and `top` implement them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`etcray logs`: the files of this machine, and of those over which a joined Ray has spread the cluster."""
+"""`etcray logs`: prints the event logs of this machine and of the cluster's other Ray nodes."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from etcray.support.log_files import Event, in_order
 from etcray.support.terminal import harmless, harmless_json, say
 
 ROUND_SECONDS: Final = 0.3
-"""Between two looks of `--follow`."""
+"""The polling interval of `--follow`."""
 
 Lines = Callable[[], list[str]]
-"""What is new since the last call."""
+"""Returns the lines written since the last call."""
 
 
 class Place(NamedTuple):
-    """Where the files are."""
+    """The options that locate the logs."""
 
     name: str
     data_dir: str | None
@@ -35,7 +35,7 @@ class Place(NamedTuple):
 
 
 class Shown(NamedTuple):
-    """What of them."""
+    """The options that select and format events."""
 
     actor: str | None
     tail: int | None
@@ -44,7 +44,7 @@ class Shown(NamedTuple):
 
 
 def logs(place: Place, shown: Shown) -> None:
-    """Raises ClusterError if there is no such cluster, or nothing of that actor."""
+    """Raises ClusterError if the cluster does not exist, or the actor has no log."""
     with ExitStack() as until_done, until_interrupted():
         lines = _lines_of(place, until_done)
         found = lines()
@@ -58,8 +58,8 @@ def logs(place: Place, shown: Shown) -> None:
 
 
 def _follow(lines: Lines, shown: Shown) -> None:
-    """Each event waits for one round more: what happened before it may be written later, or come from another
-    machine."""
+    """Delays each event by one poll to keep the order: an earlier event may be written later, or arrive from
+    another machine."""
     waiting: list[Event] = []
     while True:
         time.sleep(ROUND_SECONDS)
@@ -70,7 +70,7 @@ def _follow(lines: Lines, shown: Shown) -> None:
 
 
 def _print(events: list[Event], shown: Shown) -> None:
-    """One line for each."""
+    """Print one line per event."""
     if shown.as_json:
         lines = [msgspec.json.encode(event.as_json).decode() for event in events]
     else:
@@ -86,7 +86,7 @@ def _print(events: list[Event], shown: Shown) -> None:
 
 
 def _lines_of(place: Place, until_done: ExitStack) -> Lines:
-    """Those of this machine are enough if the cluster has no other, or if there is no other way."""
+    """Choose the log source. Reads only local files if the cluster is on one machine or cannot be reached."""
     record = run_file.read(place.name)
     if place.data_dir is not None or record is None:
         directory = to_read(place.data_dir or "./etcray-data").absolute() / place.name
@@ -108,7 +108,7 @@ def _lines_of(place: Place, until_done: ExitStack) -> Lines:
 
 
 def _everywhere(place: Place, until_done: ExitStack) -> Lines:
-    """Raises ClusterError if it does not run."""
+    """Raises ClusterError if the cluster is not running."""
     from etcray.cluster import Cluster
     from etcray.launching.environments import code_of
     from etcray.runtime import ray_runtime

@@ -1,8 +1,7 @@
-"""`etcray top`: which prefixes grow, by writes, bytes and watchers.
+"""`etcray top`: the busiest prefixes, by writes, bytes and watchers.
 
-Each look asks the history for what has come since the last one, and the gateways for their watchers. How much
-there is altogether takes a scan of all revisions, so that is asked so rarely that it takes a twentieth of the
-time at most.
+Each sample queries the history for the writes since the previous one, and the gateways for their watchers.
+The totals need a scan of all revisions, so they are refreshed rarely enough to take at most 5% of the time.
 """
 
 from __future__ import annotations
@@ -30,10 +29,10 @@ if TYPE_CHECKING:
 INTERVAL_SECONDS_MIN: Final = 0.5
 DEPTH_MAX: Final = 16
 TOTALS_SHARE: Final = 20
-"""Times as long as they took, until the totals are asked for again."""
+"""The totals are refreshed after this multiple of the time that their query took."""
 PREFIXES_MAX: Final = 100_000
 NAME_CHARACTERS_MAX: Final = 80
-"""Of a prefix: a key without slashes is one, however long it is. JSON has all of it."""
+"""The longest prefix shown in a table; JSON is not truncated. A key without slashes is its own prefix."""
 
 _SINCE: Final = """SELECT prefix, count(*) AS writes, sum(octet_length(key) + octet_length(value))::BIGINT AS
 bytes
@@ -48,19 +47,19 @@ class Row(NamedTuple):
     """One prefix."""
 
     prefix: str | None
-    """Empty: all keys. None: keys that are no text."""
+    """Empty for all keys, None for keys that are not text."""
     writes_per_second: float = 0.0
     bytes_per_second: float = 0.0
     watchers: int = 0
     keys: int = 0
     size_bytes: int = 0
-    """Of these keys and their values."""
+    """The total size of these keys and their values."""
     writes: int = 0
-    """That the history has."""
+    """The number of writes that the history retains."""
 
 
 def top(at: At, *, depth: int, interval: float, limit: int, once: bool) -> None:
-    """Live on a terminal, until Ctrl-C; elsewhere one look after the other."""
+    """Show a live table on a terminal until Ctrl-C. Otherwise print one sample after another."""
     if not 1 <= depth <= DEPTH_MAX:
         raise OptionsError(f"--depth must be from 1 to {DEPTH_MAX}, not {depth}")
     if interval < INTERVAL_SECONDS_MIN or limit < 1:
@@ -82,7 +81,7 @@ def top(at: At, *, depth: int, interval: float, limit: int, once: bool) -> None:
 
 
 def _looks(client: Client, depth: int, interval: float) -> Iterator[list[Row]]:
-    """Those that grow most come first."""
+    """Yield one sample per interval, with the busiest prefixes first."""
     totals: dict[str | None, tuple[int, int, int]] = {}
     totals_due = 0.0
     revision, looked_at = client.sql("SELECT 1").revision, time.monotonic()
@@ -98,7 +97,7 @@ def _looks(client: Client, depth: int, interval: float) -> Iterator[list[Row]]:
         seconds, revision, looked_at = now - looked_at, new.revision, now
         rates = {prefix: (writes / seconds, size / seconds) for prefix, writes, size in new}
         watchers: dict[str | None, int] = {}
-        with suppress(EtcrayError):  # who may not read all keys is not told
+        with suppress(EtcrayError):  # this needs permission to read all keys
             watchers = client.watchers(depth)
         rows = [
             Row(
@@ -113,7 +112,7 @@ def _looks(client: Client, depth: int, interval: float) -> Iterator[list[Row]]:
 
 
 def lines_of(rows: list[Row]) -> list[str]:
-    """As a table of plain text."""
+    """Format the rows as a plain-text table."""
     cells = [TITLES, *map(cells_of, rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     return [

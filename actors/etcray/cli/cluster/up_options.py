@@ -30,5 +30,5 @@ else:
 
 
 def launch_options(parameters: dict[str, Any]) -> LaunchOptions:
-    """From the parsed parameters of `up`. Raises OptionsError."""
+    """Build the launch options from the parsed parameters of `up`. Raises OptionsError."""
     return options_from({row.keyword: parameters[row.keyword] for row in OPTIONS.values()}, is_command=True)

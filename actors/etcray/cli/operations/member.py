@@ -1,5 +1,5 @@
-"""`etcray member ...`, `resize`, `move-leader` and `restart`: one step each, with what is being done shown
-meanwhile."""
+"""`etcray member ...`, `resize`, `move-leader` and `restart`. Each makes one change and prints its
+progress."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 TITLES: Final = ("id", "status", "name", "peer URLs", "client URLs", "is learner", "is leader")
 
 ClientUrls = Mapping[MemberId, tuple[str, ...]]
-"""By member."""
+"""The client URLs of each member."""
 
 Member = Annotated[str, typer.Argument(metavar="MEMBER", help="Member name or ID.", show_default=False)]
 
@@ -31,13 +31,13 @@ app.add_typer(member_app, name="member")
 
 @dataclass(frozen=True)
 class Changing(Running):
-    """A cluster whose members are to change."""
+    """The options of commands that change a running cluster's members."""
 
     timeout: Annotated[float, duration_option("--timeout", help="Timeout: 2m, 90s, or seconds.")] = 120.0
 
     @property
     def tell(self) -> Teller:
-        """Steps go to the terminal's error output where the answer is JSON for a program."""
+        """Prints progress, on standard error with `--json`."""
         return lambda step: typer.echo(step, err=self.json)
 
 
@@ -136,7 +136,7 @@ def restart(*, at: Changing) -> None:
 
 
 def _show(at: Running, change: Callable[[Cluster], object]) -> None:
-    """The members, once that is done."""
+    """Apply `change`, then print the members."""
     from etcray.cli.output import columns
 
     with at.connected() as cluster:

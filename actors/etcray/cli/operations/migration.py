@@ -105,7 +105,7 @@ def run(
     allow_lower_revision: bool = False,
     max_revision_gap: int = REVISION_GAP_MAX,
 ) -> None:
-    """Until Ctrl-C, or with `once` until the first verification. Raises CommandFailedError."""
+    """Migrate until Ctrl-C, or with `once` until the first verification. Raises CommandFailedError."""
     display = Display(", ".join(target.endpoints), once=once, as_json=as_json)
     migration = Migration(
         source,

@@ -1,4 +1,4 @@
-"""`etcray recover`: says what is left and what may be lost, and goes on from it if told to."""
+"""`etcray recover`: reports the surviving members and the possible data loss, and recovers with `--yes`."""
 
 from __future__ import annotations
 
