@@ -1,10 +1,10 @@
-"""The PostgreSQL wire protocol (`--listen-sql`): a second way to the queries of `POST /sql`.
+"""The PostgreSQL wire protocol (`--listen-sql`): a second interface to the queries of `POST /sql`.
 
 Guarantees
 ----------
-Every statement that is not about the session itself takes the path of `/sql`: the members say what the user
-may read, and the history's sandbox checks and runs it. So permissions, limits and redaction are the same, and
-this package decides nothing about them. The catalog that clients query is in the sandbox too.
+Every statement that is not about the session itself takes the path of `/sql`: the members decide what the
+user may read, and the history's sandbox checks and runs it. So permissions, limits and redaction are the
+same, and this package decides nothing about them. The catalog that clients query is in the sandbox too.
 
 Modules
 -------
@@ -26,5 +26,5 @@ Types, the catalog and sessions are most of the work, and would be ours with pyg
 
 Out of scope
 ------------
-Writes, COPY, LISTEN, replication, and SCRAM, which needs another password hash than etcd's bcrypt.
+Writes, COPY FROM, LISTEN, replication, and SCRAM, which needs a password hash other than etcd's bcrypt.
 """

@@ -22,18 +22,18 @@ from etcray_storage.query.sql_tokens import QUOTED, STRING, WORD, Token, tokeniz
 
 ALL_ROWS: Final = 1 << 62
 NAME_CHARACTERS_MAX: Final = 256
-"""Of a cursor, a savepoint or a prepared statement."""
+"""The longest name of a cursor, a savepoint or a prepared statement."""
 
 
 class Command(NamedTuple):
     kind: str
     """query, empty, or the statement's first word; also `rollback to`, `set local` and `set transaction`."""
     name: str | None = None
-    """Of the setting, savepoint, cursor or prepared statement. None: all of them."""
+    """The setting, savepoint, cursor or prepared statement. None means all of them."""
     text: str | None = None
     """The query, or the value of the setting. None: its default."""
     rows: int = 0
-    """How many to fetch."""
+    """The number of rows to fetch."""
     is_held: bool = False
     """The cursor outlasts its transaction."""
     copy_format: CopyFormat | None = None
@@ -80,7 +80,7 @@ _SPELLINGS: Final = {
 
 
 def commands(sql: str) -> list[Command]:
-    """The statements that are not empty. Raises PostgresError."""
+    """Parse a query string, skipping empty statements. Raises PostgresError."""
     if len(sql.encode()) > HISTORY_QUERY_SQL_BYTES_MAX:
         text = f"a query string may have at most {HISTORY_QUERY_SQL_BYTES_MAX} bytes"
         raise PostgresError(PROGRAM_LIMIT_EXCEEDED, text)

@@ -54,7 +54,7 @@ def parse_copy(sql: str, tokens: Sequence[Token]) -> tuple[str, CopyFormat]:
 
 
 def _options(tokens: Sequence[Token]) -> dict[str, str]:
-    """In parentheses, or in the older form without them."""
+    """Parse COPY's options, with parentheses or in the older syntax without them."""
     given = [token for token in tokens if token.word not in ("with", "as", "(", ")", ",")]
     options: dict[str, str] = {}
     while given:
@@ -95,7 +95,7 @@ def _format_of(options: dict[str, str]) -> CopyFormat:
 
 
 class CopyWriter:
-    """The messages of one COPY. Each row has its own, and drivers expect the binary header in the first."""
+    """Encodes one COPY. Each row is one message, and drivers expect the binary header in the first row's."""
 
     def __init__(self, form: CopyFormat) -> None:
         self._form = form

@@ -46,7 +46,7 @@ INTERNAL_ERROR: Final = "XX000"
 
 
 class PostgresError(Exception):
-    """Sent to the client. After a fatal one the connection is closed."""
+    """An error that is sent to the client. A fatal one closes the connection."""
 
     def __init__(self, state: str, text: str, *, is_fatal: bool = False, routine: str = "") -> None:
         super().__init__(text)
@@ -89,7 +89,7 @@ class Fields:
         return found
 
     def numbers(self, layout: Struct) -> list[int]:
-        """Preceded by their count."""
+        """Read a count, and then that many numbers."""
         return [self.number(layout) for _ in range(self.number(UINT16))]
 
     def value(self) -> bytes | None:
@@ -118,7 +118,7 @@ def message(kind: bytes, body: bytes = b"") -> bytes:
 
 
 def text(*values: str) -> bytes:
-    """Each ends with a zero byte, and so cannot hold one."""
+    """Encode null-terminated strings. A zero byte within a value is escaped."""
     return b"".join(value.replace("\0", "\\0").encode(errors="replace") + b"\0" for value in values)
 
 
@@ -144,7 +144,7 @@ def parameter_description(oids: Sequence[int]) -> bytes:
 
 
 def sized(value: bytes | None) -> bytes:
-    """A value in a row or in a binary array."""
+    """Encode a length-prefixed value for a row or a binary array."""
     return b"\xff\xff\xff\xff" if value is None else INT32.pack(len(value)) + value
 
 
@@ -153,7 +153,7 @@ def data_row(values: Sequence[bytes | None]) -> bytes:
 
 
 def binary_flags(formats: Sequence[int], count: int) -> list[bool]:
-    """From the format codes of Bind: none means text, and a single one is for all values."""
+    """Whether each value is binary, by Bind's format codes. No code means text; one code applies to all."""
     if set(formats) - {0, 1} or len(formats) not in (0, 1, count):
         raise PostgresError(PROTOCOL_VIOLATION, f"the format codes of Bind do not fit its {count} values")
     return [bool(code) for code in formats] if len(formats) == count else [any(formats)] * count

@@ -1,4 +1,4 @@
-"""The parameters of an extended query, from PostgreSQL's text and binary formats to those of `/sql`."""
+"""Converts an extended query's parameters from PostgreSQL's text and binary formats to those of `/sql`."""
 
 from __future__ import annotations
 
@@ -56,8 +56,11 @@ _EXAMPLES: Final = {
 
 
 def parameter_types(sql: str, declared: Sequence[int]) -> list[int]:
-    """The oid of each $n: as the client declared it, else by a cast that follows it. It is an array of text
-    in ANY(...), and otherwise unknown. The query worker infers both from the statement."""
+    """The OID of each $n: the declared one, else that of a cast that follows it.
+
+    Without either, a parameter is a text array in ANY(...) and unknown elsewhere. In these two cases the
+    query worker infers the type from the statement.
+    """
     oids = [oid or types.UNKNOWN.oid for oid in declared]
     tokens = tokenize(sql) if "$" in sql else []
     words = [token.word for token in tokens]
@@ -82,7 +85,7 @@ def parameter_types(sql: str, declared: Sequence[int]) -> list[int]:
 
 
 def with_inferred(oids: Sequence[int], inferred: Mapping[str, str], declared: Sequence[int]) -> list[int]:
-    """`inferred` has DuckDB's types by the numbers of the parameters. Any other unknown one is text."""
+    """Apply DuckDB's `inferred` types, keyed by parameter number. Parameters still unknown become text."""
     found = [types.TEXT.oid if oid == types.UNKNOWN.oid else oid for oid in oids]
     for place in range(len(found)):
         is_declared = place < len(declared) and declared[place] not in (0, types.UNKNOWN.oid)
@@ -93,7 +96,7 @@ def with_inferred(oids: Sequence[int], inferred: Mapping[str, str], declared: Se
 
 
 def example(oid: int) -> Any:
-    """Any value of this type, with which a statement can be described before it has its parameters."""
+    """A sample value of this type, for describing a statement before its parameters are bound."""
     if oid in BY_ARRAY_OID:
         return [example(BY_ARRAY_OID[oid].oid)]
     kind = BY_OID.get(oid, types.UNKNOWN)

@@ -1,4 +1,4 @@
-"""Runs a session's queries as `/sql` does, and accounts for the results that wait for their client."""
+"""Runs a session's queries as `/sql` does, and accounts for the memory of results not yet sent."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from etcray_storage.limits import MIB
 from etcray_storage.query.postgres_types import TEXT
 
 HELD_BYTES_MAX: Final = 1_024 * MIB
-"""Results, parameters and prepared statements of all sessions of a gateway."""
+"""The limit on results, parameters and prepared statements, across all sessions of a gateway."""
 OWN_BYTES: Final = 1 * MIB
 """Each session may hold this much even at that limit, so other sessions' open cursors cannot block it."""
 RETRY_SECONDS: Final = 0.2
@@ -39,13 +39,13 @@ _FAILURES: Final = {
     "busy": (messages.INSUFFICIENT_RESOURCES, Code.RESOURCE_EXHAUSTED),
     "unavailable": (messages.CANNOT_CONNECT_NOW, Code.UNAVAILABLE),
 }
-"""By the error code of `/sql`: the SQLSTATE, and the code in the audit log."""
+"""Maps an error code of `/sql` to the SQLSTATE and the code for the audit log."""
 _INVALID: Final = {
     "Parser Error": messages.SYNTAX_ERROR,
     "Conversion Error": messages.INVALID_TEXT_REPRESENTATION,
     "Out of Range Error": "22003",
 }
-"""By the beginning of DuckDB's message."""
+"""Maps the prefix of DuckDB's error message to the SQLSTATE."""
 
 
 class Rows(Protocol):
@@ -65,7 +65,7 @@ class Rows(Protocol):
 
 
 class TextRows:
-    """A small result of the gateway's own."""
+    """A small result that the gateway produces itself, as for SHOW."""
 
     def __init__(self, columns: Sequence[Column], rows: Sequence[Sequence[str]] = ()) -> None:
         self.columns = list(columns)
@@ -99,7 +99,7 @@ class Shared:
 
 
 class Queries:
-    """Of one session."""
+    """Runs the queries of one session, and accounts for its memory."""
 
     def __init__(self, shared: Shared, by: By | None, address: str) -> None:
         self._shared = shared
@@ -111,7 +111,7 @@ class Queries:
         """A cancel request came since the session last cleared this."""
 
     def hold(self, size: int) -> None:
-        """A negative size releases. Raises PostgresError."""
+        """Reserve `size` bytes, or release them if it is negative. Raises PostgresError."""
         if (
             size > 0
             and self._shared.held_bytes + size > HELD_BYTES_MAX
@@ -180,7 +180,7 @@ class Queries:
             )
 
     async def _ask_until_available(self, request: QueryRequest) -> QueryReply:
-        """etcray's own clients retry while the history starts or restarts. PostgreSQL's do not."""
+        """Retry while the history starts or restarts, because PostgreSQL clients, unlike etcray's, do not."""
         sql, deadline = self._shared.sql, time.monotonic() + request.timeout_ms / 1000
         while True:
             reply = await sql.query(self._by, request)
@@ -207,7 +207,8 @@ def audit(
 
 
 def refusal(error: EtcdError) -> PostgresError:
-    """A session whose login no longer counts is ended, so that a connection pool replaces it."""
+    """Convert an etcd error. An invalidated login is fatal, so that a connection pool replaces the
+    session."""
     if error.number in (USER_EMPTY.number, INVALID_AUTH_TOKEN.number):
         text = f"{error.message}: authentication was enabled, or the user was changed; connect again"
         return PostgresError(messages.INVALID_AUTHORIZATION, text, is_fatal=True)

@@ -1,4 +1,4 @@
-"""A result's rows, from Arrow to PostgreSQL's text and binary formats. Used in threads, a piece at a time."""
+"""Converts rows from Arrow to PostgreSQL's text and binary formats, in batches on worker threads."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from etcray_storage.query.result_types import PARAMETER_TYPES, POSTGRES_FUNCTION
 
 PIECE_ROWS: Final = 2_048
 PIECE_BYTES: Final = 256 * KIB
-"""A piece has fewer rows if they are larger than this in Arrow."""
+"""A batch has fewer rows if its Arrow size would exceed this."""
 COLUMNS_MAX: Final = 32_767
 
 Encoder = Callable[[Any], bytes]
@@ -119,7 +119,7 @@ def _values(array: pa.Array, field: pa.Field, kind: PostgresType, is_array: bool
             for count in array.cast(pa.int64()).to_pylist()
         ]
     elif kind in (types.JSON, types.TEXT) and not pa.types.is_string(array.type):
-        # A slice of a nested array still has the items of the whole, and all of them would be converted.
+        # Copy the slice: a nested array's slice keeps all child items, and all would be converted.
         values = exact_values(pa.chunked_array([pa.concat_arrays([array])]), field)
         write = text_of if kind is types.TEXT else _json
         return [None if value is None else write(value) for value in values]
@@ -134,8 +134,8 @@ def _json(value: Any) -> str:
 
 
 def _strict_json(text: str) -> bytes:
-    """DuckDB's JSON may have trailing commas, and numbers that are not finite. Those become strings, as in
-    PostgreSQL's to_json. Whatever else is not JSON is sent as one string."""
+    """Convert DuckDB's lenient JSON to standard JSON. Trailing commas are dropped, and non-finite numbers
+    become strings, as in PostgreSQL's to_json. Any other invalid text is sent as one JSON string."""
 
     def repaired(found: re.Match[str]) -> str:
         name = (found[2] or "").lower().removesuffix("inity")
@@ -159,7 +159,7 @@ def _float(value: float) -> bytes:
 
 
 def _short_float(value: float) -> bytes:
-    """With the fewest digits that give the same 32 bits."""
+    """Format a float4 with the fewest digits that parse back to the same 32 bits."""
     if math.isfinite(value):
         shorter = (float(f"{value:.{digits}g}") for digits in range(1, 10))
         value = next(one for one in shorter if abs(one) < 3.40282356e38 and _FLOAT4(one) == _FLOAT4(value))
@@ -233,7 +233,7 @@ def _binary_array(oid: int, encode: Encoder, items: list[Any]) -> bytes:
 
 
 def _binary_numeric(value: Decimal | int | str) -> bytes:
-    """Digits to the base 10,000."""
+    """Encode a numeric, whose digits are in base 10,000."""
     text = f"{Decimal(value):f}"
     whole, _, fraction = text.lstrip("-").partition(".")
     padded = "0" * (-len(whole) % 4) + whole + fraction + "0" * (-len(fraction) % 4)

@@ -1,4 +1,4 @@
-"""The listening ports, and what comes before a session: TLS, the startup message, login, cancel requests."""
+"""Accepts connections and handles TLS, the startup message, login and cancel requests."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ from etcray_storage.commands import By
 from etcray_storage.errors import Code, EtcdError, ListenError
 
 CONNECTIONS_MAX: Final = 1_024
-"""Sessions of one gateway. With twice as many connections, a new one replaces the oldest without a login."""
+"""The limit on a gateway's sessions. At twice as many connections, a new connection evicts the oldest
+unauthenticated one."""
 CLOSE_SECONDS: Final = 2.0
 """How long a client has to read the last message."""
 
@@ -139,7 +140,7 @@ class PostgresServer:
         stream.transport.abort()
 
     async def _start(self, number: int, connection: _Connection, tls: ServerTls | None) -> Session | None:
-        """None after a cancel request."""
+        """Handle the startup message and the login. Returns None for a cancel request."""
         stream = connection.stream
         code, fields, is_secure = await self._negotiate(stream, tls)
         if code == messages.CANCEL_REQUEST:
@@ -183,7 +184,7 @@ class PostgresServer:
             if code not in unanswered:
                 return code, fields, is_secure
             unanswered.remove(code)
-            if stream.has_input:  # it would be taken for what came through TLS
+            if stream.has_input:  # this plaintext would be mistaken for data received over TLS
                 raise PostgresError(
                     messages.PROTOCOL_VIOLATION, "received unencrypted data after SSL request"
                 )
@@ -199,7 +200,8 @@ class PostgresServer:
                 is_secure = True
 
     async def _log_in(self, stream: Stream, user: str, certified: str | None) -> By | None:
-        """By the certificate if it names this user, else by password. None: authentication is disabled."""
+        """Authenticate by certificate if it names this user, else by password. Returns None if authentication
+        is disabled."""
         if user and user == certified:
             return user, 0, 0, 0
         began_at, code = time.monotonic(), Code.CANCELED

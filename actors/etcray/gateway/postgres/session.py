@@ -1,7 +1,7 @@
 """A session after its login: simple and extended queries, prepared statements, portals and transactions.
 
-A query runs when its portal is first described or executed, and its whole result then waits here. A
-transaction is only a state that clients expect: it holds no snapshot and no lock.
+A query runs when its portal is first described or executed, and its whole result is then buffered here. A
+transaction is only protocol state that clients expect: it holds no snapshot and no lock.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from etcray_storage.query.postgres_types import TEXT
 STATEMENTS_MAX: Final = 1_024
 PORTALS_MAX: Final = 64
 SAVEPOINTS_MAX: Final = 256
-"""Of one session, each."""
+"""These three limits apply per session."""
 INLINE_BYTES: Final = 4 * KIB
 """A longer message is parsed in a thread."""
 
@@ -48,7 +48,7 @@ _TAGS: Final = {
     "declare": "DECLARE CURSOR",
     "close": "CLOSE CURSOR",
 }
-"""Where the tag of CommandComplete is not the kind of the command."""
+"""The CommandComplete tags that differ from the command's kind."""
 
 ResultT = TypeVar("ResultT")
 
@@ -57,7 +57,7 @@ ResultT = TypeVar("ResultT")
 class Statement:
     command: Command
     oids: list[int] = field(default_factory=list)
-    """Of its parameters."""
+    """The types of its parameters."""
     size: int = 0
     declared: list[int] = field(default_factory=list)
     """The oids that the client gave."""
@@ -96,7 +96,7 @@ class Session:
         }
 
     async def serve(self) -> None:
-        """Until the client says goodbye. Raises a fatal PostgresError."""
+        """Handle messages until the client sends Terminate. Raises a fatal PostgresError."""
         self._ready()
         is_skipping = False
         while (kind := await self._stream.read(1)) != b"X":
@@ -208,7 +208,7 @@ class Session:
     # --- rows -------------------------------------------------------------------------------------
 
     async def _rows_of(self, portal: Portal) -> Rows | None:
-        """Runs its query, if that has not happened. None: the command has no result."""
+        """The portal's rows; runs its query on first use. None if the command has no result."""
         command, values = portal.statement.command, self._settings.values
         self._check_status(command)
         if command.kind == "fetch":
@@ -256,7 +256,7 @@ class Session:
             is_binary and told.oid not in (column.oid, TEXT.oid)
             for told, column, is_binary in zip(described, rows.columns, are_binary, strict=True)
         ):
-            text = "cached plan must not change result type"  # JDBC prepares it again, by the routine's name
+            text = "cached plan must not change result type"  # the routine name makes JDBC prepare again
             raise PostgresError(messages.FEATURE_NOT_SUPPORTED, text, routine="RevalidateCachedQuery")
         return await self._write(rows, limit, described, are_binary, messages.data_row)
 
@@ -396,7 +396,7 @@ class Session:
         if name and name in self._portals:
             raise PostgresError(messages.DUPLICATE_CURSOR, f'cursor "{name}" already exists')
         self._drop_portal(name)
-        if name:  # the unnamed one is needed to close others
+        if name:  # the unnamed portal is exempt, because CLOSE needs it
             _check_count(len(self._portals.keys() - {""}), PORTALS_MAX, "open cursors")
         self._queries.hold(portal.size)
         self._portals[name] = portal

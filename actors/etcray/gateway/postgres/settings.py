@@ -1,4 +1,4 @@
-"""The settings of a session: what SET, SHOW and the startup message name."""
+"""A session's settings, as used by SET, SHOW and the startup message."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ _BOOLEANS: Final = {
 
 
 def time_zone(name: str) -> tuple[str, datetime.tzinfo]:
-    """As DuckDB names it, and as Python has it. In GMT+05:00, which JDBC sends, PostgreSQL counts hours west
-    of Greenwich. Raises ValueError."""
+    """The zone's name for DuckDB, and its tzinfo. PostgreSQL reads an offset such as GMT+05:00, which JDBC
+    sends, as west of Greenwich. Raises ValueError."""
     if name.upper() in ("UTC", "GMT", "Z"):
         return "UTC", datetime.UTC
     if offset := _OFFSET.fullmatch(name):
@@ -100,7 +100,7 @@ SETTINGS: Final = {
         Setting("client_encoding", "UTF8", _one_of(_ENCODINGS), is_reported=True),
         Setting("client_min_messages", "notice", _one_of(_LEVELS)),
         Setting("DateStyle", "ISO, MDY", _one_of(_DATE_STYLES), is_reported=True),
-        # Any value holds: floats are written exactly, nothing is locked, and there is one schema.
+        # Any value is accepted: floats are written exactly, nothing is locked, and there is one schema.
         Setting("extra_float_digits", "1", str),
         Setting("lock_timeout", "0", str),
         Setting("search_path", "public", str),
@@ -128,26 +128,26 @@ SETTINGS: Final = {
 
 
 class Settings:
-    """Names are in lower case."""
+    """The current settings of one session, by lower-case name."""
 
     def __init__(self, fixed: Mapping[str, str], given: Mapping[str, str]) -> None:
-        """`given` by the client at its start; RESET returns to these. Raises PostgresError."""
+        """`given` are the client's startup parameters, which RESET restores. Raises PostgresError."""
         self._session = {name: setting.default for name, setting in SETTINGS.items()} | dict(fixed)
         self._local: dict[str, str] = {}
-        """Until the end of the transaction."""
+        """Values from SET LOCAL, which last until the transaction ends."""
         self._reported: dict[str, str] = {}
         for name, value in given.items():
             self.set(name.lower(), value)
         self._initial = dict(self._session)
         self._before = self._initial
-        """At the start of the transaction."""
+        """The values at the start of the transaction, which a rollback restores."""
 
     @property
     def values(self) -> dict[str, str]:
         return self._session | self._local
 
     def set(self, name: str, value: str | None, *, is_local: bool = False) -> None:
-        """None resets it. Raises PostgresError."""
+        """A value of None resets the setting. Raises PostgresError."""
         if name not in SETTINGS:
             raise PostgresError(UNDEFINED_OBJECT, f'unrecognized configuration parameter "{name}"')
         now = self._session[name]

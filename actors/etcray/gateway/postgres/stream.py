@@ -20,7 +20,7 @@ TURN_SECONDS: Final = 0.002
 
 
 class Stream(asyncio.Protocol):
-    """One task reads and writes. It is cancelled when the connection is lost."""
+    """A connection that one task reads and writes. The task is cancelled when the connection is lost."""
 
     def __init__(self, traffic: Traffic, on_open: Callable[[Stream], asyncio.Task[None]]) -> None:
         self._traffic = traffic
@@ -97,7 +97,7 @@ class Stream(asyncio.Protocol):
         self._output.clear()
 
     async def pace(self) -> None:
-        """Call it between two pieces of work. It waits for a client that does not read."""
+        """Call between units of work. Applies backpressure from a slow client, and yields the event loop."""
         if len(self._output) >= BUFFER_BYTES:
             self.flush()
         await self._writable.wait()
