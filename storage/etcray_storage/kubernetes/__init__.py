@@ -7,7 +7,7 @@ The console has a decoder of its own in JavaScript, which reads the same file an
 JSON.
 
 Any client can write any bytes, so decoding never raises, and its depth is limited. A field that the table
-lacks appears under its number. Of an unknown kind, only `metadata` has names.
+lacks appears under its number. In an object of an unknown kind, only `metadata` has field names.
 """
 
 from etcray_storage.kubernetes.decoding import MAGIC, identity_json, object_json

@@ -1,5 +1,5 @@
 # etcray: compiled
-"""From a stored value to JSON."""
+"""Decodes a stored Kubernetes protobuf to JSON."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def identity_json(value: bytes) -> str | None:
 
 
 def _envelope(value: bytes) -> tuple[dict[str, Any], int, int]:
-    """API version and kind, and where the object is."""
+    """The API version and kind, and the start and end offsets of the object."""
     if not value.startswith(MAGIC):
         raise ValueError("no Kubernetes protobuf")
     start, end = _span(value, len(MAGIC), len(value), 1)
@@ -97,7 +97,7 @@ def _envelope(value: bytes) -> tuple[dict[str, Any], int, int]:
 
 
 def _span(data: bytes, at: int, end: int, number: int) -> tuple[int, int]:
-    """Where the content of a field is, among the delimited fields that a message begins with; else empty."""
+    """The offsets of a field's content, or an empty span. Searches only the leading delimited fields."""
     while at < end and data[at] & 0x87 == DELIMITED:
         found = data[at] >> 3
         size, at = _varint(data, at + 1)
@@ -189,7 +189,7 @@ def _signed(number: int) -> int:
 
 
 def _built_in(data: bytes, start: int, end: int, kind: int) -> Any:
-    """The types that Kubernetes does not show as an object of their fields."""
+    """Decode a type that has a special JSON form in Kubernetes, such as a quantity or a time."""
     if kind == QUANTITY:
         return _read(data, start, end, _TEXT, {}, 0).get("text", "0")
     if kind == BYTES:
@@ -259,8 +259,8 @@ def _add_unknown(into: dict[str, Any], tag: int, value: Any) -> None:
 
 
 def _guess(data: bytes, start: int, end: int, depth: int) -> Any:
-    """Text, a message or bytes: protobuf does not store which. A message often begins with the byte of a tab
-    or a line break, so text that begins so is tried as a message first."""
+    """Guess whether a field is text, a message or bytes, which protobuf does not record. A message often
+    starts with a tab or line-break byte, so such text is tried as a message first."""
     text: str | None
     try:
         text = data[start:end].decode()

@@ -58,7 +58,7 @@ FIXED_32: Final = 5
 class Message:
     def __init__(self) -> None:
         self.fields: dict[int, Field] = {}
-        """By tag: number and wire type. So a field of an unexpected wire type counts as unknown."""
+        """Keyed by tag (number and wire type), so a field with an unexpected wire type is unknown."""
         self.nulls: list[str] = []
         """The fields that are null if they are not stored."""
 
