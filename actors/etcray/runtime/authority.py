@@ -17,7 +17,7 @@ from etcray.support.tls_files import TlsFileError
 
 VALIDITY: Final = timedelta(days=36_500)
 CLOCK_SKEW: Final = timedelta(hours=1)
-"""A new certificate is valid since so long ago, for machines whose clocks are behind."""
+"""New certificates are backdated by this much, for machines whose clocks are behind."""
 
 
 def found(name: str) -> Authority:

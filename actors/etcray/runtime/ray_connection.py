@@ -331,8 +331,8 @@ def _start_in(directory: Path, dashboard: bool) -> RaySession:
 
 
 def _in_lasting_thread(start: Callable[[], None]) -> None:
-    """Start Ray in a thread that outlives it. The kernel kills Ray's processes when the thread that started
-    them exits, and the caller's thread may exit early."""
+    """Start Ray in a thread that lives as long as Ray does. The kernel kills Ray's processes when the thread
+    that started them exits, and the caller's thread may exit early."""
     outcome: Future[None] = Future()
     _own_ray_ended.clear()
 
