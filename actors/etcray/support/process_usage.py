@@ -1,4 +1,4 @@
-"""What this process takes of its machine, by Linux's own books."""
+"""This process's CPU, memory and file usage, as Linux reports it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 
 class ProcessUsage(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """At one moment."""
+    """A snapshot of a process's resource usage."""
 
     resident_bytes: int
     virtual_bytes: int
@@ -28,19 +28,19 @@ class ProcessUsage(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 def own_usage() -> ProcessUsage:
     with open("/proc/self/stat", "rb") as file:
-        # Behind the program's name, which may have anything in it; the first of these is field 3.
+        # Skip the program's name, which may contain any character. `fields[0]` is field 3 of proc(5).
         fields = file.read().rpartition(b") ")[2].split()
     return ProcessUsage(
         resident_bytes=int(fields[21]) * _PAGE_BYTES,
         virtual_bytes=int(fields[20]),
         cpu_seconds=(int(fields[11]) + int(fields[12])) / _TICKS,
         started_at=_started_at(int(fields[19])),
-        open_files=len(os.listdir("/proc/self/fd")) - 1,  # one of them was open for this list
+        open_files=len(os.listdir("/proc/self/fd")) - 1,  # the listing itself opens one
         open_files_max=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
     )
 
 
 @cache
 def _started_at(ticks: int) -> float:
-    """Once, because the wall clock may be set: then it would seem to be another process."""
+    """Cached, because a wall clock adjustment would change the result and look like a restart."""
     return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + ticks / _TICKS

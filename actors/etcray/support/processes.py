@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 LOOK_SECONDS: Final = 0.05
-"""Between two looks at a process that the kernel does not watch for us; one costs some 20 us."""
+"""The polling interval for a process without a pidfd. One poll costs about 20 us."""
 
 
 def process_started(process_id: int) -> float:
@@ -37,7 +37,7 @@ def boot_id() -> str:
 
 
 def process_lives(process_id: int, started: float = 0.0) -> bool:
-    """Whether the process is there and not a zombie. With `started`, whether it is still that one."""
+    """Whether the process exists and is not a zombie. With `started`, its start time must match too."""
     is_anothers = False
     try:
         os.kill(process_id, 0)
@@ -46,7 +46,7 @@ def process_lives(process_id: int, started: float = 0.0) -> bool:
     except PermissionError:
         is_anothers = True
     fields = stat_fields(process_id)
-    if not fields:  # It has just ended, unless /proc does not show it (`hidepid`), or is not there.
+    if not fields:  # It has just ended, unless /proc hides it (`hidepid`) or is not mounted.
         return is_anothers or not Path("/proc/self/stat").exists()
     # The state is the main thread's. Until the other threads have ended too, ports and locks are held.
     has_ended = fields[0] in ("Z", "X") and int(fields[17]) <= 1
@@ -55,7 +55,7 @@ def process_lives(process_id: int, started: float = 0.0) -> bool:
 
 def avoid_oom_killer() -> None:
     """Let the kernel kill Ray's other workers before this one when memory runs out. Ray gives each worker the
-    highest `oom_score_adj`; this goes back to the raylet's, or as near to it as a container allows."""
+    highest `oom_score_adj`; this restores the raylet's value, or the nearest that a container allows."""
     with contextlib.suppress(OSError, ValueError):
         own = Path("/proc/self/oom_score_adj")
         ancestor, scores = os.getpid(), [int(own.read_text())]
@@ -67,7 +67,7 @@ def avoid_oom_killer() -> None:
 
 
 def wait_until_gone(process_ids: list[int], seconds: float) -> list[int]:
-    """Wait until all have ended, at most so long; the ones that have not."""
+    """Wait up to `seconds` for the processes to end. Returns those that are still alive."""
     deadline = time.monotonic() + seconds
     left = [process_id for process_id in process_ids if process_lives(process_id)]
     while left and time.monotonic() < deadline:
@@ -77,8 +77,8 @@ def wait_until_gone(process_ids: list[int], seconds: float) -> list[int]:
 
 
 def stat_fields(process_id: int) -> list[str]:
-    """The fields of /proc/<pid>/stat from the third on: the second, the name, may hold anything. Empty if it
-    is gone."""
+    """The fields of /proc/<pid>/stat after the name, which may contain any character. Empty if the process is
+    gone."""
     try:
         text = Path(f"/proc/{process_id}/stat").read_text()
     except OSError:
@@ -97,7 +97,7 @@ def descendants(process_id: int) -> list[int]:
 
 
 class Process:
-    """One process, which a later one with the same id does not pass for. `close` it."""
+    """A process handle that is safe against process id reuse. The caller must `close` it."""
 
     __slots__ = ("_started", "file", "id")
 
@@ -106,7 +106,7 @@ class Process:
         self.id = process_id
         self._started = process_started(process_id)
         self.file = _open_pidfd(process_id)
-        """Becomes readable when the process ends. None if the kernel gives none."""
+        """The pidfd, which becomes readable when the process ends. None if pidfds are unavailable."""
         if self.file is None and not self.lives:
             raise ProcessLookupError(f"process {process_id} is gone")
 
@@ -121,7 +121,7 @@ class Process:
                 os.kill(self.id, signal.SIGKILL)
 
     def close(self) -> None:
-        """The process goes on."""
+        """Close the pidfd. The process keeps running."""
         if self.file is not None:
             os.close(self.file)
             self.file = None
@@ -148,7 +148,7 @@ class ProcessWatch:
         self._watched: dict[str, Process] = {}
 
     def watch(self, name: str, process_id: int) -> bool:
-        """Watch this process under `name`, instead of what was watched under it. False: it is gone."""
+        """Watch a process under `name`, replacing any earlier one. Returns False if it is already gone."""
         self.forget(name)
         try:
             process = Process(process_id)
@@ -168,7 +168,7 @@ class ProcessWatch:
             process.close()
 
     def wait(self, seconds: float) -> list[str]:
-        """The names whose processes ended; each is told once and then forgotten."""
+        """Wait up to `seconds`, and return the names whose processes ended. Each is reported once."""
         deadline = time.monotonic() + seconds
         while True:
             left = max(0.0, deadline - time.monotonic())
@@ -188,6 +188,6 @@ class ProcessWatch:
                 return ended
 
     def wake(self) -> None:
-        """End the current or the next `wait` early. From any thread."""
+        """End the current or the next `wait` early. Thread-safe."""
         with contextlib.suppress(BlockingIOError):  # The pipe is full of wake-ups already.
             os.write(self._wake_writer, b"x")
