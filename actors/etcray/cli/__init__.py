@@ -18,6 +18,7 @@ Guarantees
 Modules
 -------
     main            the application; each command imports its implementation when it runs
+    summaries       the groups and summaries of commands in `etcray --help`
     option_classes  groups of options as one parameter
     options         shared options; `client_options` has endpoints, TLS and credentials
     auth            users, roles and authentication; `passwords` prompts for and masks passwords

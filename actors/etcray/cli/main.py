@@ -1,5 +1,5 @@
-"""The command line: names, options and help. What the commands do is in the modules beside this one,
-imported when their command runs."""
+"""Declares the command line: names, options and help. Each command imports its implementation when it
+runs."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ COMMANDS_GROUP: Final = "etcray.commands"
 
 
 class AllCommands(TyperGroup):
-    """Our own commands, and those that other packages have entered into the group COMMANDS_GROUP of their
-    entry points, each a Typer. They are looked up only for a name that is not ours, and for the list."""
+    """The built-in commands, plus Typer applications from the entry point group COMMANDS_GROUP. Entry points
+    are looked up only for an unknown name and for the list of commands."""
 
     def list_commands(self, ctx: Any) -> list[str]:
         own = super().list_commands(ctx)
@@ -171,12 +171,12 @@ for part in (
 def main() -> NoReturn:
     """The entry point: every expected error becomes one message and an exit code."""
     if isinstance(sys.stdout, TextIOWrapper):
-        sys.stdout.reconfigure(encoding="utf-8")  # whatever the locale says: as the bytes of keys
+        sys.stdout.reconfigure(encoding="utf-8")  # regardless of the locale, to match the bytes of keys
     try:
         with ray_messages_on_stderr():
             app()
     except UnicodeEncodeError as error:
-        # Words of the command line and standard input come with bytes that are no text as surrogates.
+        # Python decodes invalid UTF-8 in arguments and standard input as surrogates.
         if error.reason != "surrogates not allowed":
             raise
         say("Error: the input is not valid UTF-8", sys.stderr)
@@ -197,11 +197,11 @@ _ADVICE: Final = {
     "the result has more than": "Raise --rows-max, or use `etcray history export`",
     "revision has been compacted": "The history may have it: `etcray log KEY`, kv_at() in `etcray sql`",
 }
-"""By a part of the error's text."""
+"""Advice, keyed by a substring of the error message."""
 
 
 def advice_on(error: Exception) -> str:
-    """What to do about an error whose own text does not say it."""
+    """Advice to append to an error message that has none."""
     client_errors = sys.modules.get("etcray.client.errors")
     if client_errors is None:
         return ""
@@ -215,7 +215,7 @@ def advice_on(error: Exception) -> str:
 
 
 def exit_code_of(error: Exception) -> int | None:
-    """None for an error that nobody expected: its traceback is then the message."""
+    """Returns None for an unexpected error, which is then shown as a traceback."""
     from etcray_storage.errors import OperatingError
 
     if isinstance(error, OptionsError):

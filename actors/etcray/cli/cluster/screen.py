@@ -1,4 +1,4 @@
-"""What `up` shows: a table that stays current on a terminal, lines elsewhere, or JSON."""
+"""The output of `up`: a live table on a terminal, plain lines elsewhere, or JSON."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ MISSING_SECONDS: Final = 5.0
 
 
 ENDPOINTS_SHOWN: Final = 3
-"""In example commands: enough for a client to find one that serves."""
+"""The number of endpoints in example commands: enough for a client to find one that serves."""
 
 
 class Screen(Protocol):
@@ -80,7 +80,7 @@ class LineScreen:
         self._was = status
 
     def _tell_missing(self, missing: str, now: float) -> None:
-        """Progress of a long start, at intervals."""
+        """Print what a slow start is waiting for, at most once per `MISSING_SECONDS`."""
         if missing != self._missing and now >= self._missing_told_at + MISSING_SECONDS:
             self._missing, self._missing_told_at = missing, now
             self._print(f"waiting: {missing}")
@@ -93,7 +93,8 @@ class LineScreen:
 
 
 class JsonScreen:
-    """One JSON object for each change that matters, the first one when the cluster serves."""
+    """Prints one JSON object when the cluster first serves, and one for each significant change after
+    that."""
 
     def __init__(self, file: TextIO, data_directory: str) -> None:
         self._file = file
@@ -118,7 +119,7 @@ class JsonScreen:
 
 
 class LiveScreen:
-    """A terminal: steps scroll by, below them a table that stays current."""
+    """Output for a terminal: scrolling steps above a live table."""
 
     def __init__(self, file: TextIO, data_directory: str) -> None:
         from rich.console import Console
@@ -221,7 +222,7 @@ def files_to_show(tls: ClientTls | None) -> tuple[str, str]:
 
 
 def is_spread(status: ClusterStatus) -> bool:
-    """Whether it runs on several Ray nodes; then each actor is shown with its node."""
+    """Whether the cluster spans several Ray nodes. If so, each actor is shown with its node."""
     return len({status.supervisor.node, *(actor.node for actor in status.actors)}) > 1
 
 
@@ -321,7 +322,7 @@ MEMBER_TITLES = ("member", "id", "role", "term", "applied", "pid", "state")
 
 
 def cluster_table(status: ClusterStatus) -> Table:
-    """Members and gateways as one table of the terminal."""
+    """All actors as one table for the terminal."""
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False, header_style="dim")
@@ -375,7 +376,7 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
 
 
 def deviations(tuning: Tuning) -> list[str]:
-    """What differs from the defaults, in one line, and the warning about durability."""
+    """One line with the non-default tuning settings, and the durability warning if it applies."""
     chosen = [
         f"{name} {value}"
         for name, value in msgspec.to_builtins(tuning).items()

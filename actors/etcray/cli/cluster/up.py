@@ -4,7 +4,7 @@ Ctrl-C, SIGTERM and SIGHUP stop the cluster cleanly. During start-up they take e
 starting Ray is one step. Further signals are ignored.
 
 If the raylet or GCS of the cluster's own Ray dies, Ray and the cluster are started again in this process. If
-that keeps happening, the command fails, and leaves the rest to the service manager.
+that keeps happening, the command fails, and leaves recovery to the service manager.
 
 What Ray prints on the driver's standard output goes to `up.log` in the cluster's directory, as does all
 output of a detached cluster.
@@ -47,7 +47,7 @@ RAY_RESTARTS_MAX: Final = 3
 RAY_RESTARTS_SECONDS: Final = 600.0
 """Ray is restarted at most `RAY_RESTARTS_MAX` times within this time."""
 ERROR_LINES_MAX: Final = 20
-"""Shown of a detached command that crashed."""
+"""How many lines of a crashed background command's output are shown."""
 EXIT_USAGE: Final = 2
 
 _STEP: Final = re.compile(r"\d\d:\d\d:\d\d ")
@@ -82,7 +82,7 @@ class _Signals:
             raise _StopRequested
 
     def wait(self, seconds: float) -> bool:
-        """True once a signal has come; at the latest after so long."""
+        """Wait up to `seconds` for a stop signal, and return whether one has arrived."""
         deadline = time.monotonic() + seconds
         while not self.came and time.monotonic() < deadline:
             time.sleep(min(0.05, seconds))
@@ -93,7 +93,7 @@ class _Signals:
 
 
 def cluster_directory(options: LaunchOptions) -> Path:
-    """Where `LOG_NAME` is."""
+    """The local directory that holds `LOG_NAME`."""
     if ray_client.is_used(options.address):
         return ray_client.local_directory(options.name)
     return lasting(options.data_dir) / options.name
@@ -106,7 +106,8 @@ def _shown_directory(options: LaunchOptions) -> str:
 
 
 def run(options: LaunchOptions, as_json: bool) -> None:
-    """In the foreground. Returns after a clean stop; raises ClusterError or OperatingError."""
+    """Run the cluster in the foreground. Returns after a clean stop; raises ClusterError or
+    OperatingError."""
     check_platform()
     check_options(options)
     directory = cluster_directory(options)
@@ -144,7 +145,8 @@ def _run(options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Not
 
 
 def _continuing(options: LaunchOptions) -> LaunchOptions:
-    """Without what applies to the first start only: a restore, and settings that may have changed since."""
+    """The options for a restart. Drops those for the first start only: a restore, and settings that may have
+    changed since."""
     first_only = ("nodes", "replicas", "cluster-id", *RESTORING)
     for row in OPTIONS.values():
         if row.changeable or row.name in first_only:
@@ -195,7 +197,7 @@ def _serve(
 
 
 def run_detached(options: LaunchOptions, as_json: bool, words: list[str]) -> None:
-    """Start `etcray up` with these words in a session of its own, and return when its cluster serves.
+    """Start `etcray up` with the arguments `words` in a new session, and return when its cluster serves.
 
     Its progress and warnings are copied to standard error. If it fails, raises its error: OptionsError or
     NotReadyError, for the same exit code."""
@@ -216,7 +218,7 @@ def run_detached(options: LaunchOptions, as_json: bool, words: list[str]) -> Non
         )
     try:
         endpoints = _wait_for_record(child, options.name, path, begin)
-    except BaseException:  # Ctrl-C, too: the child has a session of its own, and does not hear of it
+    except BaseException:  # includes Ctrl-C, which does not reach the child's session
         child.terminate()
         child.wait()
         raise
@@ -227,7 +229,7 @@ def run_detached(options: LaunchOptions, as_json: bool, words: list[str]) -> Non
         "log": str(path),
         "data_directory": _shown_directory(options),
     }
-    # The child goes on after this process: its exit code is never collected.
+    # The child outlives this process, so its exit code is never collected.
     child.returncode = 0
     if as_json:
         print_json(content)
@@ -238,7 +240,8 @@ def run_detached(options: LaunchOptions, as_json: bool, words: list[str]) -> Non
 
 
 def _wait_for_record(child: subprocess.Popen[bytes], name: str, log: Path, begin: int) -> tuple[str, ...]:
-    """The child limits the waiting."""
+    """Wait for the endpoints in the child's run record. There is no timeout here, because the child has
+    one."""
     with log.open(errors="replace") as file:
         file.seek(begin)
         output = _ChildOutput()
@@ -255,9 +258,9 @@ def _wait_for_record(child: subprocess.Popen[bytes], name: str, log: Path, begin
 
 
 class _ChildOutput:
-    """Copies a child's lines to standard error, from its first step up to its error message. What comes
-    before the first step is about the options, and this process has printed it too. Of the status that the
-    child prints once the cluster serves, only warnings are copied."""
+    """Copies a child's output to standard error, from its first step up to its error message. Earlier lines
+    are about the options, and this process has already printed them. Once the cluster serves, only warnings
+    are copied."""
 
     def __init__(self) -> None:
         self._unfinished = ""
