@@ -17,25 +17,20 @@ Guarantees
 
 Modules
 -------
-    actor       the Ray shell: one control-loop thread, and incoming calls
-    supervision pure: the life-cycle state machine of an actor
+    actor          the Ray shell: one control-loop thread, and incoming calls
+    supervision    pure: the life-cycle state machine of an actor
     lifecycle      runs that life cycle: create, open, connect, poll, clean up
-    record     the kinds of actors, and how each is handled
-    locating    on which node an actor is created; `disks` searches the nodes for a directory
+    records        what is known about each actor, with a class for each kind
+    facts          pure: the observed state from which membership and placement are decided
     minimum_state  pure: what a member's directory must hold, so that a clone cannot vote twice
-    machines    Ray's nodes: which are alive, and which are draining
-    gateways    one on each machine of a joined Ray cluster, including new machines
-    idle_machines  pure: which machines go without a gateway, so that Ray can scale them away
-    autoscaling observes how Ray's nodes are used, and requests nodes for members from the autoscaler
-    histories   keeps the history's copies, and one of them active; `history_plan` (pure) decides
-    placement   matches nodes against pins and options; `gateway_plan` hosts and ports for gateways
-    reconciler  pure: from the observed state (`facts`) to the next step
-    spread      pure: where a new member goes, which one moves, which failure would cost the quorum
-    forecast    pure: all steps to a goal, for dry runs
-    membership  builds the observed state, and carries out the steps
-    settings    changes of quotas, compaction, retention and backups at run time
-    spec_store  stores the cluster's spec and its copies; `book` runs inside members for that
-    report      what `etcray status` shows; `ray_metrics` exports the main metrics through Ray
+    settings       changes of quotas, compaction, retention and backups at run time
+    spec_store     stores the cluster's spec and its copies; `book` runs inside members for that
+    report         what `etcray status` shows; `ray_metrics` exports the main metrics through Ray
+
+    membership/    adds, removes, replaces and moves members
+    placement/     decides on which Ray node each actor runs, and requests nodes from the autoscaler
+    gateways/      keeps a gateway on each machine of a joined Ray cluster that is not idle
+    history/       keeps the history's copies, and one of them active
 
 Responsibilities
 ----------------

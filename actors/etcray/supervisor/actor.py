@@ -1,4 +1,4 @@
-"""The supervisor as a Ray actor: one thread that keeps, and the calls that ask it for something."""
+"""The supervisor as a Ray actor: the control loop's thread, and the methods that callers use."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ EXIT_DEFECT: Final = 70
 
 
 class Supervisor:
-    """Its calls run in other threads than its loop and only touch what is locked."""
+    """The supervisor actor. Its methods run outside the control loop, and use only thread-safe state."""
 
     def __init__(
         self,
@@ -49,13 +49,13 @@ class Supervisor:
         from ray import get_runtime_context
         from ray.util import metrics
 
-        os.umask(0o077)  # what this process writes is for its owner
+        os.umask(0o077)  # files that this process creates are private to their owner
         self._spec_store = SpecStore(decode_spec(spec))
         self._spec_store.find_newest()
         self._spec_store.find_gateways()
         self._log = EventLog(beside(cluster_directory(self._spec_store.spec), "supervisor"), "supervisor")
         self._doing = ""
-        """Of the membership, at the log's last look."""
+        """The membership step that was last logged."""
         self._lifecycle = Lifecycle(
             records_of(self._spec_store.spec),
             {
@@ -83,7 +83,7 @@ class Supervisor:
         self._log.start(self._look)
         first = self._spec_store.spec
         if first.gateway_plan is not None or any(member.pin for member in first.members):
-            machines.start()  # otherwise there is this machine only
+            machines.start()  # otherwise all actors run on this machine
             self._autoscaling.start()
         self._thread = threading.Thread(target=self._run, name="supervision", daemon=True)
         self._thread.start()
@@ -99,8 +99,8 @@ class Supervisor:
         return encode_status(self._report)
 
     def reach(self, goal: bytes, seconds: float) -> str:
-        """Bring a goal about, and wait for it. Empty once it is reached; otherwise why not, or why not yet
-        when the time is over. Asking again for the same goal is harmless."""
+        """Submit a goal and wait for it. Returns "" once it is reached; otherwise the reason for the refusal
+        or the timeout. Idempotent."""
         pending = PendingGoal(decode_goal(goal))
         self._membership.submit(pending)
         if pending.ended.wait(seconds):
@@ -109,19 +109,19 @@ class Supervisor:
         return f"not finished within {seconds:.0f} s: {self._membership.described or 'no reason is known'}"
 
     def foresee(self, goal: bytes) -> bytes:
-        """The encoded `Forecast` of a goal. Nothing is done."""
+        """The encoded `Forecast` of a goal. Changes nothing."""
         facts = self._membership.facts
         if facts is None:
             return encode_forecast(Forecast(refusal="the supervisor has not loaded the member list yet"))
         return encode_forecast(foresee(facts, decode_goal(goal)))
 
     def spec(self) -> bytes:
-        """The encoded `ClusterSpec` as it is now."""
+        """The current `ClusterSpec`, encoded."""
         return encode_spec(self._spec_store.spec)
 
     def configure(self, before: bytes, after: bytes, seconds: float) -> str:
-        """Change the run-time settings from those of one spec to those of another. Empty once every serving
-        actor has them; otherwise the problem. Idempotent."""
+        """Change the run-time settings from those of the spec `before` to those of `after`. Returns "" once
+        every serving actor has them; otherwise the problem. Idempotent."""
         request = Request(settings_in(decode_spec(before)), settings_in(decode_spec(after)))
         self._settings.submit(request)
         if request.done.wait(seconds):
@@ -136,7 +136,7 @@ class Supervisor:
 
     def stop(self) -> None:
         """Stop gateways, then the history, then members, each cleanly, and end their processes. Idempotent.
-        The supervisor does nothing any more then, and is for the caller to kill."""
+        The supervisor is idle afterwards, and the caller kills it."""
         with self._stop_lock:
             self._stopping.set()
             self._lifecycle.wake()
@@ -167,8 +167,8 @@ class Supervisor:
                 self._metrics.turn(self._report, self._lifecycle.records.values(), self._lifecycle.clock())
                 self._lifecycle.wait()
         except BaseException as error:
-            # Ray restarts the supervisor, which finds everything as it is. Going on with state
-            # that broke an assertion would be worse, and a silent thread death the worst.
+            # Exit, so that Ray restarts the supervisor, which rediscovers the actors. That is safer than
+            # continuing with inconsistent state, or letting this thread die unnoticed.
             reason = f"{type(error).__name__}: {error}"
             self._log.note("failed", reason=reason, traceback=traceback.format_exc())
             self._log.write()
@@ -188,7 +188,7 @@ class Supervisor:
         return msgspec.structs.replace(report, quorum_warning=membership.quorum_warning, warning=warning)
 
     def _look(self) -> None:
-        """For the log, on its thread."""
+        """Log each new membership step. Runs on the event log's thread."""
         doing = self._membership.described
         if doing.partition(" (")[0] != self._doing.partition(" (")[0]:  # progress would crowd out the steps
             self._log.note("membership", doing=doing or "nothing")

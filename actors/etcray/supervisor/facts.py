@@ -41,7 +41,7 @@ class ObservedMember:
     """The member is open, and has answered recently."""
     applied: int = 0
     place: str = ""
-    """The Ray node where it runs, or last ran. Empty: it has none yet."""
+    """The Ray node where the member runs, or last ran. Empty if it has none yet."""
     place_name: str = ""
     """That node's name or address."""
     zone: str = ""
@@ -99,7 +99,7 @@ class Facts:
     members: tuple[ObservedMember, ...]
     """The replicated list, from the member with the highest applied index."""
     removed: frozenset[MemberId]
-    """Ids that will never be members again."""
+    """IDs of removed members, which can never be used again."""
     actors: tuple[tuple[str, MemberId], ...]
     """The name and ID of every supervised member actor."""
     leader: MemberId

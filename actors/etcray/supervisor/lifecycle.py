@@ -1,16 +1,16 @@
 """Keeps actors alive: creates, opens, connects and polls them, and cleans up after them. `supervision`
-decides when, and `locating` where.
+decides when, and `placement.locating` where.
 
-One thread does all of it. It never waits for a call: each `CallResult` comes through a queue. Results
-from an actor that has been replaced since are dropped by their generation.
+Everything runs on one thread, which never waits for a call: results come back as `CallResult` through a
+queue. A result from an earlier generation of an actor is dropped.
 
 When a member dies:
 1. Its pidfd becomes readable and wakes the loop. (On another node, a status call fails.) The other members
-   and the gateways are told, so that they need not wait for a timeout if it was the leader.
+   and the gateways are notified, so that they need not wait for a timeout if it was the leader.
 2. The actor is killed in Ray too, which frees its name and makes calls to it fail at once.
-3. A new actor of that name is created on the node that has the directory, and told to open.
-4. When it has opened, it is told where all members are, and all others where it is.
-If the old process is not quite gone, the directory's lock refuses the new one, which is then tried again.
+3. A new actor of that name is created on the node that has the directory, and `open` is called.
+4. Once it has opened, it gets the addresses of all members, and all other actors get its address.
+If the old process has not exited yet, the new one fails on the directory's lock, and is retried.
 """
 
 from __future__ import annotations
@@ -54,35 +54,35 @@ from etcray_storage.errors import (
 from etcray_storage.types import NOBODY
 
 STATUS_INTERVAL_SECONDS: Final = 0.5
-"""Between two status calls to one actor."""
+"""The time between two status calls to one actor."""
 
 STATUS_REPEAT_SECONDS: Final = 2.0
 STATUS_CALLS_MAX: Final = 8
-"""An unanswered status call is repeated after so long, until so many are under way. Only sending reveals a
-connection that was dropped silently."""
+"""An unanswered status call is repeated at this interval, up to this many calls in flight. Only sending
+reveals a connection that was dropped silently."""
 
 LOOP_INTERVAL_SECONDS: Final = 0.25
-"""The loop comes round this often, even if nothing wakes it."""
+"""The loop runs at least this often, even if nothing wakes it."""
 
 NAME_PAUSE_SECONDS: Final = 0.05
 SEARCH_PAUSE_SECONDS: Final = 0.1
 NODE_PAUSE_SECONDS: Final = 1.0
-"""Before trying again to create an actor whose name is not free yet, whose directory is being looked for, or
-whose node is away."""
+"""The pauses before the next attempt to create an actor whose name is not free yet, whose directory is being
+searched for, or whose node is missing."""
 
 HISTORY_DELAY_SECONDS: Final = 20.0
-"""For so long after its own start the supervisor lets members and gateways come up before the history, whose
-processes would take the processor from them."""
+"""After the supervisor starts, the history waits up to this long for members and gateways to open, because
+its processes would compete with them for CPU."""
 
 STOP_CALL_SECONDS: Final = 15.0
-"""A member that has not stopped by then is killed: its log has everything that it acknowledged."""
+"""A member that takes longer to stop is killed. That is safe: its log has everything that it acknowledged."""
 
 Classes = dict[type[ActorRecord], ActorFactory]
 
 
 @dataclass(frozen=True, slots=True)
 class CallResult:
-    """How a call to an actor ended."""
+    """The result of a call to an actor: its answer or its error."""
 
     name: str
     generation: int
@@ -96,7 +96,7 @@ def _sockets_of(record: ActorRecord) -> object:
 
 
 class Lifecycle:
-    """Not thread-safe, but for `wake`."""
+    """Runs the life cycle of all supervised actors. Only `wake` is thread-safe."""
 
     def __init__(
         self,
@@ -106,16 +106,16 @@ class Lifecycle:
         on_result: Callable[[CallResult], None],
         note: Note = nothing,
     ) -> None:
-        """`cluster` gives the spec as it is now. `on_result` hears of the calls made with `call` by others,
-        and of "open", after the lifecycle itself."""
+        """`cluster` returns the current spec. `on_result` receives each call's result after the lifecycle has
+        handled it, including those of "open" and of the controllers' calls."""
         self.records: dict[str, ActorRecord] = {one.name: one for one in record}
         self.clock = TickClock(time.monotonic, 2 * LOOP_INTERVAL_SECONDS)
-        """For all of the supervisor's timeout: see `tick_clock`."""
+        """The clock for all of the supervisor's timeouts. It skips process pauses: see `tick_clock`."""
         self.supervision = Supervision(self.records, self.clock())
         self._history_at = self.clock() + HISTORY_DELAY_SECONDS
         self.node: Final = ray_runtime.own_node()
         self.node_name = ""
-        """As people know it."""
+        """The name or address of the supervisor's node, for display."""
         self._classes = classes
         self._cluster = cluster
         self._on_result = on_result
@@ -123,14 +123,14 @@ class Lifecycle:
         self._processes = ProcessWatch()
         self._results: queue.SimpleQueue[CallResult] = queue.SimpleQueue()
         self._introduction = 0
-        """Raised whenever there is somebody else to know of; whoever was introduced at a lower number has yet
-        to be told."""
+        """Incremented whenever the addresses that actors need have changed. An actor whose last introduction
+        has a lower number gets another."""
 
-    # --- what there is ------------------------------------------------------------------------
+    # --- the actors ---------------------------------------------------------------------------
 
     def find_living(self) -> None:
-        """Take over what a supervisor before this one created. `open` tells whether it is of use:
-        it returns at once where it was called before."""
+        """Take over the actors that an earlier supervisor created. Each is checked by a call to `open`, which
+        returns at once if the actor is already open."""
         own = (node for node in ray_runtime.living_nodes() if node["NodeID"] == self.node)
         self.node_name = next((pin_of(node).name for node in own), "")
         for record in self.records.values():
@@ -143,20 +143,20 @@ class Lifecycle:
             self._begin(record)
 
     def adopt(self, record: ActorRecord) -> None:
-        """One more; it is created at the next turn."""
+        """Supervise one more actor. Unless it exists already, it is created in the next turn."""
         self.records[record.name] = record
         self.supervision.adopt(record.name, self.clock())
         self._take_over(record)
 
     def dismiss(self, name: str, seconds: float = 2.0) -> None:
-        """Let it close its files, for a moment, and end it; it is not record any more."""
+        """Stop supervising an actor, and kill it after up to `seconds` for closing its files."""
         record = self.records.pop(name)
         self.supervision.dismiss(name)
         self._processes.forget(name)
         self.stop([record], seconds)
 
     def stop(self, group: list[ActorRecord], seconds: float = STOP_CALL_SECONDS) -> None:
-        """Stop them cleanly, together, and end their processes."""
+        """Stop these actors cleanly and in parallel, then end their processes."""
         living = [record for record in group if record.handle is not None]
         ray_runtime.wait_for([record.handle.stop.remote() for record in living], seconds)
         for record in living:
@@ -166,7 +166,7 @@ class Lifecycle:
             record.handle = None
 
     def serving(self) -> list[ActorRecord]:
-        """Those that have opened and are not known to be dead."""
+        """The actors that have opened and are not known to be dead."""
         states = self.supervision.states
         return [one for name, one in self.records.items() if states[name].phase is Phase.SERVING]
 
@@ -174,8 +174,8 @@ class Lifecycle:
         return self.supervision.states[record.name].phase is Phase.SERVING
 
     def gateways(self) -> list[GatewaySpec]:
-        """Where clients are sent: not to one that could never open, if there is another. Somebody else may
-        have its port."""
+        """The gateways to advertise to clients. One that has only ever failed to open is left out, unless all
+        have: another program may have its port."""
         gateways = [one for one in self.records.values() if isinstance(one, GatewayRecord)]
         able = [one for one in gateways if one.has_opened or not self.supervision.states[one.name].problem]
         return [one.spec for one in able or gateways]
@@ -183,7 +183,7 @@ class Lifecycle:
     # --- the loop -----------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Do what is due, without waiting for anything."""
+        """Create, introduce and poll the actors that are due. Never blocks."""
         now = self.clock()
         for state in self.supervision.due(now):
             if isinstance(self.records[state.name], HistoryRecord) and self._are_others_starting(now):
@@ -197,7 +197,7 @@ class Lifecycle:
             self._ask(name, record, now)
 
     def wait(self) -> None:
-        """Until there is something to do; then handle the results."""
+        """Block until there is work, then handle process exits and call results."""
         next_due = self.supervision.next_due()
         pause = LOOP_INTERVAL_SECONDS
         if next_due is not None:
@@ -208,11 +208,12 @@ class Lifecycle:
             self._handle_result(self._results.get())
 
     def wake(self) -> None:
-        """End a `wait` early. From any thread."""
+        """End a `wait` early. May be called from any thread."""
         self._processes.wake()
 
     def _are_others_starting(self, now: float) -> bool:
-        """For the first time, and nothing speaks against it."""
+        """Whether a member or gateway is still in its first start, without an error, and the history's start
+        delay has not run out."""
         return now < self._history_at and any(
             state.phase in (Phase.WAITING, Phase.OPENING) and state.generation < 2 and not state.problem
             for name, state in self.supervision.states.items()
@@ -225,8 +226,8 @@ class Lifecycle:
         try:
             record.handle = self._new_actor(record)
         except ValueError as error:
-            # 1. An actor died; 2. it was killed in Ray's books, too; 3. but its name is free only
-            # when Ray's control service has dealt with that, which may be a moment later.
+            # Ray frees a killed actor's name only when the GCS has processed the kill, which may be a moment
+            # later.
             self.supervision.postponed(state.name, str(error), now + NAME_PAUSE_SECONDS)
             return
         except SearchingError:
@@ -245,8 +246,8 @@ class Lifecycle:
         self._begin(record)
 
     def _new_actor(self, record: ActorRecord) -> Any:
-        """Raises ValueError if Ray still has an actor of that name, LookupError if the node where it
-        belongs is away, QuarantinedError if its directory is gone."""
+        """Raises ValueError if Ray still has an actor of that name, LookupError if the actor's node is
+        missing, and QuarantinedError if its directory is gone."""
         cluster = self._cluster()
         node = self._place(record)
         if node == self.node:
@@ -260,35 +261,37 @@ class Lifecycle:
         )
 
     def _place(self, record: ActorRecord) -> str:
-        """The id of the Ray node where the actor has to live. Raises LookupError."""
+        """The ID of the Ray node on which the actor must run. Raises LookupError."""
         if record.pin is None:
             return self.node
         nodes = ray_runtime.living_nodes()
         return locate(record, self.records.values(), self._cluster(), nodes, self.node, self.clock())
 
     def _begin(self, record: ActorRecord) -> None:
-        """An actor exists: know it, learn where it runs, and have it open."""
+        """Start a new generation for an actor that was created or taken over, and open it."""
         record.forget_process()
         record.ray_node = ""
         self.supervision.created(record.name, self.clock())
         self._open(record)
 
     def _open(self, record: ActorRecord) -> None:
-        """Asked again while it opens, it answers once it has."""
+        """Ask the actor where it runs, and call `open`. A repeated `open` returns when the first has
+        finished."""
         record.open_again_at = inf
         if not record.process_id:
             self.call(record, "locate", record.handle.__ray_call__, ray_runtime.locator())
         self.call(record, "open", record.handle.open)
 
     def introduce_soon(self) -> None:
-        """There is another member, or one less."""
+        """Schedule new introductions, because an actor or an address has changed."""
         self._introduction += 1
 
     def _introduce(self, now: float) -> None:
-        """Tell everybody who serves where all members are, and of the history, after each change, and one
-        introduction at a time.
+        """After each change, send every serving actor the addresses of the members and the history. An actor
+        has at most one introduction in flight.
 
-        A member that opens later makes this due when it does, so it is not left out."""
+        A member that opens later triggers another round, so it is not left out.
+        """
         serving = self.serving()
         untold = [
             record
@@ -323,7 +326,7 @@ class Lifecycle:
         if answers and is_time and record.status_calls < STATUS_CALLS_MAX:
             record.asked_at = now
             record.status_calls += 1
-            # Without sockets nobody sees the end of a member on another node, except by a call in flight.
+            # With the transport `ray`, only a call in flight reveals a remote member's death.
             is_remote_member = member_id_of(record) != NOBODY and not record.is_placed_on(self.node)
             waits = is_remote_member and phase is Phase.SERVING and self._cluster().transport is Transport.RAY
             self.call(record, "status", record.handle.status, *([STATUS_INTERVAL_SECONDS] if waits else []))
@@ -373,7 +376,7 @@ class Lifecycle:
         self._on_result(result)
 
     def _settle(self, record: ActorRecord) -> None:
-        """It has opened, perhaps on another machine than before."""
+        """Record the machine on which the actor has opened, which may be a new one."""
         if record.home is not None and record.pin is not None and record.pin != record.home:
             self._note("found", who=record.name, node=record.pin.name, before=record.home.name)
         record.has_opened = record.is_at_home = True
@@ -393,7 +396,7 @@ class Lifecycle:
         if isinstance(record, MemberRecord):
             record.note_leadership(self.clock())
         if _sockets_of(record) != before:
-            self.introduce_soon()  # it listens for other hosts now, too
+            self.introduce_soon()  # it now also listens for other hosts
 
     def _on_error(self, result: CallResult, record: ActorRecord, error: BaseException) -> None:
         problem = problem_of(error)
@@ -411,7 +414,7 @@ class Lifecycle:
                 self.supervision.died(result.name, problem, self.clock())
             self._clean_up(record)
         elif result.call == "open":
-            # Unavailable: it may be back in a moment, and may be opening all the time.
+            # The actor is unavailable, perhaps only briefly, and may still be opening.
             self.supervision.failed(result.name, result.call, problem)
             record.open_again_at = self.clock() + LOOP_INTERVAL_SECONDS
         else:
@@ -422,15 +425,16 @@ class Lifecycle:
                 record.introduce_after = self.clock() + LOOP_INTERVAL_SECONDS
 
     def _refused(self, record: ActorRecord, error: BaseException) -> None:
-        """It cannot open. A damaged or lost disk is for the membership to deal with; a bad copy on another
-        machine says nothing about the original, which is looked for further."""
+        """Handle an actor that cannot open. A member with a damaged or lost disk is quarantined, for the
+        membership controller to replace. A bad copy on another machine says nothing about the original, so
+        the search continues."""
         problem, now = f"{type(error).__name__}: {error}", self.clock()
         is_copy = not record.is_at_home
         if isinstance(record, MemberRecord) and isinstance(error, StorageCorruptError) and not is_copy:
             record.is_quarantined = True
         if isinstance(record, GatewayRecord):
-            self.introduce_soon()  # the others do not tell clients of it any more
-        if problem != self.supervision.states[record.name].problem:  # it is tried again and again
+            self.introduce_soon()  # so that the other gateways stop advertising it
+        if problem != self.supervision.states[record.name].problem:  # log it once, not on every retry
             self._note("cannot_open", who=record.name, reason=problem)
         self.supervision.refused(record.name, problem, now)
         if record.search is not None:
@@ -444,8 +448,8 @@ class Lifecycle:
         self.supervision.died(record.name, problem, self.clock())
         member = member_id_of(record)
         if member != NOBODY:
-            # First of all: if it led, the others elect the next leader, and the gateways look for it,
-            # while its own calls have not even failed yet.
+            # Notify the others first: if it was the leader, members can elect a new one and gateways can look
+            # for it before their calls to it have failed.
             for other in self.serving():
                 self.call(other, "tell", other.handle.member_died, member)
         if record.is_let_go:

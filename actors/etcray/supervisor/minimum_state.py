@@ -1,5 +1,5 @@
 # etcray: pure
-"""What a member's directory must hold, by what the cluster has heard from that member.
+"""The minimum state that a member's directory must have, derived from the members' status.
 
 A clone of a disk looks like the disk, but has forgotten the votes and acknowledgements that came after it was
 taken. Four rules keep it from giving one member two votes:

@@ -1,6 +1,7 @@
 """The supervisor's record of each actor, with a subclass for each kind: member, gateway and history copy.
 
-Only `lifecycle` writes to a record, itself or through `placement.locating`. The controllers read them."""
+`lifecycle` maintains the records, itself or through `placement.locating`. The controllers mostly read them.
+"""
 
 from __future__ import annotations
 
@@ -58,16 +59,16 @@ ActorFactory = Callable[[], type[Any]]
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """Whom the actors are told of."""
+    """The addresses and incarnations that an introduction gives to an actor."""
 
     members: dict[int, Address]
-    """By their ids."""
+    """By member ID."""
     history: Any
-    """The active copy; None while there is none."""
+    """The handle of the active copy; None while there is none."""
     client_urls: tuple[str, ...]
-    """Where clients find the gateways."""
+    """The URLs that gateways advertise to clients."""
     incarnations: dict[int, int] = field(default_factory=dict)
-    """By member id; earlier ones are to be ignored."""
+    """By member ID. Messages from earlier incarnations must be ignored."""
 
 
 class ActorRecord(ABC):
@@ -80,13 +81,13 @@ class ActorRecord(ABC):
     """Whether the actor's status is also polled while it opens."""
 
     is_let_go: ClassVar[bool] = False
-    """Others are told at once when it has ended, by another introduction without it."""
+    """Whether its death triggers an introduction at once, so that the others stop using its handle."""
 
     def __init__(self, name: str, ray_name: str, pin: NodePin | None, place: int) -> None:
         self.name: Final = name
         self.ray_name: Final = ray_name
         self.pin = pin
-        """The machine where it runs, or last ran. None: with the supervisor."""
+        """The machine where the actor runs, or last ran. None: on the supervisor's node."""
         self.home = pin
         """The machine where it last opened."""
         self.is_at_home = True
@@ -96,13 +97,13 @@ class ActorRecord(ABC):
         self.placed_on = ""
         """The Ray node chosen for the actor, valid while that node lives. Empty: none is chosen yet."""
         self.neighbours: frozenset[str] = frozenset()
-        """The nodes that were alive when it was placed."""
+        """The Ray nodes that were alive when the actor was placed."""
         self.search: DiskSearch | None = None
         """The search for a missing directory, until the actor has opened again."""
         self.gone_since: float | None = None
         """Since when no live Ray node has its directory, by the supervisor's clock."""
         self.is_drained = False
-        """The node where it runs, or last ran, was told to end."""
+        """Whether the node where the actor runs, or last ran, was drained."""
         self.place: Final = place
         """The actor's index among its kind. Actors with the same pin are dealt round-robin to the nodes that
         match it."""
@@ -116,10 +117,10 @@ class ActorRecord(ABC):
         self.has_opened = False
         """Whether the actor has opened since this supervisor started."""
         self.introduced = 0
-        """The number of the last introduction that it was given."""
+        """The number of the last introduction that was sent to the actor."""
         self.introductions_awaited = 0
-        """Calls that introduce and are not answered. There is no second introduction meanwhile: a process
-        that was stopped would take both in any order when it goes on, and could end with the older one."""
+        """Unanswered calls of the last introduction. No other introduction is sent meanwhile: a paused
+        process could run both in either order when it resumes, and end up with the older one."""
         self.introduce_after = 0.0
         self.open_again_at = inf
         """When to repeat an `open` call whose request or reply was lost."""
@@ -143,14 +144,15 @@ class ActorRecord(ABC):
         self.open_again_at = inf
 
     def check(self, cluster: ClusterSpec) -> None:  # noqa: B027
-        """Before it is created on this machine: raises OperatingError if it could not open there."""
+        """Raise OperatingError if the actor could not open on this machine. Called before it is created
+        here."""
 
     @abstractmethod
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
         """The arguments of the actor's constructor."""
 
     def introductions(self, known: Known) -> list[tuple[Any, Any]]:
-        """The methods that tell it of others, each with what it is told."""
+        """The calls of an introduction, as pairs of method and argument."""
         return [(self.handle.set_streams, known.members)]
 
     @abstractmethod
@@ -167,7 +169,7 @@ class ActorRecord(ABC):
 
 
 class MemberRecord(ActorRecord):
-    """A member: its directory decides where it lives."""
+    """A member, which runs on the node that has its directory."""
 
     options: ClassVar[dict[str, Any]] = {
         "max_concurrency": MEMBER_CONCURRENCY,
@@ -224,7 +226,7 @@ class MemberRecord(ActorRecord):
         return [*fencing, *super().introductions(known)]
 
     def address(self, transport: Transport) -> Address | None:
-        """None until it has opened."""
+        """The member's address; None until it has opened."""
         if self.status is None:
             return None
         if transport is Transport.RAY:
@@ -260,7 +262,7 @@ class MemberRecord(ActorRecord):
 
 
 class GatewayRecord(ActorRecord):
-    """A gateway: its port decides where it lives."""
+    """A gateway, which runs on the machine of its listen address."""
 
     def __init__(self, cluster: str, spec: GatewaySpec, *, has_history: bool) -> None:
         super().__init__(spec.name, gateway_actor_name(cluster, spec.key), spec.pin, spec.index)
@@ -297,7 +299,7 @@ class GatewayRecord(ActorRecord):
 
 
 class HistoryRecord(ActorRecord):
-    """One copy of the history: its directory decides where it lives."""
+    """One copy of the history, which runs on the node that has its directory."""
 
     options: ClassVar[dict[str, Any]] = {"max_concurrency": HISTORY_CONCURRENCY}
     is_let_go: ClassVar[bool] = True
@@ -310,7 +312,7 @@ class HistoryRecord(ActorRecord):
         self.status: HistoryStatus | None = None
         self.role = "standby"
         self.is_usable = False
-        """Both are set by `histories`; see `HistoryReport`."""
+        """`history.controller` sets this and `role`; see `HistoryReport`."""
 
     @property
     def knows_copies(self) -> bool:

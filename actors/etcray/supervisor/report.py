@@ -18,7 +18,8 @@ from etcray_storage import versions
 from etcray_storage.types import NOBODY, MemberId
 
 CUT_OFF_SECONDS: Final = 5.0
-"""A gateway that a leader has not answered for so long is reported. It asks after two seconds of silence."""
+"""A gateway is reported if the leader has not answered it for this long. It probes the leader after two
+seconds of silence."""
 
 
 def make_report(lifecycle: Lifecycle, spec: ClusterSpec, membership: str, next_name: str) -> ClusterStatus:

@@ -38,21 +38,21 @@ class Request:
     refusal: str = ""
     is_stored: bool = False
     waits_for: list[str] = field(default_factory=list)
-    """Serving actors that do not have it yet."""
+    """The serving actors that have not applied the change yet."""
     done: threading.Event = field(default_factory=threading.Event)
 
 
 class SettingsController:
-    """Used by the supervisor's thread alone, except for `submit`."""
+    """Used only by the supervisor's control loop, except for `submit`."""
 
     def __init__(self, lifecycle: Lifecycle, spec_store: SpecStore) -> None:
         self._lifecycle = lifecycle
         self._spec_store = spec_store
         self._submitted: queue.SimpleQueue[Request] = queue.SimpleQueue()
-        """Limited by the supervisor's threads, each of which waits for its request."""
+        """Bounded by the number of the supervisor's threads, because each waits for its request."""
         self._stored: list[Request] = []
         self._sent: dict[str, tuple[int, Settings]] = {}
-        """By actor: its generation, and the settings of the call that is under way."""
+        """By actor name: the generation and the settings of the call in flight."""
         self._taken: dict[str, tuple[int, Settings]] = {}
         self._retry_at = 0.0
 
@@ -74,7 +74,7 @@ class SettingsController:
         self._stored = [request for request in self._stored if not request.done.is_set()]
 
     def handle_result(self, result: CallResult) -> None:
-        # An actor without the method stays in `_sent`, so that only its successor is called again.
+        # An actor without the method stays in `_sent`, so it is not called again until it restarts.
         if result.call == CALL and result.answer is not False:
             sent = self._sent.pop(result.name)
             if result.error is None:
@@ -103,7 +103,8 @@ class SettingsController:
         return self._lifecycle.supervision.states[record.name].generation, settings_in(self._spec_store.spec)
 
     def _send(self, record: ActorRecord) -> None:
-        """One call at a time, since Ray keeps no order. An actor of an older version has no such method."""
+        """Each actor has at most one call in flight, because Ray may reorder calls. An actor of an older
+        version lacks the method."""
         wanted, sent = self._wanted(record), self._sent.get(record.name)
         if sent is None or sent[0] != wanted[0]:
             self._sent[record.name] = wanted

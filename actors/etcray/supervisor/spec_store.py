@@ -1,7 +1,7 @@
 """Owns the cluster's spec: all changes go through `SpecStore`.
 
 Each change atomically replaces `cluster.json` on the launcher's node. Every member's directory gets a copy
-(`push`), so that the cluster can be started from the members' disks alone; the highest version wins. Ray
+(`copy_to`), so that the cluster can be started from the members' disks alone; the highest version wins. Ray
 restarts a supervisor with its original spec, so it finds the newest one in the same way."""
 
 from __future__ import annotations
@@ -44,12 +44,12 @@ class SpecStore:
     def __init__(self, spec: ClusterSpec) -> None:
         self.spec = spec
         self._copied: dict[str, int] = {}
-        """Version of the copy that a member was given."""
+        """By member name: the version of the copy that was last sent."""
 
     def find_newest(self) -> None:
         """Load the newest spec from the local disk and from the running members."""
         directory = Path(cluster_directory(self.spec))
-        with suppress(DataDirectoryError):  # A damaged file is for the next launch to complain of.
+        with suppress(DataDirectoryError):  # The next launch reports a damaged file.
             stored = state_file.load(directory, self.spec.name)
             if stored is not None:
                 self._take(stored)
@@ -111,7 +111,7 @@ class SpecStore:
             for member in self.spec.members
         )
         if members != self.spec.members:
-            with suppress(DataDirectoryError):  # on a full disk; the members get their copies all the same
+            with suppress(DataDirectoryError):  # on a full disk; the members still get their copies
                 self._change(members=members)
 
     def record_history(self, copies: tuple[HistoryCopy, ...], last_number: int) -> None:
@@ -148,7 +148,7 @@ class SpecStore:
             state_file.save(directory, self.spec)
 
     def copy_to(self, member: MemberRecord, call: Callable[..., None]) -> None:
-        """Give a serving member the newest copy, unless it was given that."""
+        """Send the current spec to a serving member, unless that version was already sent."""
         if self._copied.get(member.name, -1) < self.spec.version:
             self._copied[member.name] = self.spec.version
             call(
@@ -161,5 +161,5 @@ class SpecStore:
             )
 
     def copy_failed(self, name: str) -> None:
-        """It has to be given again: also to a member that was created anew."""
+        """Send this member's copy again: after a failed call, or when its actor was recreated."""
         self._copied.pop(name, None)

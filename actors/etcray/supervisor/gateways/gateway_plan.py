@@ -1,4 +1,4 @@
-"""Which gateways a plan gives on the machines of a Ray cluster, and what each binds and advertises."""
+"""Turns a gateway plan into gateways on the machines of a Ray cluster, with their listen and client URLs."""
 
 from __future__ import annotations
 

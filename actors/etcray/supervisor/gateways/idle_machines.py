@@ -30,13 +30,14 @@ class Machine:
     idle_seconds: float = 0.0
     """The idle time that Ray reports."""
     is_shared: bool = False
-    """A gateway of another cluster runs there. That makes it busy for Ray, but is no work."""
+    """A gateway of another cluster runs there. Ray counts that as busy, but it is not work."""
 
 
 @dataclass(slots=True)
 class _State:
     since: float
-    """With a gateway, when the machine was last in use. Without one, from when Ray should report it idle."""
+    """With a gateway: when the machine was last in use. Without one: when Ray should begin to report it
+    idle."""
     is_idle: bool = False
     backoff: int = 1
 

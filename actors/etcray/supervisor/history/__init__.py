@@ -1,1 +1,4 @@
-"""Keeps the wanted number of history copies, one of them active."""
+"""Keeps the requested number of history copies, one of them active.
+
+`controller` observes the copies, and executes the decisions of the pure `history_plan`.
+"""

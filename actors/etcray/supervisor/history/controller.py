@@ -29,23 +29,24 @@ from etcray_storage.extents import Extent
 BEHIND_SECONDS: Final = 10.0
 """A copy is unusable if it lacks revisions of this age, or has been erasing for this long."""
 STEADY_SECONDS: Final = 3.0
-"""A copy has caught up once it has run for so long, and has the revisions of this age."""
+"""A copy has caught up once it has run for this long, and lacks no revision older than this."""
 ALONE_SECONDS: Final = 30.0
-"""A copy leaves a node that has had no member for so long."""
+"""A copy leaves a node that has had no member for this long."""
 START_SECONDS: Final = 60.0
-"""The history starts after the members. Without an error, it does not count as down for so long."""
+"""The history starts after the members. It does not count as down for this long, unless it reports an
+error."""
 RETRY_SECONDS: Final = 1.0
 DEATHS_MAX: Final = 3
-"""A copy whose process ends so often in a row counts as one that cannot open."""
+"""A copy whose process dies this many times in a row is treated as unable to open."""
 LOST_COPIES_MAX: Final = 4
-"""Replaced copies whose directories are still looked for."""
+"""The most replaced copies whose directories are still searched for."""
 
 PEERS: Final = "set_peers"
 DISCARD: Final = "discard"
 
 
 class HistoryController:
-    """Used by the supervisor's thread alone."""
+    """Used only by the supervisor's control loop."""
 
     def __init__(self, lifecycle: Lifecycle, spec_store: SpecStore, machines: Machines, note: Note) -> None:
         self._lifecycle = lifecycle
@@ -60,12 +61,12 @@ class HistoryController:
         self._active = ""
         self._seen: list[ObservedCopy] = []
         self._revisions: deque[tuple[float, int]] = deque()
-        """The cluster's revision during the last `BEHIND_SECONDS`, and one before."""
+        """Samples of the cluster's revision from the last `BEHIND_SECONDS`, and one earlier sample."""
         self._since: dict[tuple[str, str], float] = {}
         """By copy and condition: when the condition became true."""
         self._told: dict[str, object] = {}
         self._calls: dict[str, int] = {}
-        """By copy: the generation that has a call under way. Ray keeps no order between two."""
+        """By copy: the generation that has a call in flight. Ray may reorder two calls."""
         self._retry_at = 0.0
         self._discarding = ""
 
@@ -167,7 +168,7 @@ class HistoryController:
         cannot_open = state.phase is Phase.REFUSED or state.deaths_in_a_row >= DEATHS_MAX
         is_away = record.gone_since is not None or cannot_open or (record.name, "away") in self._since
         away_seconds = self._lasted(record, "away", is_away and not has_process)
-        is_empty = record.name in self._new and not record.has_opened  # nothing is worth waiting for
+        is_empty = record.name in self._new and not record.has_opened  # it has no data to wait for
         timeout = SILENT_SECONDS if is_empty else self._spec_store.spec.replace_after_seconds
         is_alone = has_process and place not in places.values()
         return ObservedCopy(
@@ -214,7 +215,7 @@ class HistoryController:
     def _resize(self, copies: dict[str, HistoryRecord], wanted: int) -> None:
         if self._discarding:
             if not self._lifecycle.is_serving(self._lifecycle.records[self._discarding]):
-                self._discarding = ""  # it died first; its next process is judged anew
+                self._discarding = ""  # it died first; decide again after its restart
             return
         if not all(copies[copy.name].knows_copies for copy in self._seen if copy.has_process):
             return  # until `etcray restart` has upgraded it

@@ -43,7 +43,7 @@ from etcray_storage.errors import error_by_number
 from etcray_storage.types import NOBODY, MemberId
 
 CHANGE_SECONDS: Final = 15.0
-"""After this long without an answer a change is decided anew, from what the list says by then."""
+"""A change without an answer for this long is planned again, from the current member list."""
 
 SILENT_SECONDS: Final = 10.0
 """A member that has not answered for this long does not count towards a quorum."""
@@ -52,11 +52,12 @@ RETRY_SECONDS: Final = 0.5
 """The pause after a transient refusal by the leader."""
 
 FOUNDERS_SECONDS: Final = 10.0
-"""A new cluster that has had a leader for so long is formed without the founders that have not opened."""
+"""A new cluster that has had a leader for this long is formed without the founders that have not opened."""
 
 UNFIT_DEATHS: Final = 3
 UNFIT_SECONDS: Final = 600.0
-"""A node on which a new member was refused, or died so often before it opened, is avoided for this long."""
+"""A node is avoided for this long after a new member was refused there, or died repeatedly before it
+opened."""
 
 _TRANSIENT: Final = frozenset(
     {
@@ -107,7 +108,7 @@ class MembershipController:
         self._unfit_until: dict[str, float] = {}
         """By Ray node."""
         self._failing_since: dict[str, float] = {}
-        """By member name: since when one that never had a directory has failed to open."""
+        """By member name: since when a member that never had a directory has been failing to open."""
         self._joined_at: dict[str, float] = {}
         """When each live Ray node was first seen."""
         self._missing: frozenset[str] = frozenset()
@@ -138,7 +139,7 @@ class MembershipController:
     def quorum_warning(self) -> str:
         return spread.quorum_warning(self.facts) if self.facts is not None else ""
 
-    # --- wishes -------------------------------------------------------------------------------
+    # --- goals --------------------------------------------------------------------------------
 
     def submit(self, pending: PendingGoal) -> None:
         """Queue a goal. Goals are pursued in order."""
@@ -205,7 +206,7 @@ class MembershipController:
     # --- facts --------------------------------------------------------------------------------
 
     def _form_without_late_founders(self) -> None:
-        """Nothing is healed or changed before the cluster is formed."""
+        """No member is replaced, and no goal pursued, before the cluster is formed."""
         if self._spec_store.spec.formed:
             return
         members, leader = members_of(self._lifecycle.records), find_leader(self._lifecycle)
@@ -219,7 +220,7 @@ class MembershipController:
     def _note_nodes(self) -> None:
         """Remember each member's zone, and the nodes on which a new member failed to start."""
         now, label = self._lifecycle.clock(), self._spec_store.spec.placement.zone_label
-        ending = self._machines.ending  # before `living`, which drops a node first
+        ending = self._machines.ending  # read before `living`, which drops a node first
         zones = {node["NodeID"]: str(node.get("Labels", {}).get(label, "")) for node in self._machines.living}
         members = members_of(self._lifecycle.records)
         self._zones = {one.name: zones.get(one.placed_on, self._zones.get(one.name, "")) for one in members}
@@ -314,7 +315,7 @@ class MembershipController:
         )
 
     def _gone_since(self, record: MemberRecord, is_learner: bool) -> float | None:
-        """A voter that cannot create its directory is as absent as one whose directory is missing."""
+        """A voter that cannot create its directory counts as missing, like one whose directory is gone."""
         times = (record.gone_since, None if is_learner else self._failing_since.get(record.name))
         return min((time for time in times if time is not None), default=None)
 
@@ -404,7 +405,7 @@ class MembershipController:
         self._lifecycle.call(leader, "propose", leader.handle.propose, encode_batch(batch))
 
     def handle_result(self, result: CallResult) -> None:
-        """What the lifecycle heard of calls that were made here, and of members that opened."""
+        """Handle the results of this controller's calls, and of members' `open` calls."""
         now = self._lifecycle.clock()
         in_flight = self._in_flight
         if result.call == "open" and result.error is None:
@@ -451,10 +452,11 @@ class MembershipController:
         self._look(result, in_flight, now)
 
     def _settle(self, number: int, in_flight: _ChangeInFlight) -> None:
-        """The leader's answer. A refusal for good ends the pending only when it comes twice:
-        1. A leader commits a removal, and dies before it answers. 2. The next one has not applied it when
-        the list is looked at, and is asked for the removal again. 3. It says that there is no such
-        member. By then the list shows that all is well."""
+        """Handle the leader's answer. A final error ends the pending goal only when it occurs twice:
+        1. A leader commits a removal, and dies before it answers.
+        2. The next leader has not applied it when the list is read, so the removal is requested again.
+        3. That leader answers that there is no such member. By then the list shows the removal.
+        """
         if number == 0:
             self.problem, self._refused = "", None
             return
@@ -469,7 +471,7 @@ class MembershipController:
             self._refused = in_flight.change
 
     def _look(self, result: CallResult, in_flight: _ChangeInFlight, now: float) -> None:
-        """What the leader says of itself after its answer shows what the answer did."""
+        """Fetch the leader's status after its answer, so that the member list shows the change."""
         in_flight.until = now + CHANGE_SECONDS
         leader = self._lifecycle.records[result.name]
         self._lifecycle.call(leader, "look", leader.handle.status)

@@ -16,7 +16,7 @@ from etcray.supervisor.placement.spread import node_for
 from etcray_storage.commands import MemberAdd, MemberPromote, MemberPublish, MemberRemove, MemberUpdate
 
 PLANS_MAX: Final = 100
-"""To grow from one member to seven takes 37."""
+"""Growing from one member to seven takes 37 plans."""
 
 
 def foresee(facts: Facts, goal: Goal) -> Forecast:

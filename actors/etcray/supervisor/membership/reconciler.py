@@ -203,12 +203,12 @@ def _heal(facts: Facts) -> _Step | None:
         if (old := facts.member(new.predecessor)) is not None:
             step = _remove(facts, new if old.serves and not new.serves else old)
             return _Step(step.change, step.refusal)
-    # Lost ones first: one that is only about to go still counts for a majority.
+    # Lost voters first: one on a draining node still counts towards a majority.
     going = sorted(filter(facts.has_to_go, facts.voters), key=lambda voter: not facts.is_lost(voter))
     lost = [voter for voter in going if spread.can_replace(facts, voter)]
     recording = next((voter for voter in facts.voters if voter.vacancy), None)
     for learner in facts.learners:
-        # One that the user added stays in the list, unless it is in the way of a voter.
+        # A learner that the user added stays in the list, unless it blocks a new voter.
         if facts.is_lost(learner) and (learner.is_coming or lost or recording):
             leader = facts.member(facts.leader)
             if learner.replaces in facts.removed and recording is None and leader is not None:
@@ -277,7 +277,7 @@ def _await_drained(facts: Facts) -> _Step | None:
 
 def _replace(facts: Facts, lost: ObservedMember) -> _Step:
     if lost.serves and len(facts.voters) % 2 == 0:
-        # One less can lose as many.
+        # With an even number of voters, one fewer tolerates as many failures.
         return _Step(_removal(lost, f"removing {lost.name}, whose node is being drained"))
     if not facts.leaves_majority(lost) and not lost.serves:
         return _Step(doing=f"{lost.name} is lost, but removing it would leave no quorum")

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 from etcray.runtime import ray_runtime
 
 ANSWER_SECONDS: Final = 45.0
-"""A search is complete without a node that takes longer. Its late answer still counts."""
+"""A search does not wait longer than this for a node. A late answer still counts."""
 
 REPEAT_SECONDS_MIN: Final = 5.0
 REPEAT_SECONDS_MAX: Final = 300.0
@@ -25,7 +25,7 @@ REPEAT_SECONDS_MAX: Final = 300.0
 directory is always asked at the shortest interval."""
 
 TASKS_MAX: Final = 64
-"""Tasks of one search that are waited for at once."""
+"""The most tasks of one search that are awaited at once."""
 
 
 class Copy(NamedTuple):

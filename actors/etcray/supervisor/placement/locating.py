@@ -37,7 +37,7 @@ def locate(
             found = choose_node(record.home, nodes, record.place)
         else:
             if isinstance(record, MemberRecord) and record.is_drained and nodes_at(record.home, nodes):
-                # Its machine is back, which ends the drain. The disk has the usual time to follow.
+                # Its machine is back, which ends the drain. The disk gets the usual timeout to reappear.
                 record.is_drained, record.search = False, None
             record.search = record.search or DiskSearch(record.directory, own_node, now)
             try:
@@ -47,7 +47,7 @@ def locate(
                 raise
         record.move_to(found, pin_of(living[found]), living)
         record.is_at_home = found in nodes_at(record.home, nodes)
-    record.pin = pin_of(living[record.placed_on])  # an actor that was taken over may have an older one
+    record.pin = pin_of(living[record.placed_on])  # an actor that was taken over may have an older pin
     return record.placed_on
 
 
@@ -79,7 +79,7 @@ def _find(
                 f"{record.home.hostname} ({record.home.name}) is up, but lacks {record.directory}. "
                 "Mount its volume; if that is lost, wait for --replace-after or use `etcray member replace`"
             )
-        return choose_node(record.home, nodes, record.place)  # it says what is wrong with its directory
+        return choose_node(record.home, nodes, record.place)  # the actor then reports its directory's problem
     if chosen is None:
         names = {str(node["NodeID"]): pin_of(node).name for node in nodes}
         unusable = {

@@ -38,7 +38,7 @@ class Machines:
             ending, self.warning = ray_private.draining_nodes(), ""
         except ray_private.MissingNameError as error:
             ending, self.warning = frozenset(), str(error)
-        except Exception as error:  # as when the head is away; the nodes are listed in any case
+        except Exception as error:  # for example, the head is down; the nodes are still listed
             ending = self.ending
             if self._drain_problem != (problem := f"{type(error).__name__}: {error}"):
                 self._drain_problem = problem

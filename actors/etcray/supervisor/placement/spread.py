@@ -1,9 +1,9 @@
 # etcray: pure
-"""How the members are spread over zones and Ray nodes: where a new one goes, which one is worth moving, and
-which single failure would cost the quorum.
+"""Decides how members are spread over zones and Ray nodes: where a new one goes, which one is worth moving,
+and which single failure would cost the quorum.
 
 Two spreads are compared by the numbers of voters per zone, largest first, and then by those per node. Every
-move makes these strictly smaller, so moves come to an end.
+move makes these strictly smaller, so the moves terminate.
 """
 
 from __future__ import annotations
@@ -109,8 +109,8 @@ def replica_to_move(facts: Facts) -> ObservedMember | None:
 
 
 def quorum_warning(facts: Facts) -> str:
-    """Which single failure of a member, a node or a zone would cost the quorum; empty if none would. The
-    loss of a Ray's only node or only zone is not mentioned."""
+    """Which single failure of a member, a node or a zone would cost the quorum; empty if none would. The loss
+    of a Ray cluster's only node or only zone is not reported."""
     needed = len(facts.voters) // 2 + 1
     serving = [voter for voter in facts.voters if voter.serves]
     count = f"{len(serving)} of {len(facts.voters)} voters are serving, and the quorum is {needed}"

@@ -1,5 +1,5 @@
 /**
- * The frame: shows the area that the address names, and ends the one that the reader leaves.
+ * The router: opens the area that the URL names, and closes the previous one.
  */
 import { element } from "./shared/dom.js";
 import { showError } from "./shared/components.js";
@@ -9,10 +9,10 @@ import { showSession } from "./shared/session.js";
 /**
  * What the module of an area exports.
  * @typedef {object} Area
- * @property {(place: HTMLElement, signal: AbortSignal) => Moved} open Fill the place. The signal is aborted when the
- *   reader leaves; the place is emptied then.
+ * @property {(place: HTMLElement, signal: AbortSignal) => Moved} open Render into `place`. The signal is aborted when the
+ *   user leaves the area, and `place` is then emptied.
  */
-/** @typedef {(parameters: URLSearchParams) => void} Moved Called with the parameters of the address, at once and
+/** @typedef {(parameters: URLSearchParams) => void} Moved Called with the URL's parameters, at once and
  *   whenever they change. */
 
 /** @type {Record<string, () => Promise<Area>>} */
@@ -32,7 +32,7 @@ let leaving = new AbortController();
 /** @type {Moved} */
 let moved = () => {};
 
-/** The area and the parameters that the address names now. */
+/** The area and the parameters in the current URL. */
 function read() {
   const [, name = "", query = ""] = location.hash.match(/^#\/([a-z]*)\??(.*)$/) ?? [];
   return { name, parameters: new URLSearchParams(query) };
@@ -47,7 +47,7 @@ async function show() {
   if (name !== shown) {
     await open(name);
   }
-  const now = read(); // the reader may have gone on while the area was loaded
+  const now = read(); // the user may have navigated while the area was loading
   if (now.name === shown) {
     moved(now.parameters);
   }

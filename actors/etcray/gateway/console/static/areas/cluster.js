@@ -1,5 +1,5 @@
 /**
- * Cluster: who takes part, how they are, what happened to them; and changes of the members.
+ * The Cluster area: the actors, their health and events, and membership changes.
  */
 import { post } from "../shared/calls.js";
 import { liveLines } from "../shared/chart.js";
@@ -16,9 +16,9 @@ import { makeLatency } from "./cluster/latency.js";
 /** @import { Series } from "../shared/chart.js" */
 /** @import { Overview } from "./cluster/overview.js" */
 
-/** So much of the rates is kept while the page is open. */
+/** How long request rates are kept while the page is open. */
 const CHART_MINUTES = 5;
-/** A rate of less time is chance. */
+/** A rate over a shorter interval is mostly noise. */
 const SECONDS_MIN = 0.9;
 
 /** @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved} */
@@ -67,7 +67,7 @@ export function open(place, signal) {
     events.add(overview.events ?? []);
   }
 
-  /** Without events, and without buttons that would be refused, for who is not root. */
+  /** Users who are not root get no events, and no buttons that would be refused. */
   function content() {
     place.classList.toggle("is-read-only", !isRoot);
     const section = (/** @type {string} */ title, /** @type {string} */ about, /** @type {Node[]} */ ...parts) =>

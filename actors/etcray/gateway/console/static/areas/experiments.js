@@ -1,5 +1,5 @@
 /**
- * Experiments: reports of the laboratory that the reader opens, one run alone or two side by side.
+ * The Experiments area: shows report files that the user opens, one run or two side by side.
  */
 import { showError, tell, textOf } from "../shared/components.js";
 import { element, fill } from "../shared/dom.js";
@@ -9,7 +9,7 @@ import { compare, readReport } from "./experiments/reports.js";
 /** @import { Child } from "../shared/dom.js" */
 /** @import { Run, Table } from "./experiments/reports.js" */
 
-/** They stay here while the page is open. @type {Run[]} */
+/** Loaded runs are kept while the page is open. @type {Run[]} */
 const runs = [];
 
 /** @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved} */
@@ -82,7 +82,7 @@ function nameOf({ experiment, id, started_at, file }) {
   return `${experiment}, run ${id} of ${started_at.slice(0, 16).replace("T", " ")} UTC, ${file}`;
 }
 
-/** Part by part, so that what belongs together is in one line. @param {Run[]} shown */
+/** Renders the runs section by section, so that matching sections share a row. @param {Run[]} shown */
 function showRuns(shown) {
   const line = (/** @type {(run: Run) => Child | Child[]} */ part) => shown.map((run) => element("div", {}, part(run)));
   const plots = Math.max(...shown.map((run) => run.plots.length));
@@ -107,7 +107,7 @@ function showWarning({ title, text }) {
   return element("p", { class: "notice warn" }, element("strong", {}, title), ` ${text}`);
 }
 
-/** As an image a plot can neither run anything nor load anything. @param {Run["plots"][0] | undefined} plot */
+/** Shown as an image, so that the SVG cannot run scripts or load resources. @param {Run["plots"][0] | undefined} plot */
 function showPlot(plot) {
   if (!plot) {
     return null;

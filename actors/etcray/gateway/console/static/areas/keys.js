@@ -1,5 +1,5 @@
 /**
- * Keys: what is in the store now, and as it changes.
+ * The Keys area: the current keys, updated live.
  */
 import { fromParameter, toParameter } from "../shared/bytes.js";
 import { showError } from "../shared/components.js";
@@ -90,7 +90,7 @@ export function open(place, signal) {
   };
 }
 
-/** Where a new key would go. @param {URLSearchParams} address */
+/** The prefix to suggest for a new key. @param {URLSearchParams} address */
 function prefixOf(address) {
   return address.get("prefix") ?? address.get("key")?.replace(/[^/]*$/, "") ?? "/";
 }

@@ -1,5 +1,5 @@
 /**
- * SQL: questions about all revisions, their answers as a grid, a plot or a file.
+ * The SQL area: queries over all revisions, with results as a grid, a plot or a file.
  */
 import { isAbort, post, sql } from "../shared/calls.js";
 import { button, showError, textOf } from "../shared/components.js";
@@ -16,9 +16,9 @@ import { tables } from "./sql/schema.js";
 /** @import { SqlAnswer } from "../shared/calls.js" */
 /** @import { Saved } from "./sql/saved.js" */
 
-/** An answer may have so many: a page should not take all of a browser's memory. */
+/** The row limit of a result, which bounds the page's memory. */
 const ROWS_MAX = 200_000;
-/** A file goes through the page as it is. */
+/** A download is not parsed by the page, so it may have more rows. */
 const FILE_ROWS_MAX = 1_000_000;
 const FORBIDDEN = 403;
 const EXAMPLES = {
@@ -30,7 +30,7 @@ FROM history GROUP BY ALL ORDER BY ALL`,
   "What were the old and new values of each change?": `SELECT committed_at, key_text, previous_value_text, value_text
 FROM history_with_previous ORDER BY mod_revision DESC LIMIT 100`,
 };
-/** @type {[string, string, string][]} Name, what the gateway calls it, ending. */
+/** @type {[string, string, string][]} Label, the gateway's name for the format, file extension. */
 const FILES = [
   ["CSV", "text/csv", "csv"],
   ["JSON", "application/x-ndjson", "jsonl"],
@@ -104,7 +104,7 @@ export function open(place, signal) {
   return (address) => {
     const query = address.get("query");
     if (query !== null && query !== asked) {
-      // An address may come from anywhere: what it asks is shown, and asked when the reader says so.
+      // A link may be untrusted, so its query is shown but runs only when the user starts it.
       [opened, asked] = [undefined, query];
       editor.text.value = query;
       fill(outcome);
@@ -113,7 +113,7 @@ export function open(place, signal) {
   };
 }
 
-/** As the command line says it. @param {any} answer */
+/** The same summary that the command line prints. @param {any} answer */
 function summary({ row_count, revision, stale, elapsed_ms, local_times, time_zone }) {
   const zones = Object.values(local_times);
   const rows = `${count(row_count)} row${row_count === 1 ? "" : "s"}, revision ${revision}${stale ? " (stale)" : ""}`;
@@ -147,7 +147,7 @@ function showAnswer(query, answer) {
   ];
 }
 
-/** The query is asked again, so a file has what is true now. @param {string} query @param {string} type @param {string} ending */
+/** Runs the query again, so the file has current data. @param {string} query @param {string} type @param {string} ending */
 async function download(query, type, ending) {
   const time_zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
   const response = await post("sql", JSON.stringify({ query, time_zone, rows_max: FILE_ROWS_MAX }), { headers: { accept: type } });

@@ -1,5 +1,5 @@
 /**
- * Time: the whole tree as it was, the versions of a key, and what changed between two moments.
+ * The Time area: the key tree at a past revision, the versions of a key, and the changes between two revisions.
  */
 import { fromParameter, toParameter } from "../shared/bytes.js";
 import { showError } from "../shared/components.js";
@@ -15,8 +15,8 @@ import { showVersions } from "./time/versions.js";
 /** @import { Moved } from "../main.js" */
 /** @import { Extent } from "./time/past.js" */
 
+/** By default, changes are shown for this many revisions before the selected one. */
 const REVISIONS_COMPARED = 10_000;
-/** Before the moment, unless the reader says something else. */
 
 /** @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved} */
 export function open(place, signal) {
@@ -26,7 +26,7 @@ export function open(place, signal) {
   let shown = "";
   let leaving = new AbortController();
 
-  // Without a choice the moment is now, and goes on with the store.
+  // With no revision selected, show the latest and follow new ones.
   const at = () => Math.min(Number(address.get("at")) || extent.last, extent.last);
   const since = () => Math.min(Number(address.get("since")) || Math.max(extent.first, at() - REVISIONS_COMPARED), at());
 
@@ -41,7 +41,7 @@ export function open(place, signal) {
   const writes = element("div", { class: "moment writes" });
   const [now, past] = [levelsNow(signal), levelsAt(at, signal)];
   const tree = new Tree(
-    // The members know the present, and need not look at each key to count it.
+    // Ask the members for the present: they can count keys without scanning them.
     (prefix, start, limit) => (at() === extent.last ? now : past)(prefix, start, limit),
     (child) => {
       const name = toParameter(child.name);
@@ -54,7 +54,7 @@ export function open(place, signal) {
   const panes = element("div", { class: "panes" }, list, detail);
   place.append(element("section", { class: "moments", "aria-label": "Moments" }, writes, moment.element, before.element), panes);
 
-  /** Show what the address says, if that is something else than before. */
+  /** Render what the URL selects, if that has changed. */
   async function show() {
     moment.show(extent, at());
     before.show(extent, since());

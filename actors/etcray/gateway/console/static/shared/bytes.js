@@ -1,5 +1,5 @@
 /**
- * Keys and values are bytes. They travel, and are kept here, as base64: the type `Base64`.
+ * Keys and values are bytes. They are sent and held as base64, in the type `Base64`.
  */
 
 /** @typedef {string} Base64 */
@@ -31,7 +31,7 @@ export function fromText(text) {
   return fromBytes(encoder.encode(text));
 }
 
-/** The text, or null if the bytes are no UTF-8. @param {Base64 | undefined} data */
+/** The text, or null if the bytes are not UTF-8. @param {Base64 | undefined} data */
 export function toText(data) {
   try {
     return decoder.decode(toBytes(data));
@@ -40,7 +40,7 @@ export function toText(data) {
   }
 }
 
-/** How a key is shown: bytes that are no text as \x and two digits. @param {Base64} key */
+/** A key for display, with non-text bytes as \xNN. @param {Base64} key */
 export function nameOf(key) {
   const text = toText(key);
   if (text !== null) {
@@ -58,7 +58,7 @@ function escaped(bytes, isPlain = () => false) {
 
 const AS_BASE64 = "base64:";
 
-/** A key as a parameter of an address. @param {Base64} key */
+/** A key as a URL parameter. @param {Base64} key */
 export function toParameter(key) {
   const text = toText(key);
   return text === null || text.startsWith(AS_BASE64) ? AS_BASE64 + key : text;
@@ -81,7 +81,7 @@ export function endOfPrefix(prefix) {
   return fromBytes(Uint8Array.of(0));
 }
 
-/** The lowest key as the beginning of a range: an empty one means none to etcd. @param {Base64} key */
+/** A key as the start of a range. etcd rejects an empty key, so that becomes the lowest one. @param {Base64} key */
 export function startOf(key) {
   return key || fromBytes(Uint8Array.of(0));
 }

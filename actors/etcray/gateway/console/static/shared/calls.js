@@ -1,16 +1,16 @@
 /**
- * Calls of this gateway's routes: etcd's API as JSON under /v3/, and SQL.
+ * Calls to this gateway's routes: etcd's JSON API under /v3/, and SQL.
  *
- * What is called with a signal is a read for somebody who waits: while nobody answers, it is asked again until the
- * signal is aborted. A write has none. It is sent once, and its writer hears how it went.
+ * A call with a signal is a read: while the gateway is unavailable, it is retried until the signal is aborted.
+ * A write has no signal. It is sent once, and its caller gets the outcome.
  */
 import { CallError, errorOf, root } from "./gateway.js";
 import { logIn, token } from "./session.js";
 import { trouble, waitingFor } from "./trouble.js";
 
 /**
- * One call of etcd's API: `call("kv/range", { key })`. Bytes are base64, numbers of 64 bits are texts, fields with
- * their default value are missing in the answer.
+ * One call of etcd's API: `call("kv/range", { key })`. Bytes are base64, 64-bit integers are strings, and fields with
+ * their default value are omitted from the response.
  * @param {string} path
  * @param {object} [request]
  * @param {AbortSignal} [signal]
@@ -24,7 +24,7 @@ export async function call(path, request = {}, signal) {
 /**
  * @typedef {object} SqlAnswer
  * @property {{ name: string, type: string }[]} columns
- * @property {any[][]} rows Integers that a number does not hold exactly are texts, BLOBs are base64.
+ * @property {any[][]} rows Integers too large for a JavaScript number are strings, and BLOBs are base64.
  * @property {number} revision
  * @property {string} warning
  * @property {number} row_count
@@ -47,12 +47,12 @@ export async function sql(query, parameters = [], { signal, ...options } = {}) {
 
 const AGAIN_MS = 500;
 const AGAIN_MS_MAX = 5000;
-/** Nobody answered, or only to say so. */
+/** Statuses that mean that the gateway is unreachable or temporarily unavailable. */
 const PASSING = new Set([0, 502, 503, 504]);
 
 /**
- * A POST to any route, or a GET where there is no body, with the reader's token; who has none is asked to log in.
- * Raises `CallError`.
+ * A POST to any route, or a GET if there is no body, with the user's token. Prompts for a login if one is needed.
+ * Throws `CallError`.
  * @param {string} path
  * @param {BodyInit | null} body
  * @param {{ signal?: AbortSignal, headers?: Record<string, string>, isRepeated?: boolean }} [options]
@@ -83,7 +83,7 @@ export async function post(path, body, { signal, headers = {}, isRepeated = fals
 }
 
 /**
- * The answer, or what is wrong.
+ * One attempt: returns the response, or the error.
  * @param {string} path
  * @param {BodyInit | null} body
  * @param {Record<string, string>} headers
@@ -107,12 +107,12 @@ async function send(path, body, headers, authorization, signal) {
   }
 }
 
-/** Whether the cluster wants to know who asks. @param {CallError} error */
+/** Whether the error means that the user has to log in. @param {CallError} error */
 function needsLogin(error) {
   return /^(user name is empty|invalid auth token|revision of auth store is old)/.test(error.message);
 }
 
-/** @param {unknown} error Whether the reader has left, so that there is nothing to tell. */
+/** Whether the call was aborted because the user left, so that no error is shown. @param {unknown} error */
 export function isAbort(error) {
   return error instanceof DOMException && error.name === "AbortError";
 }

@@ -1,18 +1,18 @@
 /**
- * Plots: lines over a time or a number, bars for names. Colours are in chart.css.
+ * Line charts over time or a number, and bar charts by name. Colours are in chart.css.
  */
 import { element, fill } from "./dom.js";
 import { count } from "./format.js";
 
-/** @typedef {{ name: string, points: [number, number][] }} Series By x, in order. A time is in milliseconds. */
+/** @typedef {{ name: string, points: [number, number][] }} Series Sorted by x. A time is in milliseconds. */
 /**
  * @typedef {object} Axes
- * @property {boolean} [isTime] Of x.
+ * @property {boolean} [isTime] Whether x is a time.
  * @property {string} x
  * @property {string} y
- * @property {(value: number) => string} [format] Of y.
+ * @property {(value: number) => string} [format] Formats y values.
  * @property {number} [height]
- * @property {boolean} [hasDots] Few points that were measured one by one.
+ * @property {boolean} [hasDots] Mark each point; for a few separate measurements.
  */
 
 const SVG = "http://www.w3.org/2000/svg";
@@ -35,7 +35,7 @@ const TIME_STEPS = [
   ...[1, 2, 7, 14, 30, 90, 365, 3650].map((step) => step * DAY),
 ];
 
-/** Lines that do not change. @param {Series[]} series @param {Axes} axes */
+/** A static line chart. @param {Series[]} series @param {Axes} axes */
 export function lines(series, axes) {
   const { chart, update } = liveLines(axes);
   update(series);
@@ -43,7 +43,7 @@ export function lines(series, axes) {
 }
 
 /**
- * Lines, drawn again whenever there is something new, or more or less room.
+ * A line chart that is redrawn on each update and resize.
  * @param {Axes} axes
  * @returns {{ chart: HTMLElement, update: (series: Series[]) => void }}
  */
@@ -54,7 +54,7 @@ export function liveLines(axes) {
   const chart = element("div", { class: "chart", role: "img" }, legend, drawing, readout);
   /** @type {Series[]} */
   let series = [];
-  /** Where the pointer is. @type {number | null} */
+  /** The pointer's position. @type {number | null} */
   let pointer = null;
   /** @type {(pixel: number | null) => void} */
   let read = () => {};
@@ -135,7 +135,7 @@ function draw(series, axes, width, readout) {
     cursor,
   );
 
-  /** Say what is at that place; null: the pointer is away. @param {number | null} pixel */
+  /** Show the values at this position; null when the pointer has left. @param {number | null} pixel */
   function read(pixel) {
     cursor.setAttribute("visibility", pixel === null ? "hidden" : "visible");
     if (pixel === null) {
@@ -158,7 +158,7 @@ function draw(series, axes, width, readout) {
 }
 
 /**
- * Bars from the left, for values by name.
+ * A horizontal bar chart of named values.
  * @param {[string, number][]} values
  * @param {{ format?: (value: number) => string }} [how]
  */
@@ -181,7 +181,7 @@ export function bars(values, { format = count } = {}) {
 }
 
 /**
- * @param {number} from @param {number} to @param {number} start Where the picture has `from`.
+ * @param {number} from @param {number} to @param {number} start The pixel position of `from`.
  * @param {number} end
  */
 function scale(from, to, start, end) {
@@ -191,7 +191,7 @@ function scale(from, to, start, end) {
   return Object.assign(at, { from, to, invert });
 }
 
-/** Round numbers that enclose the values, about so many. @param {number} from @param {number} to @param {number} wanted */
+/** About `wanted` round numbers that enclose the range. @param {number} from @param {number} to @param {number} wanted */
 function ticks(from, to, wanted) {
   const span = to - from || Math.abs(to) || 1;
   const rough = span / Math.max(1, wanted);
@@ -207,7 +207,7 @@ function ticksWithin(from, to, wanted) {
   return from === to ? [from] : ticks(from, to, wanted).filter((tick) => tick >= from && tick <= to);
 }
 
-/** Full minutes, hours and days by the reader's clock. @param {number} from @param {number} to @param {number} wanted */
+/** Ticks at full minutes, hours or days in the browser's time zone. @param {number} from @param {number} to @param {number} wanted */
 function timeTicks(from, to, wanted) {
   if (from === to) {
     return [from];

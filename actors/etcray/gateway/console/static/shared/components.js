@@ -1,5 +1,5 @@
 /**
- * What several areas show: notices, errors, dialogs.
+ * Components that several areas share: notices, errors and dialogs.
  */
 import { element, fill } from "./dom.js";
 
@@ -12,24 +12,24 @@ export function textOf(error) {
   return error instanceof Error ? error.message : String(error);
 }
 
-/** An error in the place where the result would be. @param {unknown} error */
+/** An error message to show in place of a result. @param {unknown} error */
 export function showError(error) {
   return element("p", { class: "notice bad", role: "alert" }, textOf(error));
 }
 
-/** Say in a corner what happened, for some seconds. @param {string} text @param {"good" | "bad"} [kind] */
+/** Show a notice in a corner for a few seconds. @param {string} text @param {"good" | "bad"} [kind] */
 export function tell(text, kind = "good") {
   const message = element("p", { class: `notice ${kind}` }, text);
   document.getElementById("messages")?.append(message);
   setTimeout(() => message.remove(), MESSAGE_SECONDS * 1000);
 }
 
-/** Where only one of two panes has room: from the detail back to the list. */
+/** A link from the detail pane back to the list, for windows that fit only one of them. */
 export function backLink() {
   return element("a", { class: "back", href: location.hash.split("?")[0] }, "← back to the list");
 }
 
-/** Into the clipboard, also where a page without TLS is kept from the newer way. @param {string} text */
+/** Copy to the clipboard. Also works without TLS, where the Clipboard API is unavailable. @param {string} text */
 export async function copy(text) {
   if (navigator.clipboard) {
     await navigator.clipboard.writeText(text);
@@ -44,7 +44,7 @@ export async function copy(text) {
   tell("Copied.");
 }
 
-/** @param {string} label @param {() => unknown} run Its errors are told. @param {Record<string, any>} [attributes] */
+/** @param {string} label @param {() => unknown} run Its errors are shown to the user. @param {Record<string, any>} [attributes] */
 export function button(label, run, attributes = {}) {
   const onclick = async () => {
     try {
@@ -57,11 +57,11 @@ export function button(label, run, attributes = {}) {
 }
 
 /**
- * A dialog. It closes when `run` is done; an error of it is shown inside.
+ * A dialog. It closes when `run` succeeds, and shows the error if `run` fails.
  * @param {string} title
  * @param {Child[]} content
  * @param {{ action: string, run: () => unknown, isDangerous?: boolean, isWide?: boolean }} what
- * @returns {Promise<boolean>} Whether it was done, and not cancelled.
+ * @returns {Promise<boolean>} True if `run` succeeded, false if the dialog was cancelled.
  */
 export function dialog(title, content, { action, run, isDangerous = false, isWide = false }) {
   const failure = element("div");

@@ -6,11 +6,11 @@ import { several } from "./format.js";
 
 /** @typedef {{ old: string | null, new: string | null }} Pair Null where a side has no such line. */
 
+/** Above this, lines are compared by position only, because the search for common lines is quadratic. */
 const LINES_MAX = 3000;
-/** Above it lines are compared in their places alone: the search grows with the product. */
 
 /**
- * The lines of both, with as many as possible in common.
+ * Aligns the lines of two texts by their longest common subsequence.
  * @param {string} before
  * @param {string} after
  * @returns {Pair[]}
@@ -39,7 +39,7 @@ function pairMiddle(left, right) {
   if (left.length > LINES_MAX || right.length > LINES_MAX) {
     return aside(left, right);
   }
-  // common[i][j]: how many lines the rests from i and j have in common.
+  // common[i][j]: the number of common lines in left from i on and right from j on.
   const common = Array.from({ length: left.length + 1 }, () => new Uint16Array(right.length + 1));
   for (let i = left.length - 1; i >= 0; i--) {
     for (let j = right.length - 1; j >= 0; j--) {
@@ -63,7 +63,7 @@ function pairMiddle(left, right) {
   return [...pairs, ...aside(left.slice(from), right.slice(to))];
 }
 
-/** Lines that were replaced, next to those that took their place. @param {string[]} left @param {string[]} right */
+/** Pairs removed lines with the lines that replaced them. @param {string[]} left @param {string[]} right */
 function aside(left, right) {
   return Array.from({ length: Math.max(left.length, right.length) }, (_, place) => ({
     old: left[place] ?? null,
@@ -72,14 +72,14 @@ function aside(left, right) {
 }
 
 const AROUND = 3;
-/** A browser needs seconds for more, or does not answer any more. */
+/** With more than this, a browser takes seconds to render, or hangs. */
 const ROWS_MAX = 2000;
 const CHARACTERS_MAX = 10_000;
 const CHARACTERS_AROUND = 500;
 
 /**
- * A table with both; of long stretches without a difference only the ends, and of very many or very long lines the
- * first.
+ * A side-by-side table. Long unchanged runs show only their ends. Very long lines, and very many lines, are
+ * truncated.
  * @param {string} before
  * @param {string} after
  * @param {[string, string]} titles
@@ -121,7 +121,7 @@ function beginning(text, most = CHARACTERS_MAX) {
   return text.length > most ? `${text.slice(0, most)}…` : text;
 }
 
-/** What is between the beginning and the end that both have. @param {string} line @param {string} other */
+/** Highlights the part of `line` between the prefix and the suffix that it shares with `other`. @param {string} line @param {string} other */
 function marked(line, other) {
   const most = Math.min(line.length, other.length);
   let start = 0;

@@ -1,5 +1,5 @@
 /**
- * Building the page. Children that are strings become text, never markup.
+ * DOM helpers. Children that are strings become text, never markup.
  */
 
 /** @typedef {Node | string | number | null | undefined | false} Child */
@@ -28,7 +28,7 @@ export function element(tag, attributes = {}, ...children) {
 }
 
 /**
- * Put these in the place of what an element has.
+ * Replace an element's children.
  * @param {Element} place
  * @param {...(Child | Child[])} children
  */
@@ -48,9 +48,9 @@ function nodes(children) {
 }
 
 /**
- * Change the parameters of the address; `null` takes one away. The area hears of it like of any other change.
+ * Change the URL's parameters; `null` removes one. The area is notified as after any other navigation.
  * @param {Record<string, string | number | null>} changes
- * @param {{ replace?: boolean }} [how] `replace`: the way back does not lead through here.
+ * @param {{ replace?: boolean }} [how] `replace`: replace the current entry of the browser's history.
  */
 export function go(changes, { replace = false } = {}) {
   const [path, query = ""] = location.hash.split(/\?(.*)/s);
@@ -71,7 +71,7 @@ export function go(changes, { replace = false } = {}) {
 }
 
 /**
- * The address of a place in the console, for links.
+ * The URL of a view in the console, for links.
  * @param {string} area
  * @param {Record<string, string | number>} [parameters]
  */

@@ -1,5 +1,5 @@
 /**
- * Numbers with their units, and times in the reader's zone.
+ * Formats numbers with their units, and times in the browser's time zone.
  */
 import { element } from "./dom.js";
 
@@ -53,8 +53,8 @@ const day = new Intl.DateTimeFormat("sv", { dateStyle: "short" });
 const exact = new Intl.DateTimeFormat("sv", { dateStyle: "short", timeStyle: "long" });
 
 /**
- * A time in the reader's zone, without the day if it is today. A click on it shows all times with day, fraction and
- * zone, and the next one the short ones again; to point at it shows the exact one, too.
+ * A time in the browser's time zone, without the date if it is today. A click toggles all times between this and
+ * the full form with date, fraction and zone. The tooltip also shows the exact time.
  * @param {Date | string} value An ISO 8601 text may have microseconds.
  */
 export function time(value) {

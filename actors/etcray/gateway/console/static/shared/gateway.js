@@ -1,17 +1,17 @@
 /**
- * Where the gateway is, and what it says when it refuses.
+ * The gateway's base URL, and its errors.
  */
 
-/** Also when a proxy serves it below a path. */
+/** Relative to this module, so that it also works behind a proxy with a path prefix. */
 export const root = new URL("../../", import.meta.url);
 
-/** What a route refused, or that nobody answered (status 0). */
+/** An error response, or no response (status 0). */
 export class CallError extends Error {
   /** @param {string} message @param {number} status @param {number | string} [code] */
   constructor(message, status, code = 0) {
     super(message);
     this.status = status;
-    /** gRPC's number under /v3/, a word of /sql. */
+    /** The gRPC status number under /v3/, or the error name from /sql. */
     this.code = code;
   }
 }

@@ -15,7 +15,7 @@ import { readJson, textNode } from "./structure.js";
 /** @typedef {{ kinds: Record<string, string>, messages: Record<string, Row[]> }} Table */
 
 const MAGIC = [0x6b, 0x38, 0x73, 0x00];
-/** Messages that are nested deeper are shown as base64. */
+/** Messages nested deeper than this are shown as base64. */
 const DEPTH_MAX = 32;
 const NULL = { literal: "null" };
 /** @type {Row[]} */
@@ -31,7 +31,7 @@ export function isKubernetes(value) {
   return MAGIC.every((byte, place) => value[place] === byte);
 }
 
-/** It is as large as the rest of the console, so it is loaded only when needed. */
+/** The table is as large as the rest of the console, so it is loaded only when needed. */
 export async function loadTable() {
   if (table === null) {
     const response = await fetch(new URL("console/kubernetes.json", root));
@@ -43,9 +43,9 @@ export async function loadTable() {
 }
 
 /**
- * Null if the value is no Kubernetes object. Call `loadTable` first.
+ * Null if the value is not a Kubernetes object. Call `loadTable` first.
  * @param {Bytes} value
- * @param {number} [revision] Of the value: it is the object's `resourceVersion`, which is not stored.
+ * @param {number} [revision] The value's revision: the object's `resourceVersion`, which is not stored.
  * @returns {Structure | null}
  */
 export function readKubernetes(value, revision = 0) {
@@ -103,14 +103,14 @@ function bytesOf(message, number) {
   return value instanceof Uint8Array ? value : new Uint8Array();
 }
 
-/** A field's number; 0 if it is absent. @param {Bytes} message @param {number} number */
+/** A numeric field's value; 0 if it is absent. @param {Bytes} message @param {number} number */
 function integerOf(message, number) {
   const value = checkedFields(message).findLast((field) => field.number === number)?.value;
   return typeof value === "bigint" ? BigInt.asIntN(64, value) : 0n;
 }
 
 /**
- * The members by their names as JSON. Throws a RangeError if the bytes are no message.
+ * A message's fields by their JSON names. Throws a RangeError if the bytes are not a message.
  * @param {Bytes} message
  * @param {Row[]} rows
  * @param {number} depth
@@ -213,7 +213,7 @@ function embeddedJson(content) {
 }
 
 /**
- * Under its number, unless it is empty. A repeated one becomes a list.
+ * Add an unknown field under its number, unless it is empty. A repeated field becomes a list.
  * @param {Map<string, Structure>} members
  * @param {number} number
  * @param {bigint | Bytes} value
@@ -232,7 +232,7 @@ function addUnknown(members, number, value, depth) {
   }
 }
 
-/** Text, a message or bytes: protobuf does not store which. @param {Bytes} value @param {number} depth @returns {Structure} */
+/** Guesses between text, a message and bytes, because protobuf does not store the type. @param {Bytes} value @param {number} depth @returns {Structure} */
 function guess(value, depth) {
   let text = null;
   try {

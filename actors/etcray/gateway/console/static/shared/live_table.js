@@ -1,5 +1,5 @@
 /**
- * A table whose cells change in place, so that what the reader points at, marks or reads stays where it is.
+ * A table that updates its cells in place, so that hover, selection and scroll position are kept.
  */
 import { element, fill } from "./dom.js";
 
@@ -9,10 +9,10 @@ import { element, fill } from "./dom.js";
  * @template Row
  * @typedef {object} Column
  * @property {string} name
- * @property {string} [title] What the name does not say.
+ * @property {string} [title] A tooltip that explains the column.
  * @property {boolean} [isNumber]
- * @property {(row: Row) => string} text The cell is made again when this changes.
- * @property {(row: Row) => Child | Child[]} [show] In place of the text.
+ * @property {(row: Row) => string} text The cell is rendered again when this changes.
+ * @property {(row: Row) => Child | Child[]} [show] Renders the cell instead of `text`.
  */
 
 /**

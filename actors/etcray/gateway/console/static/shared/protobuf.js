@@ -2,10 +2,10 @@
  * Protobuf without its schema: fields by number, in the order in which they were written.
  */
 
-/** @typedef {{ number: number, value: bigint | Uint8Array<ArrayBuffer> }} Field Numbers of fixed width come as such. */
+/** @typedef {{ number: number, value: bigint | Uint8Array<ArrayBuffer> }} Field Fixed-width fields are returned as integers too. */
 
 /**
- * The fields of a message, or null if the bytes are none.
+ * The fields of a message, or null if the bytes are not a message.
  * @param {Uint8Array<ArrayBuffer>} message
  * @returns {Field[] | null}
  */

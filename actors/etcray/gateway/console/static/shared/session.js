@@ -13,7 +13,7 @@ export function token() {
   return sessionStorage.getItem(TOKEN);
 }
 
-/** Who is logged in, or null. */
+/** The name of the logged-in user, or null. */
 export function userName() {
   return token() === null ? null : sessionStorage.getItem(USER);
 }
@@ -23,7 +23,7 @@ let asking = null;
 
 /**
  * Ask for name and password, once for all calls that need it.
- * @param {string | null} refused The token that the call had; a newer one is tried first.
+ * @param {string | null} refused The token that was rejected. If a newer one exists, it is tried first.
  * @param {AbortSignal} [signal]
  */
 export async function logIn(refused, signal) {
@@ -63,7 +63,7 @@ async function authenticate(name, password) {
   sessionStorage.setItem(USER, name);
 }
 
-/** Say in the header who is logged in. */
+/** Show the logged-in user in the header. */
 export function showSession() {
   const place = /** @type {HTMLElement} */ (document.getElementById("session"));
   if (token() === null) {

@@ -1,5 +1,5 @@
 /**
- * Keys as they are now, and writes that are guarded by the revision that was read.
+ * Reads of current keys, and writes that are guarded by the revision that was read.
  */
 import { call, post } from "./calls.js";
 
@@ -12,7 +12,7 @@ import { call, post } from "./calls.js";
  * @property {number} mod_revision
  * @property {number} create_revision
  * @property {number} version
- * @property {string} lease Its number has more digits than a number holds; "0" without one.
+ * @property {string} lease A string, because lease IDs exceed JavaScript's integers; "0" for no lease.
  */
 
 /** @param {AbortSignal} signal @returns {Load} */
@@ -45,9 +45,9 @@ function pairOf({ key, value = "", mod_revision, create_revision, version, lease
   };
 }
 
-/** The key is not as it was read. */
+/** The key has changed since it was read. */
 export class ChangedError extends Error {
-  /** @param {Pair | null} pair As it is now. */
+  /** @param {Pair | null} pair The current pair. */
   constructor(pair) {
     super("it was modified concurrently");
     this.pair = pair;
@@ -55,11 +55,11 @@ export class ChangedError extends Error {
 }
 
 /**
- * Write a key, if nobody has since it was read. Raises `ChangedError`.
+ * Write a key, unless it has changed since it was read. Throws `ChangedError`.
  * @param {Base64} key
  * @param {Base64} value
- * @param {number} mod_revision That was read; 0 if there was no such key.
- * @param {string} [lease] Without one a key that exists keeps its own.
+ * @param {number} mod_revision The revision that was read; 0 if there was no such key.
+ * @param {string} [lease] If omitted, an existing key keeps its lease.
  */
 export async function write(key, value, mod_revision, lease) {
   const put = mod_revision && lease === undefined ? { key, value, ignore_lease: true } : { key, value, lease };

@@ -1,5 +1,5 @@
 /**
- * Answers that come line by line, each an object of JSON.
+ * Streamed responses with one JSON object per line.
  */
 import { CallError } from "./gateway.js";
 
@@ -19,10 +19,10 @@ export async function* linesOf(response) {
 }
 
 /**
- * Follow a stream until the signal is aborted, over lost connections, but not while the page is hidden.
- * @param {(signal: AbortSignal) => Promise<Response>} ask It waits for a gateway that is away.
+ * Read a stream until the signal is aborted. Reconnects after a lost connection, and pauses while the page is hidden.
+ * @param {(signal: AbortSignal) => Promise<Response>} ask Opens the stream, and waits while the gateway is unavailable.
  * @param {(line: any) => void} received
- * @param {(error: unknown) => void} refused What was answered in place of the stream.
+ * @param {(error: unknown) => void} refused Called with an error response.
  * @param {AbortSignal} signal
  */
 export async function followLines(ask, received, refused, signal) {
@@ -40,7 +40,7 @@ export async function followLines(ask, received, refused, signal) {
       if (error instanceof CallError) {
         refused(error);
         return;
-      } // else it was hidden, or the connection broke
+      } // otherwise the page was hidden, or the connection broke
     } finally {
       document.removeEventListener("visibilitychange", hide);
     }

@@ -1,17 +1,17 @@
 /**
- * JSON that is shown as it was written: large numbers keep their digits, and members their order.
+ * Parses and prints JSON without loss: large numbers keep their digits, and members their order.
  */
 
 /**
  * @typedef {{ members: [string, Structure][] } | { items: Structure[] } | { literal: string }} Structure
- *   Names and literals are as in JSON, texts with their quotes.
+ *   Names and literals are as in JSON, so strings include their quotes.
  */
 
 const TOKENS = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 const PLAIN_YAML = /^[A-Za-z_/][\w/.@-]*( [\w/.@-]+)*$/;
 const YAML_WORDS = /^(true|false|yes|no|on|off|null|y|n|~)$/i;
 
-/** Null if the text is no JSON, or no object or array. @param {string} text @returns {Structure | null} */
+/** Null unless the text is a JSON object or array. @param {string} text @returns {Structure | null} */
 export function readJson(text) {
   if (!/^\s*[{[]/.test(text)) {
     return null;
@@ -87,7 +87,7 @@ export function toYaml(node, indent = "") {
   return lines.join("\n") || `${indent}[]`;
 }
 
-/** What stands behind the name of a member. @param {Structure} value @param {string} indent */
+/** The YAML that follows a member's name. @param {Structure} value @param {string} indent */
 function below(value, indent) {
   const isEmpty = ("members" in value && !value.members.length) || ("items" in value && !value.items.length);
   if ("literal" in value || isEmpty) {
@@ -96,7 +96,7 @@ function below(value, indent) {
   return `\n${toYaml(value, "items" in value ? indent : `${indent}  `)}`;
 }
 
-/** @param {string} literal @param {string | null} indent Of what it belongs to; null: it has to stay on its line. */
+/** @param {string} literal @param {string | null} indent The parent's indentation; null if the literal must stay on one line. */
 function yamlOf(literal, indent) {
   if (!literal.startsWith('"')) {
     return literal;
@@ -108,7 +108,7 @@ function yamlOf(literal, indent) {
   }
   const isBlock = indent !== null && /^[^\s].*\n/.test(text) && !/[^\n\x20-\x7e\u00a0-\ud7ff]/.test(text) && !/\n\n$/.test(text);
   if (!isBlock) {
-    // YAML ends lines where JSON does not.
+    // Escape characters that JSON allows but YAML treats as line breaks or controls.
     return JSON.stringify(text).replace(
       /[\u007f-\u009f\u2028\u2029]/g,
       (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`,

@@ -1,5 +1,5 @@
 /**
- * Keys as a tree. Only what is open is loaded, and only what can be seen has elements.
+ * The key tree. Only expanded levels are loaded, and only visible rows are in the DOM.
  */
 import { fromBytes, nameOf, toBytes } from "./bytes.js";
 import { tell, textOf } from "./components.js";
@@ -8,7 +8,7 @@ import { bytes, count } from "./format.js";
 
 /** @import { Base64 } from "./bytes.js" */
 /**
- * @typedef {object} Child A key, or all keys with the same beginning up to a slash.
+ * @typedef {object} Child A key, or all keys with the same prefix up to a slash.
  * @property {Base64} name
  * @property {boolean} is_prefix
  * @property {number} keys
@@ -29,7 +29,7 @@ const ROWS_BEYOND = 10;
 const SLASH = "/".charCodeAt(0);
 
 export class Tree {
-  /** @type {Map<Base64, Level>} What is loaded, by prefix. */
+  /** @type {Map<Base64, Level>} The loaded levels, by prefix. */
   #levels = new Map();
   /** @type {Set<Base64>} */
   #open = new Set([""]);
@@ -47,7 +47,7 @@ export class Tree {
 
   /**
    * @param {Load} load
-   * @param {(child: Child) => void} choose The reader wants to see this one.
+   * @param {(child: Child) => void} choose Called when the user selects a row.
    * @param {string} label
    */
   constructor(load, choose, label) {
@@ -67,17 +67,17 @@ export class Tree {
     new ResizeObserver(() => this.#draw()).observe(this.element);
   }
 
-  /** How many keys there are in all, as far as it is known. */
+  /** The total number of keys, if it is known. */
   get keys() {
     return this.#levels.get("")?.keys ?? 0;
   }
 
-  /** Where changes concern it. */
+  /** The key ranges to watch for changes. */
   get ranges() {
     return this.#levels.get("")?.ranges ?? [];
   }
 
-  /** Load everything that is open again. @returns {Promise<number>} The revision that it shows at least. */
+  /** Reload all expanded levels. @returns {Promise<number>} The oldest revision that is shown. */
   async refresh() {
     let revision = Infinity;
     for (const prefix of this.#openPrefixes("")) {
@@ -88,7 +88,7 @@ export class Tree {
     return revision;
   }
 
-  /** Open all that a key or prefix is in, and mark it. @param {Base64 | null} name */
+  /** Expand all ancestors of a key or prefix, and select it. @param {Base64 | null} name */
   async reveal(name) {
     this.#chosen = name;
     if (name !== null) {
@@ -112,7 +112,7 @@ export class Tree {
   }
 
   /**
-   * Load more of a level until a child is there; one that is very far behind stays away.
+   * Load more pages of a level until the child is found, up to `PAGES_SEARCHED` pages.
    * @param {Base64} prefix
    * @param {Base64} name
    */
@@ -126,7 +126,7 @@ export class Tree {
     }
   }
 
-  /** This one and all that are open inside. @param {Base64} prefix @returns {Base64[]} */
+  /** This prefix and all expanded prefixes under it. @param {Base64} prefix @returns {Base64[]} */
   #openPrefixes(prefix) {
     const inside = this.#levels.get(prefix)?.children ?? [];
     const open = inside.filter((child) => child.is_prefix && this.#open.has(child.name));
@@ -159,7 +159,7 @@ export class Tree {
     }
   }
 
-  /** With what is inside, as long as there is but one prefix inside. @param {Base64} prefix */
+  /** Expand a prefix, and keep expanding while its only child is another prefix. @param {Base64} prefix */
   async #openPrefix(prefix) {
     this.#open.add(prefix);
     const level = this.#levels.get(prefix) ?? (await this.#read(prefix, PAGE));
@@ -211,7 +211,7 @@ export class Tree {
   #add(prefix, depth) {
     const level = this.#levels.get(prefix);
     for (let child of level?.children ?? []) {
-      // One that has nothing but another prefix inside is shown together with it.
+      // A prefix whose only child is another prefix shares a row with it.
       let inside = this.#levels.get(child.name);
       while (child.is_prefix && inside?.children.length === 1 && inside.children[0].is_prefix) {
         [child] = inside.children;
@@ -348,7 +348,7 @@ export class Tree {
 }
 
 /**
- * Change only what is different: a row that is replaced under the mouse does not hear of its click.
+ * Replace only the rows that differ: a row that is replaced during a click loses the click event.
  * @param {Element} place
  * @param {Element[]} rows
  */
@@ -364,13 +364,13 @@ function update(place, rows) {
   before.slice(rows.length).forEach((row) => row.remove());
 }
 
-/** The part behind the parent's name: a dot for a key of just that name. @param {Base64} name @param {Base64} parent */
+/** The name without its parent's prefix; a dot for the key that equals the prefix. @param {Base64} name @param {Base64} parent */
 function labelOf(name, parent) {
   const rest = toBytes(name).subarray(toBytes(parent).length);
   return rest.length ? nameOf(fromBytes(rest)) : ".";
 }
 
-/** Of keys and values; with a `~` if it is an estimate. @param {{ size: number, is_exact: boolean }} child */
+/** The size of keys and values, with a `~` if it is an estimate. @param {{ size: number, is_exact: boolean }} child */
 export function sizeOf(child) {
   return `${child.is_exact ? "" : "~"}${bytes(child.size)}`;
 }

@@ -1,17 +1,17 @@
 /**
- * The line below the header that says what does not work at the moment.
+ * The banner below the header that shows current problems.
  */
 
 /** @type {Map<string, string>} */
 const troubles = new Map();
 
-/** What is said while something is asked again by itself. @param {string} reason */
+/** The message shown while a request is being retried automatically. @param {string} reason */
 export function waitingFor(reason = "the gateway cannot be reached") {
   return `No answer: ${reason}. Retrying.`;
 }
 
 /**
- * Say what is wrong with a part of the console, or with an empty text that it works again.
+ * Show a problem of one part of the console. An empty text clears it.
  * @param {string} part
  * @param {string} text
  */

@@ -1,5 +1,5 @@
 /**
- * The forms in which a value can be read.
+ * The formats in which a value can be shown.
  */
 import { toBytes, toText } from "./bytes.js";
 import { isKubernetes, loadTable, readKubernetes, withoutManagedFields } from "./kubernetes.js";
@@ -18,7 +18,7 @@ export async function prepareViews(...values) {
   }
 }
 
-/** The most readable one first. @param {Base64 | undefined} value @param {number} [revision] Of the value. @returns {View[]} */
+/** A value's formats, most readable first. @param {Base64 | undefined} value @param {number} [revision] The value's revision. @returns {View[]} */
 export function viewsOf(value, revision) {
   const object = readKubernetes(toBytes(value), revision);
   const text = object ? null : toText(value);
@@ -40,7 +40,7 @@ export function viewsOf(value, revision) {
   return [...views, { name: "Hex", read: () => hexOf(toBytes(value)) }];
 }
 
-/** Address, bytes, characters. @param {Uint8Array} bytes */
+/** A hex dump: offset, bytes, characters. @param {Uint8Array} bytes */
 function hexOf(bytes) {
   const lines = [];
   for (let start = 0; start < Math.min(bytes.length, HEX_BYTES_MAX); start += LINE) {

@@ -1,5 +1,5 @@
 /**
- * Changes as they happen, over a WebSocket. Nobody is asked while the page is hidden.
+ * Watches over a WebSocket. They pause while the page is hidden.
  */
 import { root } from "./gateway.js";
 import { token } from "./session.js";
@@ -16,13 +16,13 @@ const AGAIN_MS = 500;
 const AGAIN_MS_MAX = 5000;
 
 /**
- * Follow a range of keys until the signal is aborted, over lost connections.
+ * Watch a range of keys until the signal is aborted. Reconnects after a lost connection.
  * @param {{ key: string, range_end?: string }} range
  * @param {number} start The first revision of interest.
  * @param {(changes: Change[], revision: number) => void} changed
  * @param {AbortSignal} signal
- * @param {() => void} [missed] Changes were compacted before they could be read: read the range again. The watch goes
- *   on with what is new.
+ * @param {() => void} [missed] Called if changes were compacted before they were received, so that the caller rereads
+ *   the range. The watch continues with newer changes.
  */
 export function watch(range, start, changed, signal, missed = () => {}) {
   /** @type {WebSocket | null} */
@@ -97,7 +97,7 @@ export function watch(range, start, changed, signal, missed = () => {}) {
 /**
  * Resolves once something in the ranges has changed; never after the signal was aborted.
  * @param {Range[]} ranges
- * @param {number} revision What is known already.
+ * @param {number} revision The last revision that the caller has seen.
  * @param {AbortSignal} signal
  * @returns {Promise<void>}
  */
@@ -115,15 +115,15 @@ function change(ranges, revision, signal) {
   });
 }
 
+/** A user who may read more ranges than this does not see changes in the others at once. */
 const RANGES_MAX = 20;
-/** Whoever may read more pieces of the store than this does not see changes in the others at once. */
 const PAUSE_MS = 300;
 const PAUSE_MS_MAX = 2000;
 const SHARE = 5;
 
 /**
- * Read something now, and again after each change of some ranges, with pauses in which the gateway has nothing to do.
- * @param {() => Promise<number>} read Gives the revision of what it read. An error ends it all.
+ * Call `read` now, and again after each change in the ranges, with pauses that limit the gateway's load.
+ * @param {() => Promise<number>} read Returns the revision that it read. An error ends the loop.
  * @param {() => Range[]} ranges
  * @param {AbortSignal} signal
  */

@@ -1,5 +1,5 @@
 /**
- * Members as a table, and all actors by the machines that they are on.
+ * The table of members, and all actors grouped by machine.
  */
 import { element, fill } from "../../shared/dom.js";
 import { bytes, count } from "../../shared/format.js";
@@ -38,7 +38,7 @@ const COLUMNS = [
   { name: "", text: (member) => `${member.name} ${roleOf(member)}`, show: actions },
 ];
 
-/** What is worth a word: how much of the quota is used, once it is half of it. @param {number} used @param {number} quota */
+/** The share of the quota that is used, once it reaches half. @param {number} used @param {number} quota */
 function quotaOf(used, quota) {
   return quota && used * 2 >= quota ? `, ${Math.round((used / quota) * 100)} % of the quota` : "";
 }
@@ -48,7 +48,7 @@ function roleOf({ is_leader, learner }) {
   return is_leader ? "leader" : learner ? "learner" : "follower";
 }
 
-/** The style of an actor's state; none if it is well. @param {Actor} actor */
+/** The CSS class for an actor's state; none if it is healthy. @param {Actor} actor */
 function lookOf(actor) {
   if (stateOf(actor) === "serving") {
     return "";

@@ -1,5 +1,5 @@
 /**
- * Changes of the members: first what would be done, then what is being done.
+ * Membership changes: shows the dry run, then the progress.
  */
 import { post } from "../../shared/calls.js";
 import { dialog, showError, tell } from "../../shared/components.js";

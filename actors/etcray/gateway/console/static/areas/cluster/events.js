@@ -1,5 +1,5 @@
 /**
- * The last events of the logs, the newest first.
+ * The latest log events, newest first.
  */
 import { element, fill } from "../../shared/dom.js";
 import { time } from "../../shared/format.js";
@@ -14,7 +14,7 @@ export function makeEvents() {
   const actors = element("select", { "aria-label": "Filter by actor", onchange: () => filter() }, element("option", { value: "" }, "all"));
   /** @type {Set<string>} */
   const known = new Set();
-  /** A stream that is asked for again begins with events that are here already. @type {Set<string>} */
+  /** A reopened stream repeats events that are already shown. @type {Set<string>} */
   const seen = new Set();
 
   function filter() {

@@ -1,5 +1,5 @@
 /**
- * How long each stage takes.
+ * The latency of each stage of a request.
  */
 import { count, duration } from "../../shared/format.js";
 import { liveTable } from "../../shared/live_table.js";
@@ -30,7 +30,7 @@ const COLUMNS = [
 
 export function makeLatency() {
   const { table, update } = liveTable("Latency", COLUMNS, ({ stage, what }) => `${stage} ${what}`);
-  /** What has happened once keeps its line. @type {Map<string, Latency>} */
+  /** A row stays once it has appeared. @type {Map<string, Latency>} */
   const known = new Map();
   return {
     table,

@@ -1,5 +1,5 @@
 /**
- * What `GET cluster` answers, as far as it is shown. The fields are explained in `etcray/protocol/status.py`.
+ * The displayed fields of `GET /cluster`. They are explained in `etcray/protocol/status.py`.
  *
  * @typedef {object} Actor
  * @property {string} name
@@ -16,7 +16,7 @@
  *   size_bytes: number } & Partial<Measured>} Member
  */
 /**
- * Not of a member that does not answer; the share is one of a core.
+ * Absent for a member that does not answer. `cpu_share` is a fraction of one core.
  *
  * @typedef {{ size_in_use_bytes: number, quota_bytes: number, free_bytes: number, memory_bytes: number, cpu_share: number,
  *   reads_per_second: number }} Measured
@@ -36,7 +36,7 @@
  * @property {boolean} serving
  * @property {boolean} ready
  * @property {string} warning
- * @property {string} membership What is being done about it.
+ * @property {string} membership The current membership step.
  * @property {string} next_name
  * @property {number} seconds
  * @property {number} writes_per_second
@@ -52,13 +52,13 @@
  * @property {boolean} is_history_down
  * @property {{ process_id: number, node: string, ray_node: string }} supervisor
  * @property {Latency[]} latency
- * @property {LogEvent[] | null} events Null: they are not for this reader.
+ * @property {LogEvent[] | null} events Null if this user may not read them.
  */
 
-/** Seconds without a word after which an actor is shown as silent. */
+/** Seconds without an answer after which an actor is shown as silent. */
 export const SILENT_SECONDS = 5;
 
-/** How an actor is, in a word or two. @param {Actor} actor */
+/** An actor's state, in a word or two. @param {Actor} actor */
 export function stateOf({ phase, silent_seconds, explanation }) {
   if (phase === "serving") {
     return silent_seconds > SILENT_SECONDS ? `unresponsive for ${Math.round(silent_seconds)} s` : "serving";

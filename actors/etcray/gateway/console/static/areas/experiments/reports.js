@@ -1,9 +1,9 @@
 /**
- * Reports of the laboratory: `etcray experiment report … -o FILE.json` writes them.
+ * Reads experiment reports, which `etcray experiment report … -o FILE.json` writes.
  */
 
-/** @typedef {{ title: string, headings: string[], rows: string[][], words: number }} Table The first columns hold words. */
-/** @typedef {{ value: number, margin: number | null }} Mean With half the width of its 95 % interval; null from one repetition. */
+/** @typedef {{ title: string, headings: string[], rows: string[][], words: number }} Table `words`: the number of leading text columns. */
+/** @typedef {{ value: number, margin: number | null }} Mean `margin`: half the width of the 95 % interval; null for a single repetition. */
 /** @typedef {{ point: string, measure: string, title: string, better: string, mean: Mean, log_mean: Mean | null }} Measure */
 /** @typedef {{ least_change: number, verdicts: Record<string, string>, title: string, headings: string[] }} Rules */
 /**
@@ -22,7 +22,7 @@
  * @property {Record<string, string>} environment
  * @property {Measure[]} measures
  * @property {Rules | undefined} rules For comparisons; reports of older versions have none.
- * @property {string} file Its name on the reader's machine.
+ * @property {string} file The name of the local file.
  */
 
 const FORMAT = "etcray experiment report";
@@ -30,7 +30,7 @@ const VERSION = 1;
 const NOT_IN_OLDER_REPORTS = { warnings: [], headlines: [] };
 const HOW = "`etcray experiment report RESULTS.duckdb -o report.json` writes a report that this page can open.";
 
-/** Read in the page; nothing is sent anywhere. @param {File} file @returns {Promise<Run[]>} */
+/** The file is read in the browser; nothing is uploaded. @param {File} file @returns {Promise<Run[]>} */
 export async function readReport(file) {
   if (file.name.endsWith(".duckdb")) {
     throw new Error(`${file.name} is a results database, not a report. ${HOW.replace("RESULTS.duckdb", file.name)}`);
@@ -51,8 +51,8 @@ export async function readReport(file) {
 }
 
 /**
- * What both runs measured at the same points, as `etcray experiment compare` gives it. Means, margins, thresholds and words
- * come from the reports; only the subtraction is done here, because the runs may be of different files.
+ * Compares two runs at their common points, like `etcray experiment compare`. Means, margins, thresholds and words
+ * come from the reports; only the subtraction is done here, because the runs may come from different files.
  * @param {Run} first @param {Run} second @param {Rules} rules @returns {{ headline: string, table: Table }}
  */
 export function compare(first, second, rules) {

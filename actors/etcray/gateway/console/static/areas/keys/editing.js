@@ -1,5 +1,5 @@
 /**
- * Writing: nothing is saved that was not shown, compared with what is there, and guarded by its revision.
+ * Editing keys. A change is previewed against the stored value, and written only if the key's revision is unchanged.
  */
 import { fromBytes, fromParameter, fromText, nameOf, toBytes, toParameter, toText } from "../../shared/bytes.js";
 import { dialog, tell, textOf } from "../../shared/components.js";
@@ -18,7 +18,7 @@ function editorOf(value) {
   const text = toText(value);
   const area = element("textarea", { rows: 16, spellcheck: "false", autofocus: true });
   area.value = text ?? "";
-  // In a text area all lines end with \n. Where that is another end for all of them, they get it back.
+  // A text area turns all line endings into \n. If the value uses another ending throughout, restore it.
   const end = text?.match(/\r\n?/)?.[0] ?? "\n";
   const read = () => area.value.replaceAll("\n", end);
   if (read() === text) {
@@ -91,7 +91,7 @@ export async function editValue(pair) {
 
 /**
  * Show what would change, and write it if the user confirms. After a concurrent write, compare with that value.
- * @param {Pair} pair As it was read.
+ * @param {Pair} pair The pair as it was read.
  * @param {Base64} value
  * @param {string} [title]
  */

@@ -1,5 +1,5 @@
 /**
- * Leases: how long they last, and which keys end with them.
+ * Leases, with their remaining time and their keys.
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { call } from "../../shared/calls.js";
@@ -12,8 +12,8 @@ const KEYS_MAX = 20;
 const ASK_MS = 5000;
 
 /**
- * The seconds that a lease has left, counting down. A renewal is no change of a key, so the lease is asked from time
- * to time.
+ * A countdown of a lease's remaining seconds. A renewal changes no key, so a watch cannot see it and the lease is
+ * polled.
  * @param {string} id
  * @param {AbortSignal} signal
  */

@@ -1,5 +1,5 @@
 /**
- * One key: its value in several forms, where it comes from, and what can be done with it.
+ * One key: its value in several formats, its metadata, and its actions.
  */
 import { nameOf, toBytes, toParameter, toText } from "../../shared/bytes.js";
 import { sql } from "../../shared/calls.js";
@@ -19,7 +19,7 @@ import { remainingOf } from "./leases.js";
 /** Browsers need seconds to break a megabyte into lines. */
 const CHARACTERS_MAX = 100_000;
 
-/** The form that the reader chose last: also for the next key that has it. */
+/** The format that the user chose last. It also applies to the next key that supports it. */
 let preferred = "";
 
 /** Follow a key until the signal is aborted. @param {HTMLElement} place @param {Base64} key @param {AbortSignal} signal */

@@ -1,5 +1,5 @@
 /**
- * A prefix: how much is below it.
+ * A prefix: the number of keys under it, and its largest children.
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { backLink, showError } from "../../shared/components.js";

@@ -1,5 +1,5 @@
 /**
- * Search in keys and values. The history does it, so members have no work.
+ * Searches keys and values. The search runs on the history, so it does not load the members.
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { sql } from "../../shared/calls.js";
@@ -19,7 +19,7 @@ const QUERY = `
   ORDER BY is_name DESC, key LIMIT ${FOUND_MAX + 1}`;
 
 /**
- * Show what was found; nothing when nothing is searched.
+ * Show the matches, or nothing for an empty search.
  * @param {HTMLElement} place
  * @param {string} text
  * @param {AbortSignal} signal
@@ -34,7 +34,7 @@ export async function showFound(place, text, signal) {
   try {
     const { rows } = await sql(QUERY, { text }, { signal });
     if (place.dataset.text !== text) {
-      return; // the reader searches for something else by now
+      return; // the user has changed the search meanwhile
     }
     const links = rows.slice(0, FOUND_MAX).map(([key, , part]) =>
       element(

@@ -1,5 +1,5 @@
 /**
- * What the word at the cursor may become.
+ * Completions for the word at the cursor.
  */
 /** @import { Table } from "./schema.js" */
 /** @typedef {{ text: string, note: string }} Choice */
@@ -17,7 +17,7 @@ export function wordAt(before) {
 }
 
 /**
- * Tables where one belongs; else columns of the tables that the query names, then all else.
+ * Tables where a table is expected; otherwise the columns of the query's tables first, then everything else.
  * @param {string} text @param {number} cursor @param {Table[]} tables @returns {Choice[]}
  */
 export function complete(text, cursor, tables) {
@@ -40,13 +40,13 @@ export function complete(text, cursor, tables) {
   return fitting.length === 1 && fitting[0].text.toLowerCase() === word ? [] : fitting.slice(0, CHOICES_MAX);
 }
 
-/** The beginning, or that of a later part: `rev` finds `mod_revision`. @param {string} text @param {string} word */
+/** Matches the start of the name or of a later part: `rev` finds `mod_revision`. @param {string} text @param {string} word */
 function fits(text, word) {
   const lower = text.toLowerCase();
   return lower.startsWith(word) || (word.length > 1 && lower.includes(`_${word}`));
 }
 
-/** Within a text or a comment nothing is completed. @param {string} before */
+/** Nothing is completed inside a string or a comment. @param {string} before */
 function isQuoted(before) {
   const rest = before.replace(/--.*\n|\/\*[^]*?\*\/|'(?:[^']|'')*'|"[^"]*"/g, "");
   return /['"]|--|\/\*/.test(rest);

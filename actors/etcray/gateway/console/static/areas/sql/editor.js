@@ -1,5 +1,5 @@
 /**
- * A text field for SQL: it offers tables and columns, and runs with Ctrl+Enter.
+ * The SQL editor: completes tables and columns, and runs the query on Ctrl+Enter.
  */
 import { element, fill } from "../../shared/dom.js";
 import { complete, wordAt } from "./completion.js";
@@ -36,12 +36,12 @@ export function makeEditor(run, signal) {
     text.removeAttribute("aria-activedescendant");
   }
 
-  /** @param {boolean} isWanted Also without the beginning of a word. */
+  /** @param {boolean} isWanted Offer completions even if no word has been started. */
   async function offer(isWanted) {
     const own = ++offers;
     const known = await tables().catch(() => []);
     if (own !== offers) {
-      return; // the reader has typed on, left, or run the query meanwhile
+      return; // the user has typed more, left, or run the query meanwhile
     }
     const cursor = text.selectionStart;
     const word = wordAt(text.value.slice(0, cursor));
@@ -75,7 +75,7 @@ export function makeEditor(run, signal) {
     text.setAttribute("aria-activedescendant", `completion-${chosen}`);
   }
 
-  /** Below that character. @param {number} start */
+  /** Position the completion list below the character at `start`. @param {number} start */
   function placeAt(start) {
     const end = element("span", {}, "​");
     fill(mirror, text.value.slice(0, start), end);
@@ -101,7 +101,7 @@ export function makeEditor(run, signal) {
     const brackets = wanted.match(/\(([^)]*)\)$/);
     if (brackets) {
       const end = start + wanted.length - 1;
-      text.setSelectionRange(end - brackets[1].length, end); // its parameters are next
+      text.setSelectionRange(end - brackets[1].length, end); // select the parameters, which are typed next
     }
   }
 

@@ -1,5 +1,5 @@
 /**
- * A result as a grid. Only the rows that can be seen are there, however many it has.
+ * A result as a grid. Only the visible rows are in the DOM.
  */
 import { nameOf } from "../../shared/bytes.js";
 import { element, fill } from "../../shared/dom.js";
@@ -9,12 +9,12 @@ import { count } from "../../shared/format.js";
 
 const ROW_PIXELS = 26;
 const BEYOND = 8;
-/** Rows that are looked at for the width of a column, and its limits in characters. */
+/** The number of rows sampled for a column's width, and the limits of that width in characters. */
 const LOOKED_AT = 200;
 const [NARROW, WIDE] = [6, 44];
-/** Characters of a value, which the place for the chosen one has whole. */
+/** The most characters shown in a cell. The selected cell's value is shown in full separately. */
 const SHOWN_MAX = 500;
-/** By the reader's clock; the chosen value has the time as it came. */
+/** Cells use the browser's time zone. The selected value shows the time as it was received. */
 const clock = new Intl.DateTimeFormat("sv", { dateStyle: "short", timeStyle: "medium" });
 const NUMBERS = /^(U?(TINY|SMALL|BIG|HUGE)?INT(EGER)?|DECIMAL.*|FLOAT|DOUBLE)$/;
 

@@ -1,5 +1,5 @@
 /**
- * A result as a plot: what there is to choose follows from the types of its columns.
+ * A result as a plot. The column types determine the available choices.
  */
 import { BARS_MAX, bars, lines } from "../../shared/chart.js";
 import { element, fill } from "../../shared/dom.js";
@@ -90,7 +90,7 @@ function sum(values) {
 
 const BINS = 60;
 
-/** How many there are in each of some equal parts. @param {[number, number][]} points @returns {[number, number][]} */
+/** A histogram with bins of equal width. @param {[number, number][]} points @returns {[number, number][]} */
 function binned(points) {
   const xs = points.map(([x]) => x);
   const from = xs.reduce((best, x) => Math.min(best, x), Infinity);

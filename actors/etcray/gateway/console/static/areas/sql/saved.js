@@ -1,5 +1,5 @@
 /**
- * Saved queries: keys below a prefix of the store, so that all who may read them have the same.
+ * Saved queries. They are keys under a prefix, shared by all users who may read them.
  */
 import { endOfPrefix, fromText, toText } from "../../shared/bytes.js";
 import { call } from "../../shared/calls.js";
@@ -23,9 +23,9 @@ export async function readSaved(signal) {
 }
 
 /**
- * Ask for a name, and save under it. What somebody else has saved there meanwhile stays.
+ * Ask for a name, and save the query under it. A query that another user saved there meanwhile is not overwritten.
  * @param {string} query
- * @param {Saved | undefined} before What was opened; under its name it is replaced.
+ * @param {Saved | undefined} before The query that was opened. Saving under its name replaces it.
  */
 export async function save(query, before) {
   const name = element("input", { required: true, maxlength: 200, value: before?.name, autofocus: true });

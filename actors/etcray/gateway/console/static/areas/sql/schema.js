@@ -1,15 +1,15 @@
 /**
- * What can be asked: tables, functions that are tables, and their columns.
+ * The SQL schema: tables, table functions and their columns.
  */
 import { sql } from "../../shared/calls.js";
 
-/** @typedef {{ name: string, call: string, description: string, columns: Column[] }} Table `call`: how it is written. */
+/** @typedef {{ name: string, call: string, description: string, columns: Column[] }} Table `call`: how it is written in a query. */
 /** @typedef {{ name: string, type: string }} Column */
 
 /** @type {Promise<Table[]> | null} */
 let known = null;
 
-/** Asked once for each page. @returns {Promise<Table[]>} */
+/** Fetched once per page load. @returns {Promise<Table[]>} */
 export function tables() {
   known ??= ask().catch((error) => {
     known = null;
@@ -30,7 +30,7 @@ async function ask() {
     const source = call.replace(/[\w]+(?=[,)])/g, "NULL");
     return `SELECT '${name}', column_name, column_type FROM (DESCRIBE FROM ${source})`;
   });
-  // Some tables are not for everybody: then each is asked for alone.
+  // The user may lack permission for some tables, so query each one separately.
   const rows = await describe(questions).catch(async () => {
     const answers = await Promise.allSettled(questions.map((question) => describe([question])));
     return answers.flatMap((answer) => (answer.status === "fulfilled" ? answer.value : []));

@@ -1,5 +1,5 @@
 /**
- * What has changed below a prefix between two moments.
+ * The changes under a prefix between two revisions.
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { backLink, showError } from "../../shared/components.js";
@@ -59,7 +59,7 @@ export async function showChanges(place, prefix, from, to, signal) {
 }
 
 /**
- * The beginning of a value. Of a longer JSON value the changed paths, because both sides would begin alike.
+ * The start of a value; for a long JSON value the changed paths, because both sides would start alike.
  * @param {Changed} changed
  * @param {"before" | "after"} side
  */

@@ -1,5 +1,5 @@
 /**
- * A moment, chosen by its revision or by the clock.
+ * A picker for a point in the history, by revision or by time.
  */
 import { button, tell } from "../../shared/components.js";
 import { element, fill } from "../../shared/dom.js";
@@ -19,8 +19,8 @@ export class Moment {
 
   /**
    * @param {string} label
-   * @param {(revision: number) => void} choose Called when the reader is done with choosing.
-   * @param {string} extreme What the button says.
+   * @param {(revision: number) => void} choose Called when the user has finished choosing.
+   * @param {string} extreme The button's label.
    * @param {() => void} chooseExtreme
    * @param {AbortSignal} signal
    */
@@ -35,7 +35,7 @@ export class Moment {
       this.#number.value = String(revision);
       choose(revision);
     });
-    // A field that has the focus is the reader's, and catches up when he leaves it.
+    // A focused field is not overwritten. It is updated when it loses the focus.
     this.#number.addEventListener("blur", () => (this.#number.value = String(this.#told)));
     this.#clock.addEventListener("blur", () => this.#tellTime(this.#told));
     this.#clock.addEventListener("change", async () => {
@@ -85,7 +85,7 @@ export class Moment {
 }
 
 /**
- * How much was written when; a click goes there.
+ * A histogram of writes over time. A click selects that time.
  * @param {HTMLElement} place
  * @param {Extent} extent
  * @param {[number, number]} marked The revisions between which the bars are marked.

@@ -1,5 +1,5 @@
 /**
- * What the history knows, as queries.
+ * The Time area's SQL queries.
  */
 import { endOfPrefix, toBytes, toText } from "../../shared/bytes.js";
 import { sql } from "../../shared/calls.js";
@@ -9,9 +9,9 @@ import { sql } from "../../shared/calls.js";
 
 const BARS = 150;
 const SLASH = 0x2f;
-/** Of a value in a list. */
+/** The most characters of a value that a list shows. */
 const CHARACTERS_MAX = 200;
-/** A list shows so many changed paths of a JSON value, if the value is longer than a line and not too large. */
+/** The most changed paths that a list shows for a JSON value that is longer than a line but not too large. */
 const PATHS_MAX = 5;
 const LINE_BYTES = 60;
 const COMPARED_BYTES_MAX = 32_768;
@@ -25,7 +25,7 @@ function shown(column) {
  * @typedef {object} Extent
  * @property {number} first The oldest revision whose state is known.
  * @property {number} last
- * @property {number} begins Milliseconds since 1970, of the oldest change that is kept.
+ * @property {number} begins The time of the oldest retained change, in milliseconds since 1970.
  * @property {number} ends
  * @property {{ writes: number, revision: number }[]} bars Equal spans of time; the newest revision of each, or of
  *   the one before if nothing was written.
@@ -64,7 +64,7 @@ export async function revisionAt(when, signal) {
   return /** @type {number | null} */ (rows[0][0]);
 }
 
-/** When a revision was made, or the last one before it that is kept. @param {number} revision @param {AbortSignal} signal */
+/** The commit time of a revision, or of the last retained one before it. @param {number} revision @param {AbortSignal} signal */
 export async function timeOf(revision, signal) {
   const query = "SELECT max(committed_at) FROM history WHERE mod_revision <= ?";
   const { rows } = await sql(query, [revision], { signal });
@@ -72,7 +72,7 @@ export async function timeOf(revision, signal) {
 }
 
 /**
- * Levels of the tree as it was. Names that are no text are cut in hexadecimal digits, which takes longer.
+ * Loads levels of the tree at a past revision. Keys that are not UTF-8 are split in hexadecimal, which is slower.
  * @param {() => number} revision
  * @param {AbortSignal} signal
  * @returns {Load}
@@ -120,12 +120,12 @@ export function levelsAt(revision, signal) {
  * @property {string} time
  * @property {string | null} author Null in a copy of another cluster, whose times are those of arrival.
  * @property {number | null} size Null if the value was erased.
- * @property {string | null} begin Of the value, if that is text or a Kubernetes object.
+ * @property {string | null} begin The start of the value, if that is text or a Kubernetes object.
  * @property {boolean | null} isExpiry
  */
 
 /**
- * The newest first.
+ * The versions of a key, newest first.
  * @param {Base64} key
  * @param {number} before Only older ones; 0: all.
  * @param {number} limit
@@ -166,7 +166,7 @@ export async function valueAt(key, revision, signal) {
  * @property {"added" | "removed" | "changed"} change
  * @property {Shown} before
  * @property {Shown} after
- * @property {[path: string, before: string | null, after: string | null][]} paths The first that changed, if any.
+ * @property {[path: string, before: string | null, after: string | null][]} paths The first changed paths, if any.
  * @property {number} morePaths
  */
 /** @typedef {{ size: number | null, begin: string | null }} Shown `size` is null if the value is absent or erased. */
@@ -214,7 +214,7 @@ async function valuesOf(first, last, from, to, signal) {
     ORDER BY key`;
   const ask = (/** @type {number} */ compared) =>
     sql(query, { from, to, compared, first: { base64: first }, last: { base64: last } }, { signal });
-  // If comparing takes too much memory, the list has the beginnings of the values.
+  // If the comparison runs out of memory, show the starts of the values instead.
   const { rows } = await ask(COMPARED_BYTES_MAX).catch((error) => (error.code === "out_of_memory" ? ask(0) : Promise.reject(error)));
   return rows.map(([key, change, oldSize, oldBegin, newSize, newBegin, paths, count]) => ({
     key,

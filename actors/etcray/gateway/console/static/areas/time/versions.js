@@ -1,5 +1,5 @@
 /**
- * The versions of a key, two of them side by side, and the way back.
+ * The versions of a key: their list, a comparison of two, and restoring one.
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { backLink, button, showError } from "../../shared/components.js";
@@ -124,7 +124,7 @@ async function compare(place, key, earlier, later, signal) {
   fill(place, showDifference(textOf(before), textOf(after), [titles[0], titles[1]]));
 }
 
-/** In its most readable form: structures line by line. @param {{ value: Base64 | null, revision: number } | null} found */
+/** A value in its most readable format, with structures spread over lines. @param {{ value: Base64 | null, revision: number } | null} found */
 function textOf(found) {
   return found === null ? "" : viewsOf(found.value ?? "", found.revision)[0].read();
 }
