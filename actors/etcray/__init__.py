@@ -20,11 +20,12 @@ Packages
 --------
     config        the table of options, their sources, and how they are merged with the stored settings
     launching     starts or joins Ray, stores the cluster's spec, creates the supervisor
-    operations    backs up, recovers, restarts and reconfigures a cluster, and migrates an etcd into one
+    operations    backs up, restores, recovers, restarts and reconfigures a cluster; migrates an etcd into one
     supervisor    a detached actor that Ray restarts; creates and restarts all others, changes the membership
     member        one Ray actor each: `raft` for consensus, the package `etcray_storage` for the disk
     gateway       stateless Ray actors that serve clients
     history       a Ray actor with a copy of the revisions, which runs SQL
+    mirror        copies another etcd, for `etcray up --follow` and `etcray migrate`
     maps          `Cluster.map`: Ray tasks that resume after a crash
     client, cli   the Python client and the `etcray` command; `sql` converts query results for both
     transport     carries the messages between the actors, which `protocol` defines

@@ -10,11 +10,14 @@ Layers, from the disk up:
 - `history`: the revisions that outlive compaction. `extents` compares the revisions of its copies, and
   `lineage` says which clusters they come from.
 - `query`: users' SQL over the history, in sandboxed processes whose entry point is `query_worker`.
-- `backup`: copies of the history's files, and restoring a cluster from them.
+  `query_limits` says what one query may use.
+- `backup`: copies of the history's files, and restoring a cluster from them. `object_store` and `urls`
+  give access to S3, GCS and Azure.
 - `bbolt`: etcd's snapshot format. `kubernetes`: the objects that Kubernetes stores, decoded to JSON.
 
 `commands`, `types`, `errors`, `limits`, `versions`, `wire` and `proto` are shared definitions. `recover`
-turns one member's directory into a one-member cluster after the loss of a quorum.
+turns one member's directory into a one-member cluster after the loss of a quorum. The small helpers are
+`allocator`, `child_environment`, `compiled`, `gil`, `histogram` and `progress`.
 
 The log is the truth: an entry that is in the log of a majority has happened. The tables hold the result of
 applying the log. They are written in the background, each time together with the index of the last entry that

@@ -11,20 +11,25 @@ one. Its limits and differences from etcd are in actors/docs/limits.md and diffe
 The path of a request
 ---------------------
 1. `http` parses requests and writes responses. It knows neither gRPC nor etcd.
-2. `grpc` turns a request into a unary or streaming call. `routes` has the other paths (`health_checks`,
-   `sql`, `tree`, `watchers`, `operations`), `json` maps a POST to the gRPC call, and `console` is the web UI.
+2. `grpc` turns a request into a unary or streaming call. `routes` dispatches the other paths: to `json`,
+   which maps a POST to the gRPC call, and to `api`, `operations`, `metrics` and the web `console`.
 3. `services` has one module per etcd service. It runs the stateless checks and passes the client's bytes to
    `dispatch`. Response bytes are returned unchanged, with the header prepended.
 4. `dispatch` batches the requests that arrive while earlier batches are in flight, and retries each batch
    until a member responds.
 
-`postgres` serves the queries of `sql` over the PostgreSQL protocol, on ports of its own, and
-`history_channel` carries them to the history's active copy.
-`watch` serves all watchers from one event stream from the leader. `server` assembles everything; `actor` is
-the Ray shell. `metrics` has the Prometheus metrics, `refusals` logs
-rejected clients, `audit` records requests, and `request_notes` sends those records to the history.
-`member_ports` opens the per-member ports, and `own_certificate` generates the certificate for `--auto-tls`.
-`request_limits` holds the configured limits on requests. `leader_contact` checks that the leader answers.
+Other modules
+-------------
+    server, actor            `server` assembles a gateway, and `actor` is its Ray shell
+    watch/                   serves all watchers from one event stream from the leader
+    postgres/                serves SQL over the PostgreSQL protocol, on ports of its own
+    history_channel          carries queries to the history's active copy
+    tls/, auth/              certificates; passwords and tokens
+    request_limits           the configured limits on requests
+    unauthenticated_limits   the limits on clients that have not logged in; `refusals` logs rejected clients
+    audit, request_notes     record requests, and send those records to the history
+    member_ports             opens the per-member ports
+    leader_contact           checks that the leader answers
 
 Puts, ranges, transactions, watches and keep-alives have no asyncio task: each is one object that is answered
 from callbacks. Their path is compiled, and compiled code is fast only if it allocates little and calls only

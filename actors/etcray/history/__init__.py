@@ -42,9 +42,16 @@ Out of scope
 ------------
 Leases and members have no history. Their tables show the leader's state when the query begins.
 
-Modules: `follower` decides what to request from which member, `following` is the thread that does it,
-`links` connects to the members, `cluster_reads` gets the read index, leases and members, `member_logs` gets
-entries for `raft_log()`, `backups` makes backups, `current_values` reads redacted values for them, `pruning`
-frees disk space on request, and `erasing` removes past values. `opened` combines them with the store and the
-pool of `etcray_storage.history`, `service` serves the calls, and `actor` is the Ray shell.
+Modules
+-------
+    actor, service   the Ray shell, and the calls that it serves
+    opened           the store, threads and event log of an open copy
+    follower         decides what to request from which member; `following` has the threads that do it
+    links            connects to the members
+    cluster_reads    gets the read index, leases and members; `member_logs` gets entries for `raft_log()`
+    source           runs `etcray.mirror` for `etcray up --follow`
+    replication/     calls between the copies, and fetching revisions from another copy
+    maintenance/     backups, erasure, pruning, and repeating the last two on every copy
+
+The store is `etcray_storage.history`, and the SQL engine is `etcray_storage.query`.
 """

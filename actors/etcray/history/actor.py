@@ -123,11 +123,11 @@ class HistoryActor:
         self._service.member_died(MemberId(member))
 
     def query(self, request: bytes) -> bytes:
-        """Give an encoded `api.QueryRequest`, get an encoded `api.QueryReply`."""
+        """Take an encoded `api.QueryRequest`, and return an encoded `api.QueryReply`."""
         return api.encode(self._service.query(api.decode_query_request(request)))
 
     def note_requests(self, note: bytes) -> None:
-        """Keep an encoded `api.RequestsNote`. Raises OperatingError if that cannot be."""
+        """Store an encoded `api.RequestsNote`. Raises OperatingError if that fails."""
         self._service.note_requests(api.decode_requests_note(note))
 
     def cancel(self, query_id: str) -> bool:

@@ -10,7 +10,7 @@ from etcray.transport.direct.transport import DirectTransport
 from etcray.transport.link import PeerTransport
 
 wrapper: Callable[[PeerTransport, MemberSpec | None], PeerTransport] | None = None
-"""Applied to every carrier that this process makes. Only the actors of experiments set it, to emulate a
+"""Applied to every transport that this process makes. Only the actors of experiments set it, to emulate a
 network."""
 
 

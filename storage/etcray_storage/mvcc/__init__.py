@@ -9,8 +9,8 @@ compacted. A new store is at revision 1. The revision never decreases, and only 
                 and the numbers of its older revisions. A bounded cache decides which pairs include their
                 value; the others are references to their rows (`pair`)
     tables/     a DuckDB row, with the value, for each revision that is not compacted. A member starts
-                from these, and they serve old revisions, watchers and the history
-    snapshots/  the tables as a stream or a file, for lagging members and `snapshot save`
+                from these, and they serve old revisions, watchers and the history. `tables.snapshots` turns
+                them into a stream or a file, for lagging members and `snapshot save`
 
 `rows` is the contract between memory and tables. Memory periodically hands out a `flush`, with the index of
 the last log entry that it includes, and the tables store it in one transaction. What a crash loses is

@@ -1,1 +1,1 @@
-"""etcray's own HTTP routes: SQL, the key tree, watcher counts and health checks."""
+"""etcray's own HTTP routes: `sql`, the key `tree`, counts of `watchers`, and `health_checks`."""

@@ -14,6 +14,6 @@ How clients authenticate
   certificate may be that of a proxy.
 
 `callers` caches verified tokens, and `token_uses` keeps a simple token valid at all gateways while it is in
-use at one. `passwords` runs bcrypt in low-priority threads. `limits` has the limits on unauthenticated
-clients, among them the rate limit on password guesses.
+use at one. `passwords` runs bcrypt in low-priority threads. The rate limit on password guesses is in
+`gateway.unauthenticated_limits`.
 """

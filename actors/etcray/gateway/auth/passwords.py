@@ -7,7 +7,7 @@ administrators, and would time out on a busy machine.
 Results are cached by a keyed digest of user, password and password version. So a thousand clients of one user
 cost one check, and a client that keeps retrying an old password counts as one guess.
 
-Guesses are rate-limited by `limits.GuessLimiter`. The cache must not bypass it: if a cached right password
+Guesses are rate-limited by `GuessLimiter`. The cache must not bypass it: if a cached right password
 were answered at once while wrong ones are rejected or delayed for free, the difference would be the answer.
 So a login that is over the limit is rejected, or waits its turn, whatever its password.
 """

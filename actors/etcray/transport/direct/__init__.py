@@ -14,4 +14,7 @@ the Ray node.
 When a process ends, its peers see its sockets close at once, and suspect it if it was the leader. Messages
 for a paused process are queued up to a limit; then its connection is closed. TCP gives up on lost packets
 after 2 s.
+
+`transport` creates the listener (`server`) and the links: `link` with `member_calls` for threads, and
+`async_link` for asyncio. Below them are `sockets`, `tls`, `handshake`, `frames` and `frame_writer`.
 """

@@ -1,4 +1,4 @@
-"""The carrier of `--transport direct`: sockets between the actors. Its addresses are `StreamAddress`es."""
+"""The transport `direct`: sockets between the actors. Its addresses are `StreamAddress`es."""
 
 from __future__ import annotations
 

@@ -6,4 +6,5 @@
 - Reads: `loading` at start, `lookup` for single rows, `events` for watchers, and `feed` for the history.
   `pieces` bounds their memory.
 - Checks: `kv_hash` serves HashKV, and `verification` scrubs the file.
+- Snapshots: `snapshots` sends, exports and installs the tables.
 """
