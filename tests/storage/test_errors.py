@@ -76,6 +76,7 @@ NAMES = (
     "INTERNAL",
     "TOO_MUCH_READ",
     "TOO_MUCH_DELETED",
+    "READ_ONLY",
 )
 """In the order of their numbers, from 1. A new one goes to the end; none is ever taken out."""
 
