@@ -22,6 +22,9 @@ NO_TIME_MS: Final = 1 << 62
 IMPORT_MARKER: Final = b"\0etcray-migrate"
 """This key exists while `etcray migrate` copies. The source never had the states in which it exists."""
 
+BEHIND_SOURCE: Final = "this copy may lack recent changes of its source: see `etcray status`"
+"""The warning of a query under `--follow`. An export looks for it."""
+
 
 class Ancestor(msgspec.Struct, frozen=True):
     """A cluster from which this one was restored, directly or not."""

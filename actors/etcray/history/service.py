@@ -66,6 +66,7 @@ from etcray_storage.limits import (
     HISTORY_RESULT_ROWS,
     HISTORY_RESULT_ROWS_MAX,
 )
+from etcray_storage.lineage import BEHIND_SOURCE
 from etcray_storage.query.messages import BUSY, CANCELLED, INVALID, TIMEOUT, UNAVAILABLE, Query, QueryAnswer
 from etcray_storage.types import NOBODY, MemberId
 
@@ -169,9 +170,9 @@ class HistoryService:
         if not self._cluster.source.endpoints:
             return ""
         status = self._source_status()
-        if status is not None and not status.is_late:
+        if status is not None and not status.is_late and status.state != "diverged":
             return ""
-        return "this copy may lack recent changes of its source: see `etcray status`"
+        return BEHIND_SOURCE
 
     def _source_status(self) -> SourceStatus | None:
         source = self._source

@@ -27,9 +27,9 @@ from etcray.sql.export_files import ExportDirectory, other_content
 from etcray_storage.history.imports import Mark, imported
 from etcray_storage.history.rows import LOST_DELETION_SUB, Gap, merged
 from etcray_storage.limits import MIB
-from etcray_storage.lineage import IMPORT_MARKER, Lineage, UnknownTime
+from etcray_storage.lineage import BEHIND_SOURCE, IMPORT_MARKER, Lineage, UnknownTime
 from etcray_storage.query import exported
-from etcray_storage.query.result_types import LINEAGE, PERMISSIONS
+from etcray_storage.query.result_types import LINEAGE, PERMISSIONS, WARNING
 from etcray_storage.query.schema import EXPORT_COLUMNS, LAST_TIME_MS
 
 ROWS_PER_FILE: Final = 500_000
@@ -60,6 +60,7 @@ _KEPT: Final = """SELECT key, mod_revision, committed_at FROM history WHERE mod_
     ORDER BY mod_revision DESC LIMIT 100"""
 _IN_COMMON: Final = "SELECT key FROM rows SEMI JOIN kept USING (key, mod_revision, committed_at) LIMIT 1"
 _NEXT_TIME: Final = "SELECT epoch_ms(min(committed_at)) FROM history WHERE mod_revision > ?"
+_LAST_TIME: Final = "SELECT epoch_ms(max(committed_at)) FROM history WHERE mod_revision <= ?"
 _MARKS: Final = """SELECT create_revision, max(mod_revision) FROM rows WHERE key = ?
     GROUP BY create_revision, CASE WHEN op = 'delete' THEN mod_revision END"""
 _NEWEST: Final = """SELECT $1::BIGINT AS id, key, max(mod_revision) AS mod_revision FROM history
@@ -103,6 +104,7 @@ class Export:
         answer = self._ask(_ROWS, [0, 0])
         self._now = answer.revision
         self._no_rows = answer.arrow()
+        self._is_behind = BEHIND_SOURCE.encode() in (self._no_rows.schema.metadata or {}).get(WARNING, b"")
         self.end = self._now
         """The last revision that was asked for."""
         self.erased_values = 0
@@ -168,9 +170,12 @@ class Export:
         return answer
 
     def _unknown_times(self, position: int) -> list[UnknownTime]:
-        """The export is complete until the next change, or until this run began."""
+        """The export is complete until the next change, or until this run began. That of a copy which is
+        behind its source is complete only until its last change."""
         ((next_ms,),) = self._rows(_NEXT_TIME, position) if position < self._now else [(None,)]
         known_ms = self._begun_ms if next_ms is None else next_ms - 1
+        if self._is_behind and next_ms is None:
+            known_ms = self._rows(_LAST_TIME, position)[0][0] or 0
         when = datetime.fromtimestamp(known_ms / 1000, UTC).isoformat(" ", "milliseconds")
         reason = f"this export ends at {when}. Export again, or ask for 'infinity' to get its newest state"
         return [*self._source.lineage.unknown_times(), UnknownTime(known_ms, LAST_TIME_MS, reason)]

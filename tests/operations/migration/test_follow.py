@@ -214,6 +214,13 @@ def test_a_restored_source_is_noticed_and_stays_refused(tmp_path, etcd, source, 
         until(served, "diverged")
         assert state_of(served.kv) == before
 
+        # The source has changed since the copy's last change, so an export cannot know the state after it.
+        ((moment,),) = served.kv.sql("SELECT now()::VARCHAR").fetchall()
+        with served.kv.duckdb() as exported:
+            assert len(exported.sql("FROM kv_as_of('infinity')").fetchall()) == len(before)
+            with pytest.raises(Exception, match="this export ends at"):
+                exported.sql(f"FROM kv_as_of('{moment}')").fetchall()
+
 
 @needs_etcd
 @pytest.mark.slow
