@@ -72,7 +72,8 @@ class CommandKind(IntEnum):
     PREFIX_QUOTAS = 29
     """A `PrefixQuotas`, from the leader itself."""
     CLUSTER_VERSION = 30
-    """A number, from the leader itself: see `versions`, where every later command needs a row."""
+    """A version number, proposed by the leader. Every command added after this one needs a row in
+    `versions.COMMANDS_SINCE`."""
     SOURCE_CHANGES = 31
     """A `SourceChanges`, from the follower of a source. Answered with a `SourceState`."""
 
@@ -348,7 +349,7 @@ class SourceChanges(msgspec.Struct, frozen=True, array_like=True, gc=False):
     after: int = 0
     """Nothing is applied unless this is the store's revision."""
     cluster_id: int = 0
-    """Of the source. Nothing is applied if an earlier command named another."""
+    """The source's cluster ID. Nothing is applied if an earlier command named a different one."""
     changes: list[SourceChange] = []
     is_late: bool = False
     """The changes may be much older than the entry's time."""
@@ -476,5 +477,5 @@ decode_readable = msgspec.msgpack.Decoder(Readable).decode
 
 
 def is_reconfiguration(batch: Batch) -> bool:
-    """Whether any command of this batch changes the membership; then it has to be the only one."""
+    """Whether any command of this batch changes the membership. Such a command must be alone in its batch."""
     return not RECONFIGURATIONS.isdisjoint(batch.kinds)

@@ -40,8 +40,8 @@ class Code(IntEnum):
 
 
 class EtcdError(Exception):
-    """An error answer of the API. The ones in the table have a `number` above 0; an error that
-    only one place can give (an unknown method, a bad frame) is made on the spot with number 0."""
+    """An error response of the API. Errors in this module's table have a `number` above 0. An error that is
+    raised in only one place (an unknown method, a bad frame) is created there, with number 0."""
 
     def __init__(self, code: Code, message: str, number: int = 0) -> None:
         super().__init__(message)

@@ -1,5 +1,5 @@
-"""Limits that several modules share; one that has a single user is beside it. Over a limit the client gets
-etcd's own error, never growing memory.
+"""Limits that several modules share. A limit that only one module uses is defined in that module. A client
+that exceeds a limit gets etcd's own error, and memory use stays bounded.
 
 Names end in their unit. Where etcd has the same limit, the value is etcd's default.
 """
@@ -13,33 +13,37 @@ MIB: Final = 1024 * KIB
 
 # --- requests ---------------------------------------------------------------------------------
 REQUEST_BYTES_MAX: Final = 1536 * KIB
-"""Largest request that may enter the log; above it: InvalidArgument, request is too large."""
+"""The largest request that may enter the log. A larger one gets InvalidArgument, "request is too large"."""
 
 GRPC_RECEIVE_BYTES_MAX: Final = REQUEST_BYTES_MAX + 512 * KIB
-"""Largest gRPC message that the gateway reads; above it: ResourceExhausted, from the transport."""
+"""The largest gRPC message that the gateway reads. The transport refuses a larger one with
+ResourceExhausted."""
 
 HTTP_BODY_BYTES_MAX: Final = 2 * GRPC_RECEIVE_BYTES_MAX
-"""Largest body of a plain HTTP request; above it: ResourceExhausted, as over gRPC. Bytes are a third longer
-in JSON."""
+"""The largest body of a plain HTTP request. A larger one gets ResourceExhausted, as over gRPC. The limit is
+higher because bytes are a third longer in JSON."""
 
 HTTP_DROPPED_BYTES_MAX: Final = 256 * MIB
-"""The most of a refused request that is still read, so that its client gets to read the refusal."""
+"""At most this much of a refused request is read and discarded, so that its client can receive the
+refusal."""
 
 # --- gateway ----------------------------------------------------------------------------------
 PROPOSALS_PENDING_MAX: Final = 20_000
-"""Commands of one gateway that wait for their answer; above it: too many requests."""
+"""The most commands of one gateway that may wait for an answer. Further ones get "too many requests"."""
 
 READS_PENDING_MAX: Final = 20_000
-"""Reads of one gateway that wait for their answer; above it: too many requests."""
+"""The most reads of one gateway that may wait for an answer. Further ones get "too many requests"."""
 
 PENDING_BYTES_MAX: Final = 256 * MIB
-"""The limit on one gateway's pending commands, and separately on its reads; above it: too many requests."""
+"""The most bytes of one gateway's pending commands, and separately of its pending reads. Further requests get
+"too many requests"."""
 
 STREAM_MESSAGES_PENDING_MAX: Final = 128
-"""Messages of one client stream that the gateway holds; above it HTTP/2 flow control stops the client."""
+"""The most messages of one client stream that the gateway buffers before HTTP/2 flow control stops the
+client."""
 
 STREAM_BYTES_PENDING_MAX: Final = 1 * MIB
-"""Bytes of those messages; a single larger one is taken when no other waits."""
+"""The most bytes of one client stream's buffered messages. A larger message is accepted if no other waits."""
 
 # --- client -----------------------------------------------------------------------------------
 
@@ -57,32 +61,34 @@ WATCH_POLLS_MAX: Final = 64
 
 WATCH_STREAM_RESPONSES_MAX: Final = 128
 WATCH_STREAM_BYTES_MAX: Final = 1 * MIB
-"""Responses of one watch stream that its client has not read. Above it the stream's watchers stop, and are
-brought up to date from history once the client reads again. A single larger response may wait alone."""
+"""The most responses, and bytes, that one watch stream queues for its client. At the limit the stream's
+watchers pause, and catch up from history once the client reads again. A single larger response may be queued
+alone."""
 
 # --- history ----------------------------------------------------------------------------------
 HISTORY_FEED_BYTES: Final = 4 * MIB
-"""Rows in one answer to the history actor, about; one larger revision travels alone."""
+"""The approximate size limit of one response to the history actor. A larger revision is sent alone."""
 
 # --- consensus --------------------------------------------------------------------------------
 APPEND_BYTES_MAX: Final = 1 * MIB
-"""Entries in one Append message; one larger entry may travel alone."""
+"""The most bytes of entries in one Append message. A larger entry is sent alone."""
 
 APPENDS_IN_FLIGHT_MAX: Final = 16
-"""Append messages to one peer that are not yet acknowledged."""
+"""The most unacknowledged Append messages to one peer."""
 
 APPENDS_IN_FLIGHT_BYTES_MAX: Final = 8 * MIB
-"""Entries in all these messages together."""
+"""The most bytes of entries in all unacknowledged Append messages to one peer."""
 
 OUTBOX_MESSAGES_MAX: Final = 64
-"""Raft messages that wait for the next call to a peer; the oldest are dropped above it."""
+"""The most Raft messages that may wait for the next call to a peer. Beyond that the oldest are dropped."""
 
 # --- streams between actors (transport direct) -------------------------------------------------
 STREAM_REQUEST_BYTES_MAX: Final = 64 * MIB
 """Largest frame that a member reads from a peer, a gateway or the history."""
 
 STREAM_ANSWER_BYTES_MAX: Final = 2048 * MIB - 1
-"""Largest frame that they read from a member: a range may be as large as the store."""
+"""The largest frame that a peer, a gateway or the history reads from a member. A range may be as large as the
+store."""
 
 STREAM_HANDSHAKE_BYTES_MAX: Final = 1 * KIB
 """Largest frame from a connection that is not yet authenticated."""
@@ -96,16 +102,16 @@ STREAM_CALLS_MAX: Final = 64
 # --- sessions (exactly once) ------------------------------------------------------------------
 
 SESSION_ANSWERS_MAX: Final = 64
-"""Batches of one session whose answers are remembered because they are not acknowledged yet."""
+"""The most unacknowledged batches of one session whose answers are remembered."""
 
 # --- leases -----------------------------------------------------------------------------------
 
 LEASE_TTL_SECONDS_MAX: Final = 9_000_000_000
-"""Above it: OutOfRange, too large lease TTL."""
+"""The longest TTL. A grant with a longer one gets OutOfRange, "too large lease TTL"."""
 
 # --- storage ----------------------------------------------------------------------------------
 LOG_RECORD_BYTES_MAX: Final = 16 * MIB
-"""Entries that one commit of the log may group."""
+"""The most bytes of entries that one commit of the log may group."""
 
 DISK_FREE_LOW_BYTES: Final = 128 * MIB
 """Below this much free space NOSPACE is raised. It suffices for work in progress (a checkpoint, a segment, a
@@ -153,19 +159,19 @@ HISTORY_TAIL_BYTES_MAX: Final = 64 * MIB
 """The newest rows of the history are sealed into a part at this many rows, or bytes."""
 
 HISTORY_ROW_GROUP_ROWS: Final = 8_192
-"""Rows of a part that are skipped or read together. Small groups make one key and one prefix cheap, and
-the file does not grow by them."""
+"""The rows in one row group of a part, which is the unit that a query reads or skips. Small groups make
+reading one key or prefix cheap, and do not make the file larger."""
 
 HISTORY_MERGE_PARTS: Final = 32
 HISTORY_MERGE_BYTES: Final = 32 * MIB
-"""The most parts that are merged at once, for retention and for comparing a base; fewer if their largest row
-groups exceed the bytes. Reading takes about five times as much memory."""
+"""The most parts that are merged at once, for retention and for comparing a base. Fewer are merged if their
+largest row groups together exceed HISTORY_MERGE_BYTES. Reading takes about five times that much memory."""
 
 HISTORY_QUERY_WORKERS: Final = 3
-"""Processes that run users' SQL, and so queries that run at once."""
+"""The number of processes that run users' SQL, which is also the most queries that run at once."""
 
 HISTORY_QUERIES_WAITING_MAX: Final = 16
-"""Queries that wait for such a process; one more is told: busy."""
+"""The most queries that may wait for a worker. Further ones are answered `busy`."""
 
 HISTORY_QUERY_SQL_BYTES_MAX: Final = 64 * KIB
 """Longest statement."""

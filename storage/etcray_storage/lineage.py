@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 ANCESTORS_MAX: Final = 64
-"""Older ones are forgotten, and then count as unrelated."""
+"""The most ancestors in a lineage. Older ones are forgotten, and then count as unrelated clusters."""
 
 ALL_REVISIONS: Final = 2**63 - 1
 NO_TIME_MS: Final = 1 << 62

@@ -1,9 +1,8 @@
-"""Where a worker's process begins: `python -m etcray_storage.query_worker`, with what `query.worker` takes.
+"""The entry point of a SQL worker: `python -m etcray_storage.query_worker`. `query.worker` describes the
+arguments. A running history starts workers by this name, even after the package was upgraded.
 
-A running history starts workers by this name, also after the package was upgraded under it.
-
-pyarrow and DuckDB import NumPy and pandas where they are installed: half of what the start of a worker would
-take, and 40 MB, for nothing that a worker needs. Here they find none.
+pyarrow and DuckDB import NumPy and pandas if they are installed. That would take half of a worker's start-up
+time, and 40 MB. A worker needs neither, so this module hides them.
 """
 
 from __future__ import annotations

@@ -28,9 +28,9 @@ by byte costs three times as much."""
 _MORE_FOLLOW: Final = 128
 """A varint's continuation bit."""
 _PLAIN_PUT_MIN: Final = 6
-"""Two fields of a byte, each with its tag and its size."""
+"""The shortest plain put: a one-byte key and a one-byte value, each with its tag and its size."""
 _PLAIN_WATCH_MIN: Final = 5
-"""A key of a byte, in a field within a field."""
+"""The shortest plain watch: a one-byte key, in a field nested in another field."""
 _PLAIN_LEASE_MAX: Final = 10
 """A tag, and the nine bytes of the largest number that is not negative."""
 

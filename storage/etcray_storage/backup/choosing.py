@@ -48,7 +48,8 @@ class Found(NamedTuple):
 
     @property
     def erasures(self) -> tuple[Erasure, ...]:
-        """The erasures of the restored history. Those requested after the backup are still to be done."""
+        """The erasures of the restored history. An erasure that was requested after the backup has to run
+        again."""
         done = {one.id: one for one in self.backup.erasures}
         later = {
             one.id: one if one.id in done else msgspec.structs.replace(one, state="repeat")
@@ -76,7 +77,8 @@ def find(
 
 
 def _generation_at(generations: Generations, point: Point) -> Generation:
-    """A time belongs to the cluster that served then. A revision number belongs to the current one."""
+    """The generation to restore from. For a time, it is that of the cluster that served then. A revision
+    number always refers to the current generation."""
     earlier = (one for one in generations.earlier if point.time_ms is not None and one.backups)
     return next((one for one in earlier if _reaches(one.backups[-1], point)), generations.current)
 
@@ -134,8 +136,10 @@ def _find(
 
 
 def _with_values(directory: Directory, backups: list[Backup], found: Found) -> Found:
-    """A redacted value is in the backups that were made while it was current: for a point between two
-    backups, in one of these two or in none."""
+    """Add to `found` the files with redacted values, and the keys whose values are lost.
+
+    A redacted value is only in the backups that were made while it was current. So for a point between two
+    backups, only those two are searched."""
     if not found.backup.erasures:
         return found
     values = [found.backup.current_values]
@@ -205,7 +209,7 @@ def _find_point(
 
 
 def _without_manifest(directory: Directory, newest: int) -> list[str]:
-    """Parts of a later backup suggest that the directory is an incomplete copy."""
+    """A warning if there are parts of a backup after `newest`: the directory may be an incomplete copy."""
     later = newest_part_number(directory)
     if later <= newest:
         return []

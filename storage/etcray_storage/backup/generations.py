@@ -31,7 +31,8 @@ from etcray_storage.backup.manifests import Backup, read_backups
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 
 REVISIONS_PER_GENERATION: Final = 10**12
-"""115 days at 100,000 writes a second. Revisions stay below 2**53 for 9,000 generations."""
+"""A generation's revisions last 115 days at 100,000 writes a second. They stay below 2**53 for 9,000
+generations."""
 
 _NAME: Final = re.compile(r"generation-(\d{8})-([0-9a-f]+)")
 

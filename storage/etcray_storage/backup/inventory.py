@@ -46,7 +46,8 @@ class Inventory:
         self._save(self._existing() | set(files))
 
     def remove_all_but(self, needed: set[str], below: int = ALL_NUMBERS) -> None:
-        """Files of backups with the number `below` or a higher one stay, and stay recorded."""
+        """Remove the recorded files that are not `needed`. Files of backups numbered `below` or higher stay,
+        and stay recorded."""
         unused = filter(None, map(_REMOVABLE.fullmatch, self._existing() - needed))
         numbers = {match[0]: int(match[1] or match[2]) for match in unused}
         self._directory.remove(name for name, number in numbers.items() if number < below)

@@ -74,7 +74,8 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
         return Lineage(self.cluster_id, self.ancestors)
 
     def precedes(self, ancestors: Iterable[Ancestor]) -> bool:
-        """Whether its cluster is one of these, and made it before the restore or recovery."""
+        """Whether one of the `ancestors` made this backup, before the restore or recovery that replaced
+        it."""
         return any(one.cluster_id == self.cluster_id and self.time_ms <= one.restored_ms for one in ancestors)
 
     @property
@@ -143,7 +144,8 @@ def newest_part_number(directory: Directory) -> int:
 
 
 def _is_date(number: int) -> bool:
-    """Users call their own files backup-20261201.json. A backup every 10 s gets there in 6 years."""
+    """Whether the number looks like a date, as in a user's own file backup-20261201.json. With a backup every
+    10 s, real backup numbers get that high only after 6 years."""
     return number >= 19_700_101
 
 
@@ -200,8 +202,8 @@ class SizeChecker(Checker):
 
 
 def check_backups(directory: Directory) -> list[tuple[Backup, str]]:
-    """Each backup with its damage, or an empty string. Leaves out those that a running cluster's retention
-    removes meanwhile."""
+    """Each backup with a description of its damage, which is empty if it is intact. Backups that a running
+    cluster's retention removes during the check are left out."""
     checker = Checker(directory)
     found = [(one, checker.why_damaged(one)) for one in reversed(read_backups(directory)[0])]
     remaining = directory.entries() if any(why for _, why in found) else {}

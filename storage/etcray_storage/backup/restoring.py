@@ -124,7 +124,7 @@ def bump_of(found: Found, bump_revision: int) -> int:
 
 
 def erased_through(found: Found) -> int:
-    """The revision from which on no state has an erased or redacted value; -1 if there are none."""
+    """The revision from which on every state has all its values; -1 if nothing was erased or redacted."""
     ends = (found.revision if one.removes_current_values else one.revision for one in found.erasures)
     return min(found.revision, max(ends, default=-1))
 

@@ -55,7 +55,7 @@ class Written(NamedTuple):
 
     backup: Backup
     bytes: int
-    """Newly written. The rest is shared with earlier backups."""
+    """The bytes that were newly written. The rest of the backup is shared with earlier ones."""
     warnings: list[str]
     """Damage that was found in earlier backups."""
 
@@ -186,7 +186,7 @@ def _write(
 
 
 def _free_number(directory: Directory, number: int) -> int:
-    """The first from `number` on that no file has in its name, so that nothing is overwritten."""
+    """The first backup number from `number` on that is in no file's name, so that nothing is overwritten."""
     parts = {name[:9] for name in directory.entries(PARTS)}
     manifests = {name[: len(name_of(0))] for name in directory.entries()}
     while f"{number:08}-" in parts or name_of(number) in manifests:
@@ -255,7 +255,7 @@ class _Copier:
         self._checker = checker
         self._snapshot = snapshot
         self._known = {_content(part): part for backup in earlier for part in backup.parts}
-        """The newest copy of each content."""
+        """The newest copy of each part in the earlier backups, by `_content`."""
         self.written_bytes = 0
         self.warnings: list[str] = []
         self._tail = _Tail(snapshot)
@@ -344,7 +344,7 @@ class _Copier:
 
 
 def _content(part: Part) -> Part:
-    """Equal for copies of one part."""
+    """The part without its name, so that copies of one part compare equal."""
     return msgspec.structs.replace(part, name="")
 
 
@@ -354,8 +354,8 @@ def _count(backups: Iterable[Backup]) -> int:
 
 
 def _retained(backups: list[Backup], keep: int | None) -> list[Backup]:
-    """The newest `keep` scheduled or requested backups, and the last few continuous ones after the first of
-    them."""
+    """The backups that retention keeps: the newest `keep` scheduled or requested ones, and the last few
+    continuous ones unless they are older than all of these."""
     counted = [one.number for one in backups if not one.is_continuous]
     first = counted[-keep] if keep and len(counted) >= keep else 0
     recent = {one.number for one in backups[-CONTINUOUS_KEPT:]}

@@ -139,7 +139,7 @@ def removed_pairs(removed: Iterable[MemberId]) -> list[tuple[bytes, bytes]]:
 
 
 def auth_pairs(is_enabled: bool, revision: int) -> list[tuple[bytes, bytes]]:
-    """`revision` is that of users and roles."""
+    """The pairs of the bucket `auth`. `revision` is the auth revision."""
     return [(_AUTH_ENABLED, bytes([is_enabled])), (_AUTH_REVISION, _NUMBER.pack(revision))]
 
 
@@ -193,7 +193,7 @@ def read_alarm(key: bytes) -> AlarmMember:
 
 
 def read_auth(auth: Mapping[bytes, bytes]) -> tuple[bool, int]:
-    """As `auth_pairs` takes it. Raises ForeignFileError."""
+    """Whether authentication is enabled, and the auth revision. Raises ForeignFileError."""
     revision = auth.get(_AUTH_REVISION, bytes(_NUMBER.size))
     if len(revision) != _NUMBER.size:
         raise ForeignFileError("it is damaged: its auth revision cannot be read")

@@ -36,7 +36,7 @@ from etcray_storage.bbolt.layout import (
 from etcray_storage.errors import ForeignFileError
 
 DEPTH_MAX: Final = 32
-"""Levels of a tree: more than any that fits on a disk."""
+"""The depth limit of a tree. No valid tree that fits on a disk is this deep."""
 
 _SHA256_BYTES: Final = 32
 _SECTOR_BYTES: Final = 512
@@ -58,7 +58,7 @@ class Database:
             metas = self._intact_metas()
             self.meta = max(metas, key=lambda meta: meta.transaction)
             self.has_damaged_meta = len(metas) < 2
-            """If so, `meta` may be one transaction older than the file."""
+            """If true, `meta` may be one transaction older than the file."""
             needed = self.meta.pages * self.meta.page_bytes
             if content_bytes < needed:
                 raise ForeignFileError(f"it is truncated: it has {content_bytes} of {needed} bytes")
@@ -86,8 +86,8 @@ class Database:
         return self._file.fileno()
 
     def pairs(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """The keys of a bucket with their values, in order; none if there is no such bucket. To be called
-        once for each."""
+        """The keys of a bucket with their values, in order; none if there is no such bucket. Call it at most
+        once for each bucket."""
         root = self.buckets.get(bucket, b"")
         elements = elements_of(_inline_page(root)) if isinstance(root, bytes) else self._elements(root)
         for flags, key, value in _ascending(elements, f"keys of bucket {_shown(bucket)}"):
@@ -95,7 +95,8 @@ class Database:
                 yield key, value
 
     def _intact_metas(self) -> list[Meta]:
-        """At least one. The second is one page in, so every possible page size is tried."""
+        """The intact meta pages; raises ForeignFileError if there is none. The second meta page's offset is
+        the page size, so every possible page size is tried."""
         found: list[Meta] = []
         problem: ForeignFileError | None = None
         places = [0, *(PAGE_BYTES_MIN << shift for shift in range(PAGE_BYTES_MAX.bit_length()))]
@@ -170,7 +171,7 @@ class Database:
         return Page(number, kind, count, data)
 
     def _read(self, position: int, size: int) -> bytes:
-        """Shorter at the end of the file only."""
+        """Read `size` bytes, or fewer if the file ends before that."""
         self._file.seek(position)
         parts = []
         while size and (part := self._file.read(size)):

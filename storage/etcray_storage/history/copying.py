@@ -14,7 +14,7 @@ from etcray_storage.history.manifest import Part
 from etcray_storage.history.rows import Compaction, Gap
 
 COMPARED_ERASURES_MAX: Final = 1_000
-"""The newest erasures are compared between copies. All redactions are."""
+"""Copies compare this many of their newest erasures, and all ended redactions."""
 
 
 class Offer(msgspec.Struct, frozen=True):
@@ -27,7 +27,9 @@ class Offer(msgspec.Struct, frozen=True):
 
 
 def extent_of(position: int, parts: Sequence[Part], gaps: Sequence[Gap]) -> Extent:
-    """Retention leaves a base, or no part at all before the cut if no key existed there."""
+    """The extent of a history with these parts and gaps. The first gap counts as made by retention if it
+    starts at revision 1 and the parts begin with a base, or begin after the cut because no key existed
+    there."""
     is_dropped = bool(gaps and parts) and gaps[0].first == 1
     is_dropped = is_dropped and (parts[0].base or parts[0].first_revision > gaps[0].last + 1)
     return Extent(position, tuple(gaps), gaps[0].last if is_dropped else 0)
@@ -37,13 +39,15 @@ def extent_of(position: int, parts: Sequence[Part], gaps: Sequence[Gap]) -> Exte
 
 
 def to_compare(erasures: Sequence[Erasure]) -> tuple[Erasure, ...]:
-    """Without redactions that are in force: every copy has those from the cluster's settings."""
+    """The erasures that copies compare. Redactions that are in force are left out, because every copy gets
+    them from the cluster's settings."""
     ended = [one for one in erasures if one.kind == "redact" and not one.is_in_force]
     return (*ended, *[one for one in erasures if one.kind == "erase"][-COMPARED_ERASURES_MAX:])
 
 
 def knows(erasures: Sequence[Erasure], wanted: Erasure) -> bool:
-    """Each copy records a redaction under an id of its own, and ends it at its own position."""
+    """Whether `erasures` include `wanted`. Redactions are matched by key and not by id, because each copy
+    records a redaction under its own id, and ends it at its own position."""
     if wanted.kind == "erase":
         return any(one.id == wanted.id for one in erasures)
     return any(
@@ -52,7 +56,7 @@ def knows(erasures: Sequence[Erasure], wanted: Erasure) -> bool:
 
 
 def with_missed(own: Sequence[Erasure], others: Sequence[Erasure]) -> tuple[Erasure, ...]:
-    """The own erasures, and as due those of the others that this copy has missed."""
+    """This copy's erasures, plus the ones in `others` that it has missed, which are marked as due."""
     merged = {one.id: one for one in own}
     redactions = [one for one in own if one.kind == "redact"]
     for other in others:
@@ -69,7 +73,8 @@ def with_missed(own: Sequence[Erasure], others: Sequence[Erasure]) -> tuple[Eras
 
 
 def after_transfer(own: Sequence[Erasure], offered: Sequence[Erasure], after: int) -> tuple[Erasure, ...]:
-    """An erasure is done if it was done in the offered files, and in the own ones that stay."""
+    """The erasures after a transfer. One counts as done only if it was done both in the offered files and in
+    the files that this copy keeps."""
     done = [one for one in offered if one.state == "done"]
     done_ids = {one.id for one in done}
 

@@ -75,7 +75,7 @@ def set_redacted(store: HistoryStore, prefixes: Sequence[bytes], now_ms: int) ->
 
 
 def adopt(store: HistoryStore, erasures: Sequence[Erasure]) -> None:
-    """Record those of these earlier erasures that the store does not know. Raises StorageFullError."""
+    """Record these earlier erasures, except the ones that the store already has. Raises StorageFullError."""
     with store.changing:
         known = {one.id: one for one in store.manifest.erasures}
         missing = {one.id: one for one in erasures if one.id not in known}
@@ -94,7 +94,8 @@ def adopt_missed(store: HistoryStore, others: Sequence[Erasure]) -> bool:
 
 
 def _next_id(store: HistoryStore, now_ms: int) -> int:
-    """Not before the newest row, whose time is of the leader's clock: `raft_log()` compares them."""
+    """The id of a new erasure, which is its time in microseconds. It is never before the newest row's time,
+    which comes from the leader's clock, because `raft_log()` compares the two."""
     snapshot = store.snapshot()
     snapshot.release()
     times = [part.time_ms_max for part in snapshot.sealed]
@@ -133,7 +134,8 @@ def erase_due(store: HistoryStore, is_cancelled: Callable[[], bool] = lambda: Fa
 
 
 def current_rows(snapshot: Snapshot, erasure: Erasure) -> pa.Table:
-    """The newest row at the erasure's revision of each key in its range, in KEYS_SCHEMA, ordered by key."""
+    """For each key in the erasure's range, its newest row as of the erasure's revision. The rows are in
+    KEYS_SCHEMA, ordered by key."""
     newest = KEYS_SCHEMA.empty_table()
     sources = [row_groups(Path(path), KEYS_SCHEMA.names, erasure) for path in snapshot.parts]
     for tables in (*sources, (table.select(KEYS_SCHEMA.names) for table in snapshot.tail)):

@@ -149,7 +149,7 @@ def without_payloads(entries: pa.Table, erasures: Sequence[Erasure]) -> pa.Table
 
 
 def visible(erasures: Iterable[Erasure], readable: Sequence[tuple[bytes, bytes]] | None) -> list[Erasure]:
-    """Those that concern a key in these intervals; with None, all."""
+    """The erasures that cover a key in the `readable` intervals; all of them if `readable` is None."""
     return [one for one in erasures if readable is None or any(one.overlaps(*keys) for keys in readable)]
 
 

@@ -37,7 +37,7 @@ class _Marker:
 
 
 def marks_in(rows: pa.Table) -> list[Mark]:
-    """The deletions of the marker, and the last write of each of its lives."""
+    """The marker key's deletions, and its last write for each time that it was created."""
     mask = compute.equal(rows["key"], IMPORT_MARKER)
     if not compute.any(mask).as_py():
         return []
@@ -61,7 +61,8 @@ def marks_in_part(path: Path, part: Part) -> list[Mark]:
 
 
 def imported(marks: Iterable[Mark]) -> list[Gap]:
-    """In order. A copy that was never finished ends with its last write."""
+    """The ranges of revisions that migrations wrote, in order. The range of an unfinished migration ends with
+    its last write of the marker."""
     spans: list[Gap] = []
     for created, revision in sorted(marks, key=lambda mark: mark.revision):
         if created and (not spans or spans[-1].first != created):

@@ -79,7 +79,7 @@ class _Format(msgspec.Struct, frozen=True):
 
 
 def write_manifest(directory: Path, manifest: Manifest) -> None:
-    """Replace it, durably."""
+    """Durably replace the manifest."""
     if manifest.format <= FORMAT:
         manifest = msgspec.structs.replace(manifest, format=FORMAT if manifest.erasures else 1)
     write_checked(directory / NAME, manifest)

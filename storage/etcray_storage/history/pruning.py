@@ -24,7 +24,7 @@ from etcray_storage.limits import BALLAST_BYTES, DISK_FREE_ENOUGH_BYTES
 
 PRUNINGS: Final = "prunings.json"
 PRUNINGS_MAX: Final = 16
-"""The newest are remembered."""
+"""This many of the newest prunings are remembered."""
 
 
 class Pruning(msgspec.Struct, frozen=True):
@@ -42,7 +42,8 @@ class _Prunings(msgspec.Struct, frozen=True):
 
 
 def read_prunings(directory: Path) -> tuple[Pruning, ...]:
-    """Oldest first. Without a readable file there are none, and those of other copies are repeated."""
+    """The recorded prunings, oldest first. A missing or unreadable file counts as empty, so this copy then
+    repeats the prunings of other copies."""
     try:
         return msgspec.json.decode(read_checked(directory / PRUNINGS), type=_Prunings).prunings
     except (OSError, StorageCorruptError, msgspec.MsgspecError):
@@ -61,7 +62,7 @@ def missed_prunings(own: Sequence[Pruning], others: Sequence[Pruning]) -> list[P
 
 
 def make_reserve(store: HistoryStore) -> None:
-    """Unless it exists, or would take space that the members need."""
+    """Create the reserve file, unless it exists or would take space that the members need."""
     if free_bytes(store.directory) >= DISK_FREE_ENOUGH_BYTES + BALLAST_BYTES:
         Ballast(store.directory).make()
 

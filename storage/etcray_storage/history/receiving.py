@@ -47,7 +47,8 @@ def extent_in(store: HistoryStore) -> Extent:
 
 
 def make_offer(store: HistoryStore) -> Offer:
-    """The tail is sealed first. On a full disk it is left out."""
+    """Seal the tail, and list the store's parts for another copy. If the disk is too full to seal the tail,
+    the offer leaves out its rows."""
     with store.changing:
         with suppress(StorageFullError):
             store.seal()
@@ -74,15 +75,15 @@ def read_piece(store: HistoryStore, part: Part, offset: int) -> bytes | None:
 
 
 class Receiver:
-    """Takes the rows of an offer that follow a revision: the store's position, or `EVERYTHING`. Used on the
-    thread that appends, which appends nothing meanwhile. Its methods raise StorageFullError."""
+    """Receives an offer's rows after a given revision: the store's position, or `EVERYTHING`. It runs on the
+    appending thread, which must not append meanwhile. Its methods raise StorageFullError."""
 
     def __init__(self, store: HistoryStore) -> None:
         self._store = store
         self._offer = Offer(Extent(EVERYTHING), (), (), ())
         self._after = EVERYTHING
         self._missing: list[Part] = []
-        """In reverse order."""
+        """The parts that have not arrived yet, in reverse order."""
         self._received: dict[Part, Path] = {}
         self._temporary: Path | None = None
         self.offset = 0
@@ -134,7 +135,7 @@ class Receiver:
         self._drop_temporary()
 
     def finish(self) -> None:
-        """Make the received parts count, atomically. Call `abort` afterwards, whatever happens."""
+        """Atomically add the received parts to the history. Always call `abort` afterwards."""
         store, offer, after = self._store, self._offer, self._after
         parts = [self._placed(part) for part in offer.parts if part in self._received]
         with store.forgetting, store.changing:
@@ -163,7 +164,7 @@ class Receiver:
                     path.unlink(missing_ok=True)
 
     def _placed(self, part: Part) -> Part | None:
-        """Under its name here, and without the rows that the store has already."""
+        """The received part under its local file name, without the rows that the store already has."""
         path, after = self._received[part], self._after
         if after == EVERYTHING or part.first_revision > after:
             return msgspec.structs.replace(part, name=path.name)

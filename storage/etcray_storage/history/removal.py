@@ -16,8 +16,8 @@ from etcray_storage.history.store import LOCK
 
 
 def remove_store(directory: Path, other_names: Iterable[str]) -> None:
-    """Remove the files of a closed store and those with the other names, and the directory if that leaves it
-    empty. The audit log stays: it may have records that no other copy has."""
+    """Remove the files of a closed store and the files in `other_names`, then the directory if it is empty.
+    The audit log stays: it may have records that no other copy has."""
     with translated(f"remove {directory}"):
         if (directory / PARTS).is_dir():
             remove_unlisted(directory, Manifest(FORMAT, "", sequence=0))

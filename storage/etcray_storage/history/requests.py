@@ -45,7 +45,7 @@ class RequestLog:
         self._file_bytes: Final = min(HISTORY_REQUESTS_FILE_BYTES, bytes_max // 4)
         self._lock: Final = threading.Lock()
         self._is_whole = False
-        """The append-only file. None during a write, and therefore after a failed one."""
+        """Whether the append-only file is intact. False during a write, and therefore after a failed one."""
         self._leaving: list[Path] = []
         """Dropped files that running queries may still read. They are removed when the next files are
         dropped."""

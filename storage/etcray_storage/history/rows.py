@@ -73,7 +73,7 @@ class HistoryBatch(NamedTuple):
     rows: pa.Table
     """In ROWS_SCHEMA."""
     compactions: list[Compaction]
-    """Those noticed since the last batch. A batch may have only these."""
+    """The compactions noticed since the last batch. A batch may have compactions and no rows."""
 
 
 class Gap(NamedTuple):

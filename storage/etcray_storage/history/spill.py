@@ -24,13 +24,14 @@ def make_spill_directory(history: Path, worker: int) -> Path:
 
 
 def remove_spill_files(history: Path, worker: int | None = None) -> None:
-    """Of one worker, or of all. Raises OSError."""
+    """Remove the spill files of one worker, or of all if `worker` is None. Raises OSError."""
     for path in (history / SPILL).glob(f"{'*' if worker is None else worker}/{_FILES}"):
         path.unlink(missing_ok=True)
 
 
 def spill_allowance(history: Path, limit: int, workers: int) -> int:
-    """Members may share the disk, so all workers together leave it above the level of their alarm."""
+    """The bytes that one worker may spill. Members may share the disk, so all workers together must leave
+    enough free space to avoid a NOSPACE alarm."""
     try:
         return max(0, min(limit, (free_bytes(history) - DISK_FREE_WARNING_BYTES) // workers))
     except OSError:

@@ -317,7 +317,8 @@ class HistoryStore:
 
     @property
     def files_in_use(self) -> list[str]:
-        """Paths that may hold erased values until the queries and backups end that began before."""
+        """Paths that may still hold erased values, until the queries and backups that began before the
+        erasure have ended."""
         with self._mutex:
             spills = any(one.may_spill and one.erasures != self._manifest.erasures for one in self._snapshots)
         parts = [str(self.directory / PARTS / name) for name in self.replaced_parts]

@@ -192,7 +192,8 @@ class Log:
             return self._positions.term(index)
 
     def first_within(self, bytes_max: int) -> Index:
-        """The first index from which the entries fit in `bytes_max`; past the last if that alone does not."""
+        """The first index from which the rest of the log fits in `bytes_max`; `last_index` + 1 if even the
+        last row is larger."""
         with self._lock:
             return self._positions.first_within(bytes_max)
 
@@ -234,8 +235,9 @@ class Log:
     def locate(
         self, first: Index, last: Index, bytes_max: int, replacements: int
     ) -> Iterator[tuple[Journal | Segment, list[Place]]]:
-        """The file that holds entry `first`, and places in it up to `last`; none unless `replacements` is
-        current. The file stays open within the block. Raises CompactedError."""
+        """Yield the file that holds entry `first`, and the places of its entries up to `last`. There are no
+        places if entries were replaced since `extent` returned `replacements`. The file stays open within the
+        block. Raises CompactedError."""
         with self._read_lock:
             places: list[Place] = []
             with self._lock:
@@ -290,7 +292,8 @@ class Log:
         self._rebase()
 
     def retire_files(self) -> None:
-        """Start a new file. A compaction at `retired_through` then leaves no byte of the earlier ones."""
+        """Start a new journal, so that a compaction at `retired_through` leaves no byte of the earlier
+        files."""
         with self._append_lock:
             self._check_usable()
             self._preallocated.discard(self._journal.path)

@@ -143,8 +143,8 @@ def check_record(record: Record, old: HardState, base_index: Index, last_index: 
 
 
 def merge(records: list[Record]) -> Record:
-    """One record that leaves the log as these would, one after the other: entries of a later one
-    replace those of an earlier one from their first index on, and the last hard state stays."""
+    """Merge records into one with the same effect as appending them in order. A later record's entries
+    replace an earlier one's from their first index on, and the last hard state wins."""
     assert records, "nothing to merge"
     if len(records) == 1:
         return records[0]

@@ -36,7 +36,8 @@ _KEPT_SECONDS: Final = 2.0
 _SMALL_JOURNAL_BYTES: Final = 1 * MIB
 _SMALL_BLOCK_BYTES: Final = 16 * KIB
 _BLOCK_BYTES: Final = 256 * KIB
-"""Large blocks are faster, but a segment of ten entries would take 524 KiB instead of 44."""
+"""DuckDB's block size for a segment. Large blocks are faster, but small journals get small blocks: a segment
+of ten entries would take 524 KiB instead of 44."""
 
 _ENTRIES_SCHEMA: Final = ENTRY_SCHEMA.append(pa.field("sequence", pa.uint64()))
 _WRITES_SCHEMA: Final = pa.schema(
@@ -77,8 +78,8 @@ class SegmentWriter:
         self._used_at = time.monotonic()
 
     def release_if_unused(self) -> None:
-        """Release the instance after a delay: large records come with pauses, yet fill a journal in
-        a second."""
+        """Release the DuckDB instance once it has been idle for `_KEPT_SECONDS`. It is not released at every
+        pause, because large records arrive with pauses and still fill a journal in a second."""
         if time.monotonic() - self._used_at >= _KEPT_SECONDS:
             self.release()
 

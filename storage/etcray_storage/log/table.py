@@ -17,7 +17,8 @@ from etcray_storage.types import Index
 
 PIECE_BYTES: Final = 2 * MIB
 PIECE_ENTRIES: Final = 2_048
-"""Limits of one piece, which delays other reads from the disk. One write of the log may exceed the bytes."""
+"""The limits of one piece, since reading it delays other reads from the disk. A single write of the log may
+exceed PIECE_BYTES."""
 
 
 class Piece(msgspec.Struct, frozen=True):

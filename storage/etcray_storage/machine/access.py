@@ -126,7 +126,7 @@ class Access:
             raise error_by_number(errors.PERMISSION_DENIED.number)
 
     def put(self, request: bytes | PutRequest) -> None:
-        """Bytes are a `wire.plain_put`."""
+        """Check a put. A `request` of type bytes is a serialized `wire.plain_put`."""
         if isinstance(request, bytes):
             self.to_write(request[2 : wire.plain_put(request)], b"")
         else:

@@ -23,7 +23,8 @@ from etcray_storage.proto.rpc_pb2 import CORRUPT, NONE, NOSPACE, AlarmRequest
 from etcray_storage.types import MemberId
 
 ALARMS_MAX: Final = 1_024
-"""Raised alarms; a client may raise them for member ids that do not exist. Above it: too many requests."""
+"""The most alarms that may be raised at once; further ones get "too many requests". The limit is needed
+because a client may raise alarms for member ids that do not exist."""
 
 
 PART = "alarm"

@@ -75,7 +75,7 @@ class Auth:
 
     # --- lookups ------------------------------------------------------------------------------
     def credentials(self, user: str) -> int:
-        """0 if there is no such user."""
+        """The auth revision at which the user's password was set; 0 if there is no such user."""
         return self._credentials.get(user, 0)
 
     def has_role(self, user: str, role: str) -> bool:

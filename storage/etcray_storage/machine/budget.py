@@ -32,7 +32,8 @@ READ_BYTES_MAX: Final = 256 * MIB
 are sorted, and the values that `ignore_value` copies."""
 
 FREE_READ_BYTES: Final = 64 * KIB
-"""A command that reads no more is never refused because of the others in its entry."""
+"""A command that reads at most this much is never refused because other commands of its entry used the
+budget."""
 
 DELETED_BYTES_MAX: Final = 1024 * MIB
 """The keys that one command deletes. A revision reaches watchers and the history in one message, which holds
@@ -86,7 +87,8 @@ class Budget:
             raise error_by_number(refusal.number)
 
     def _range_bytes(self, request: RangeRequest, enough: i64) -> i64:
-        """Exact, or more than `enough`. Values of old revisions count with their present size."""
+        """The bytes that a range counts against the budget. Counting may stop once they exceed `enough`.
+        Values of old revisions count with their present size."""
         index, key, range_end = self._store.index, request.key, request.range_end
         count: int = enough // KEY_BYTES + 1
         count = min(count, fetch_limit(request) or count)

@@ -95,13 +95,14 @@ from etcray_storage.proto.rpc_pb2 import (
 from etcray_storage.types import Index
 
 _TXN_OPS_UNLIMITED = REQUEST_BYTES_MAX
-"""An operation takes at least a byte. The gateway's limit is not checked again: it may be set
-differently on every gateway, and members must not disagree about it."""
+"""In effect no limit, since an operation takes at least a byte. The gateway's limit is not checked again: it
+may be set differently on every gateway, and members must not disagree about it."""
 
 _WRAPPERS: Final = frozenset((CommandKind.AS_USER, CommandKind.RECONFIGURE_AS_USER))
 _NOT_PLAIN: Final = frozenset({*_WRAPPERS, int(CommandKind.CLUSTER_VERSION), int(CommandKind.SOURCE_CHANGES)})
-"""Only the cluster's own batches may name a version, since one that is too new stops the member, or write
-changes at revisions of their choice."""
+"""Kinds that a client's command cannot run directly: the wrappers, and two kinds that only the cluster's own
+batches may use. CLUSTER_VERSION stops the member if the version is too new, and SOURCE_CHANGES writes at
+revisions of the sender's choice."""
 _READ_WRAPPERS: Final = frozenset((ReadKind.AS_USER, ReadKind.KEY_AS_USER))
 _OWN: Final = ByUser(OWN, 0, 0, 0, 0, b"")
 
@@ -138,7 +139,7 @@ class Handlers:
         self.index = Index(0)
         """The index of the entry being applied."""
         self.may_reconfigure = False
-        """The entry under way may change the membership, and has not done so yet."""
+        """Whether the entry being applied may change the membership, and has not done so yet."""
         self.ranges = 0
         """The number of ranges served by this instance; `txns` counts transactions."""
         self.txns = 0
@@ -245,7 +246,8 @@ class Handlers:
         return self._answer_as(by, self._commands, by.kind, by.request)
 
     def unchecked_txn(self, txn: PlainTxn, time_ms: int) -> tuple[int, bytes]:
-        """As `command`, while no permission, alarm or quota could refuse it."""
+        """As `command`, for a plain transaction. Call it only while no permission, alarm or quota could
+        refuse the transaction."""
         self.txns += 1
         self._store.begin(time_ms)
         try:

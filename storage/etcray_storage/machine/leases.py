@@ -159,8 +159,8 @@ class Leases:
 
     # --- reads --------------------------------------------------------------------------------
     def time_to_live(self, request: LeaseTimeToLiveRequest) -> bytes:
-        """The body of the LeaseTimeToLiveResponse. A lease that does not exist has TTL -1, and that
-        is no error. The TTL is that of the last checkpoint: only the leader knows better."""
+        """The body of the LeaseTimeToLiveResponse. A missing lease is not an error, and has TTL -1. The TTL
+        is that of the last checkpoint, since only the leader knows the actual remaining time."""
         known = self._leases.get(request.ID)
         if known is None:
             return wire.varint_field(2, request.ID) + wire.varint_field(3, -1)
@@ -172,8 +172,8 @@ class Leases:
         )
 
     def list_all(self, _request: LeaseLeasesRequest) -> bytes:
-        """The body of the LeaseLeasesResponse, ordered by id. (etcd orders by the answering member's
-        idea of when they end, which only a leader has.)"""
+        """The body of the LeaseLeasesResponse, ordered by id. etcd orders by expiry time as the answering
+        member sees it, but only a leader knows that time."""
         return wire.repeated_bytes_field(2, [wire.varint_field(1, lease) for lease in sorted(self._leases)])
 
     # --- the tables ---------------------------------------------------------------------------

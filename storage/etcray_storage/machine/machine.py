@@ -67,7 +67,7 @@ _PUTS: Final = bytes((_PUT,))
 _SESSION_MAX = (1 << 64) - 1
 
 INLINE_BYTES: Final = 4 * MIB
-"""A batch of reads that may be answered with references copies no more bytes of values than this."""
+"""The most bytes of values that a batch of reads copies, if it may be answered with references."""
 FETCH_AHEAD_BYTES_MAX: Final = 32 * MIB
 FETCH_AHEAD_KEYS_MAX: Final = 8_192
 """The limits of prefetching: bytes of values for one entry, and keys examined in one range."""
@@ -389,7 +389,7 @@ class StateMachine:
         return [one for batch in batches if batch is not None for one in self.needs(batch)]
 
     def uncached(self, ranges: list[KeyRange]) -> list[bytes]:
-        """The references among the pairs of these ranges, up to the limits of what is read ahead."""
+        """The pairs in these ranges whose values are not cached, as references, up to the prefetch limits."""
         index = self._store.index
         found: dict[bytes, None] = {}
         size = 0

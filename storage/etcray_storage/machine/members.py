@@ -67,7 +67,8 @@ class Members:
     def __init__(self, founders: Sequence[ListedMember]) -> None:
         self._members: dict[MemberId, ListedMember] = {}
         self._is_stored = False
-        """The tables hold the list, or will with the next flush. Until then it is the founders'."""
+        """Whether the tables hold the list, or will after the next flush. Until then the founders are the
+        members."""
         self._dirty: set[MemberId] = set()
         self.effects: list[bytes] = []
         """The current entry's changes, for the state hash. `StateMachine` empties it before each entry."""

@@ -44,7 +44,7 @@ class Quotas:
         self._quotas: dict[bytes, int] = {}
         self._is_dirty = False
         self.effects: list[bytes] = []
-        """For the state hash, as those of other parts."""
+        """The current entry's changes, for the state hash."""
         self.is_limited = False
 
     @property
@@ -62,7 +62,7 @@ class Quotas:
 
     # --- checks of puts -----------------------------------------------------------------------
     def check_put(self, request: bytes | PutRequest) -> None:
-        """Bytes are a `wire.plain_put`. Raises NO_SPACE."""
+        """Raises NO_SPACE if the put exceeds a quota. A `request` of type bytes is a `wire.plain_put`."""
         if isinstance(request, bytes):
             key_end = wire.plain_put(request)
             self._check([(request[2:key_end], len(request) - key_end)])

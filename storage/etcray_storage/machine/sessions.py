@@ -41,10 +41,12 @@ class Session(msgspec.Struct, array_like=True):
     """One gateway's session."""
 
     used_index: int
-    """Index of the entry that used it last, and the batch's place in there: the order of use."""
+    """The index of the entry that last used the session. With `used_place`, the batch's position in that
+    entry, it gives the order of use."""
     used_place: int
     floor: int = 0
-    """Batches up to this one are not applied any more: acknowledged, or pushed out."""
+    """Batches up to this sequence are no longer applied: they were acknowledged, or their answers were
+    evicted."""
     answers: dict[int, BatchAnswer] = {}
     """By sequence, in the order in which they were applied; all above `floor`."""
 
@@ -90,7 +92,7 @@ class Sessions:
         return sequence > known.floor
 
     def remembers(self, session: int, sequence: int) -> bool:
-        """Whether this batch would not be applied if it came now: it was before, or may have been."""
+        """Whether this batch was already applied, or may have been, and so would not be applied now."""
         known = self._sessions.get(session)
         return known is not None and (sequence <= known.floor or sequence in known.answers)
 
@@ -128,8 +130,9 @@ class Sessions:
 
 
 def bounded(answer: BatchAnswer) -> BatchAnswer:
-    """The answer, with its largest responses dropped to fit REMEMBERED_BYTES_MAX. A retry gets etcd's error
-    for a write whose response was lost in their place."""
+    """The answer, with its largest responses dropped to fit REMEMBERED_BYTES_MAX. In place of a dropped
+    response, a retry gets TIMEOUT_DUE_TO_CONNECTION_LOST, etcd's error for a write whose response was
+    lost."""
     excess = sum(map(len, answer.bodies)) - REMEMBERED_BYTES_MAX
     if excess <= 0:
         return answer

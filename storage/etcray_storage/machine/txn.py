@@ -3,8 +3,8 @@
 
 1. All compares are evaluated, also those of the nested transactions on the chosen path, against the
    state before the transaction. The result is a `Path`.
-2. Every operation on the path is checked against that state. The first that cannot be done is the
-   answer, and nothing has changed. So is a path that exceeds the `budget`.
+2. Every operation on the path is checked against that state. If one fails its check, or the path exceeds
+   the `budget`, that error is the answer, and nothing has changed.
 3. The operations run in order. Reads see the writes before them. Nothing can fail any more.
 """
 
@@ -148,9 +148,8 @@ def _check(store: Store, leases: Leases, path: Path, checked: _Operations) -> No
 
 
 def _check_range_applies(store: Store, request: RangeRequest) -> None:
-    """Unlike a range outside of a transaction, one with a revision below 0 is not simply about the
-    newest revision: it has to pass the comparison with the compacted one (-1 on a store that never
-    was compacted)."""
+    """Raises FUTURE_REV or COMPACTED. Outside a transaction a negative revision means the newest one. Inside,
+    it is first compared with the compact revision, which is -1 if the store was never compacted."""
     if request.revision == 0:
         return
     if request.revision > store.revision:

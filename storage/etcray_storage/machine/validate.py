@@ -1,5 +1,5 @@
 # etcray: pure
-"""What can be said about a request without looking at the store.
+"""The checks of a request that do not need the store.
 
 Gateways call these before a request enters the log, so that a bad one costs no consensus. Apply calls
 them again, because a log entry must never be able to stop the members that apply it, whatever a
@@ -64,9 +64,9 @@ def check_delete_range(request: DeleteRangeRequest) -> None:
 
 
 def check_txn(request: TxnRequest, ops_max: int) -> None:
-    """Raises TOO_MANY_OPS, EMPTY_KEY, KEY_NOT_FOUND (an operation that is none), what the checks of
-    the operations raise, and DUPLICATE_KEY. A nested transaction may use what its parent's longest
-    list leaves of `ops_max`."""
+    """Raises TOO_MANY_OPS, EMPTY_KEY, KEY_NOT_FOUND (for an operation without a request), the errors of the
+    operations' own checks, and DUPLICATE_KEY. The limit for a nested transaction is its parent's limit
+    (`ops_max` at the top) minus the length of the parent's longest list."""
     _check_txn_ops(request, ops_max)
     _check_changes(request.success)
     _check_changes(request.failure)

@@ -35,7 +35,7 @@ earlier versions write none, so it is part of neither the state hash nor HashKV.
 OBSERVED_AUTHOR: Final = "\0observed"
 """The author of a change that was copied from a source. Its time is when it arrived, within seconds."""
 LATE_AUTHOR: Final = "\0late"
-"""The same for a change that arrived an unknown time after its commit."""
+"""As OBSERVED_AUTHOR, for a change that arrived an unknown time after its commit."""
 
 
 class LoadedRows(NamedTuple):

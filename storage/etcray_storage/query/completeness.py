@@ -1,5 +1,6 @@
 # etcray: pure
-"""The warning of a result that may lack changes. States need none: one in a gap is refused."""
+"""Warnings for a result that may lack changes. A query for a state needs no warning, because a state in a gap
+is refused."""
 
 from __future__ import annotations
 
@@ -24,7 +25,8 @@ class Asked(NamedTuple):
 
 
 def warnings(run: Run, asked: Sequence[Asked], gap_times: Sequence[GapTime]) -> list[str]:
-    """What retention dropped is reported only to a query whose bounds reach into it."""
+    """The warnings about gaps and unknown times that the query reaches. The gap that retention made is
+    reported only if the query has bounds that reach into it."""
     expected = [gap for gap in run.gaps if gap.first == 1 and run.forgets]
     imports = [one for one in run.imports if not any(one.last <= gap.last for gap in expected)]
     gaps = merged(
@@ -47,7 +49,8 @@ def warnings(run: Run, asked: Sequence[Asked], gap_times: Sequence[GapTime]) -> 
 
 
 def _reaches(asked: Asked, gap: Gap, gap_times: Sequence[GapTime]) -> bool:
-    """The state just after a gap is known, but not all changes that led to it: hence the + 1."""
+    """Whether the query's bounds reach into the gap. The revision just after a gap counts too: its state is
+    known, but not all changes that led to it."""
     if asked.reference.last < gap.first or gap.last + 1 < asked.reference.first:
         return False
     return all(

@@ -1,4 +1,4 @@
-"""What the operating system is asked to take away from a worker, before it sees any SQL.
+"""The operating system's restrictions on a worker, applied before it sees any SQL.
 
 Each piece holds on its own, whatever happens inside DuckDB or Python:
 
@@ -14,7 +14,7 @@ Each piece holds on its own, whatever happens inside DuckDB or Python:
   out.
 
 Landlock, capabilities and privileges belong to a thread and are inherited by the ones it starts. So the
-caller has no other thread when it calls `confine`; otherwise nothing would hold for that one.
+caller must have no other thread when it calls `confine`: such a thread would not be confined.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ The members' wrapper around DuckDB (`etcray_storage.engine`) owns files. This on
 file: it sees Parquet files that it is told by name, and Arrow tables that it is handed. It assumes that its
 process may be killed.
 
-What the lock consists of, and what each piece stops, in the order in which they are set:
+The instance is locked by these settings, in this order:
 
 - memory, threads, and a bounded directory to spill to, or none;
 - no Python variables by name (`python_enable_replacements`), no extensions, no secrets;
@@ -98,7 +98,7 @@ class Parser:
             raise failed(e) from e
 
     def tree(self, sql: str) -> str:
-        """The syntax tree of a SELECT, as JSON; for anything else JSON that says so."""
+        """The syntax tree of a SELECT, as JSON. For any other statement the JSON describes an error."""
         try:
             found = self._connection.execute("SELECT json_serialize_sql($1)", [sql]).fetchall()
         except duckdb.Error as e:

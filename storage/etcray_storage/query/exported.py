@@ -47,7 +47,7 @@ class Contents(NamedTuple):
     gaps: list[Gap]
     """Revisions that the history lacked."""
     left_out: list[Gap]
-    """Revisions that it had, and that were not exported. Without them no state is known."""
+    """Revisions that the history had, but that were not exported. If there are any, no state is known."""
     no_rows: pa.Table
     """With the columns of `schema.EXPORT_COLUMNS`."""
     sides: Mapping[str, pa.Table]
@@ -115,7 +115,7 @@ def _pattern(path: Path) -> str:
 
 @contextmanager
 def _over(paths: Sequence[Path], **tables: pa.Table) -> Iterator[Connection]:
-    """With the view `rows`."""
+    """A connection with the view `rows` over these files, and with these tables."""
     with duckdb.connect(":memory:") as connection:
         listed = ", ".join(literal(_pattern(path)) for path in paths)
         options = "union_by_name = true, hive_partitioning = false, filename = true"
@@ -132,6 +132,6 @@ def query(paths: Sequence[Path], sql: str, parameters: Sequence[object], **table
 
 
 def erased_rows(paths: Sequence[Path], erasures: pa.Table, later: pa.Table) -> pa.Table:
-    """The filename, key and mod_revision of the rows whose values these erasures remove. `later` has, by the
-    id of an erasure, the key and mod_revision of rows up to its revision that the files may lack."""
+    """The filename, key and mod_revision of the rows whose values these erasures remove. `later` lists rows
+    that the files may lack, up to each erasure's revision: the erasure's id, the key and the mod_revision."""
     return query(paths, _ERASED, (), erasures=erasures, later=later)

@@ -26,7 +26,7 @@ from etcray_storage.query.references import Node, Reference, column_of, integer_
 WANTED_ROWS_MAX: Final = 10_000
 """Previous values are looked up for at most so many changes."""
 FEW_PARTS: Final = 4
-"""Reading so many costs less than finding out which of them are needed."""
+"""With at most this many parts, reading all of them costs less than finding out which are needed."""
 _GROWTH: Final = 4
 
 _VARYING: Final = (
@@ -87,7 +87,8 @@ class Narrowing:
         return Narrowed(reference, run.parts[found[0] : end], found[1].select(PAIR_COLUMNS))
 
     def _parts_of_changes(self) -> list[str]:
-        """After a gap, a key's first change may hide that it was deleted."""
+        """The parts that a call of `changes()` needs. All are needed if its range touches a gap, because a
+        key's first change after a gap may hide that the key was deleted."""
         run, arguments = self._run, self._select["from_table"]["function"]["arguments"]
         bounds = [integer_of(one["expression"], run.query.parameters) for one in arguments if not one["name"]]
         known = sorted(one for one in bounds if one is not None)
@@ -121,8 +122,8 @@ class Narrowing:
         return 0
 
     def _previous(self, source: str, first: int, last: int) -> tuple[int, pa.Table] | None:
-        """The oldest part that is needed, and the wanted changes with their `before_main`. None if they are
-        too many."""
+        """The index of the oldest part that is needed, and the wanted changes with their `before_main`. None
+        if there are more than WANTED_ROWS_MAX changes."""
         parts, (start, end) = self._run.parts, self._covering(first, last)
         sql = _WANTED.format(source=source, first=first, last=last, rows=WANTED_ROWS_MAX + 1)
         wanted = self._ask(parts[start:end], sql, with_tail=True)

@@ -34,7 +34,7 @@ Node = dict[str, Any]
 class WithEnums(NamedTuple):
     sql: str
     enums: dict[str, str]
-    """By name: the subquery that the user gave for its values, or nothing."""
+    """By enum name, the subquery that the user gave for its values; empty if there is none."""
 
 
 def with_enums(sql: str) -> WithEnums:
@@ -63,7 +63,7 @@ def with_enums(sql: str) -> WithEnums:
 
 
 def _pivot_columns(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
-    """The tokens of each expression after the ON of a PIVOT statement, from the first up to the second."""
+    """For each expression after the ON of a PIVOT statement, its start and exclusive end in `tokens`."""
     for place, pivot in enumerate(tokens[:-1]):
         if pivot.word not in _PIVOT or _is_clause(tokens, place):
             continue
@@ -120,7 +120,8 @@ Scopes = tuple[list[Node], ...]
 
 
 def _pivots(value: Any, scopes: Scopes) -> Iterator[tuple[Node, Node, Scopes]]:
-    """Each PIVOT with each of its columns, after those that it reads from."""
+    """Yield each column of each PIVOT, with the PIVOT and its scopes. A PIVOT comes after the PIVOTs that it
+    reads from."""
     if isinstance(value, list):
         for item in value:
             yield from _pivots(item, scopes)

@@ -105,7 +105,7 @@ class QueryPool:
             with suppress(OSError):  # on a full disk; a query that runs out of memory says that it had none
                 self._spill = [str(make_spill_directory(directory, slot)) for slot in range(workers)]
         self._mutex = threading.Lock()
-        """Guards the next four."""
+        """Guards `_jobs`, `_processes`, `_ready` and `_closed`."""
         self._jobs: dict[str, _Job] = {}
         """By query id: waiting and running."""
         self._processes: dict[int, WorkerProcess] = {}
@@ -131,10 +131,12 @@ class QueryPool:
     def run(
         self, query: Query, snapshot: Snapshot, sides: SideTables, cancelled: threading.Event | None = None
     ) -> QueryAnswer:
-        """Run a query and wait for its answer, at most twice its time. The snapshot stays the caller's.
+        """Run a query and wait for its answer, for at most twice its timeout. The caller releases the
+        snapshot.
 
-        A query that no worker took in its time is answered `busy`, or `unavailable` while none of them has
-        started. `cancelled` is set before `cancel` is called, which may come too early to find the query."""
+        A query that no worker takes within its timeout is answered `busy`, or `unavailable` if no worker has
+        started. The caller sets `cancelled` before it calls `cancel`, because `cancel` may come too early to
+        find the query."""
         job = _Job(query, snapshot, sides)
         problem = self._admit(job)
         if problem is not None:

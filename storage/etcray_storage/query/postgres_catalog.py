@@ -17,7 +17,7 @@ from etcray_storage.query.result_types import POSTGRES_FUNCTION
 from etcray_storage.query.sql_tokens import literal
 
 INFORMATION_SCHEMA: Final = "information_schema_"
-"""Stands for that schema and its dot."""
+"""The name prefix that replaces `information_schema.` in a rewritten statement."""
 
 _CATALOG, _PUBLIC, _OWNER, _FIRST_TABLE, _FIRST_FUNCTION = 11, 2200, 10, 16384, 20000
 
@@ -49,10 +49,12 @@ _EMPTY: Final = {
     "pg_tablespace": "#oid spcname",
     "pg_views": "schemaname viewname viewowner definition",
 }
-"""Of what the history has none. A column is text, or with # a number, with ? a boolean, with [] an array."""
+"""Catalog tables that are always empty here, with their columns. A column is text unless it is marked: # for
+a number, ? for a boolean, [] for an array."""
 
 _UNDERSCORED: Final = ("json", "jsonb", "numeric", "uuid")
-"""As with times, the names of their functions have an underscore. ADBC knows types by these names."""
+"""Types whose send and receive functions have an underscore in their names (`json_recv`), as time types do.
+ADBC recognizes types by these names."""
 
 _VIEWS: Final = {
     "pg_namespace": f"""SELECT *, {_OWNER} AS nspowner, NULL::VARCHAR[] AS nspacl
@@ -152,12 +154,13 @@ _MACROS: Final = {
     "pg_partition_ancestors": "(a) AS a::BIGINT",
     "pg_get_keywords": "() AS TABLE SELECT keyword_name AS word FROM duckdb_keywords()",
 }  # fmt: skip
-"""`_pg_expandarray` is only ever applied to the columns of pg_index, which is empty."""
+"""The catalog's functions. `_pg_expandarray` is a stub, because it is only ever applied to the columns of
+pg_index, which is empty."""
 
 TABLES: Final = frozenset({*_EMPTY, *_VIEWS})
 FUNCTIONS: Final = frozenset(_MACROS)
 NAMES: Final = TABLES | {POSTGRES_FUNCTION + name for name in FUNCTIONS}
-"""As a rewritten statement has them."""
+"""The names of the catalog's tables and functions, as they appear in a rewritten statement."""
 
 _Row = Sequence[str | int]
 
@@ -168,7 +171,7 @@ def described_tables(names: Set[str], *, sees_all: bool) -> list[str]:
 
 
 def definitions(names: Set[str], settings: Mapping[str, str], *, sees_all: bool) -> list[str]:
-    """The statements that define those of these names that are in `NAMES`."""
+    """The statements that define the catalog's views and macros in `names`. Other names are ignored."""
     wanted = sorted(names & NAMES)
     parts = _parts(settings, sees_all) if wanted else {}
     made = []
@@ -199,7 +202,7 @@ def _values(columns: str, rows: Iterable[_Row]) -> str:
 
 
 def _parts(settings: Mapping[str, str], sees_all: bool) -> dict[str, str]:
-    """What the definitions name in braces."""
+    """The SQL for each {placeholder} in the definitions."""
     oids = {name: oid for oid, name in enumerate(schema.TABLES, _FIRST_TABLE) if name in _visible(sees_all)}
     functions = [
         (oid, name, arguments.removesuffix(")"), description)

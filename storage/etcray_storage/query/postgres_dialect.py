@@ -45,8 +45,9 @@ _ASYNCPG_TYPES: Final = "WITH RECURSIVE typeinfo_tree("
 _ASYNCPG_COLUMNS: Final = (
     "encode(kind) AS kind, encode(elemdelim) AS elemdelim, NULL::VARCHAR[] AS attrtypoids"
 )
-"""asyncpg looks up array types with this query. It expects "char" as bytes, and would look up the type of an
-array of numbers in the result, without end. That column is NULL, because there are no composite types."""
+"""Replacement columns for the query with which asyncpg looks up array types. asyncpg expects "char" as bytes.
+If the result had an array of numbers, asyncpg would look up that array's type too, endlessly. So
+`attrtypoids` is a NULL text array, which loses nothing because there are no composite types."""
 _END: Final = Token("", "", 0, 0)
 
 

@@ -20,7 +20,8 @@ from etcray_storage.query.references import Node, nodes_in, parameter_value
 from etcray_storage.query.sql_tokens import Edit, edited
 
 SINGLE_PROBES_MAX: Final = 32
-"""One place whose type is open makes a probe fail. Then so many are tried one by one."""
+"""A probe fails if the type of any one place cannot be inferred. Then up to this many places are probed one
+by one."""
 
 _ARITHMETIC: Final = frozenset("+-*/%")
 _NULL: Final = {
@@ -39,7 +40,7 @@ class Inferred(NamedTuple):
 
 class _Place(NamedTuple):
     name: str
-    """Of its parameter in a probe. All places of one parameter have the same."""
+    """The name of the place's parameter in a probe. All places of one parameter have the same name."""
     value: Node
     """A parameter, a string, or a list of strings."""
     within: Node | None = None
@@ -58,8 +59,9 @@ def infer(
     *,
     describes: bool,
 ) -> Inferred:
-    """To describe a statement, give None for the parameters without a type. The result's text has to be
-    checked against the allow list, if it differs. `planner` makes an instance with empty tables."""
+    """Infer the types of untyped parameters and literals. To describe a statement, pass None for each
+    parameter without a type. If the returned SQL differs from `sql`, it has to be checked against the allow
+    list. `planner` makes an instance with empty tables."""
     if not parameters and "\\" not in sql and "[" not in sql and sql.isascii():
         return Inferred(sql, [], {})
     tree = msgspec.json.decode(parser.tree(sql))
@@ -136,7 +138,8 @@ def _strings(node: Node) -> list[Node]:
 
 
 def _may_be_bytea(text: object) -> bool:
-    """DuckDB reads all other text as the same bytes."""
+    """Whether this is bytea text that needs converting. DuckDB reads ASCII without backslashes as the same
+    bytes as PostgreSQL does."""
     return isinstance(text, str) and ("\\" in text or not text.isascii()) and _bytes(text) is not None
 
 
@@ -167,7 +170,7 @@ def _typed_literal(node: Node, kind: str, locations: Locations) -> list[Edit]:
 def _probe(
     engine: QueryEngine, parser: Parser, tree: Node, places: Sequence[_Place]
 ) -> dict[str, str] | None:
-    """The types by the names of the places; None if the binder leaves one of them open."""
+    """The inferred type of each place, by its name; None if the binder cannot infer one of them."""
     replaced: dict[int, Node] = {
         id(node): _NULL for node in nodes_in(tree) if node.get("class") == "PARAMETER"
     }

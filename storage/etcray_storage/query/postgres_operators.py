@@ -17,7 +17,7 @@ _NO_LOCATION: Final = 2**64 - 1
 
 
 class Locations:
-    """A tree counts the bytes of its statement; edits count characters."""
+    """Converts a syntax tree's byte offsets to the character offsets that edits use."""
 
     def __init__(self, sql: str) -> None:
         self._bytes = sql.encode()
@@ -32,7 +32,7 @@ class Locations:
 
 
 def with_postgres_operators(sql: str, tree: Node, parameters: QueryParameters) -> str:
-    """For an engine with integer division."""
+    """Rewrite LIKE and division in a statement. The engine that runs it must use integer division."""
     return edited(sql, _edits(sql, tree, parameters))
 
 
@@ -63,7 +63,8 @@ def _edits(sql: str, tree: Node, parameters: QueryParameters) -> Iterator[Edit]:
 
 
 def _operands(division: Node) -> Iterator[Node]:
-    """Through operators and parentheses, but not through casts and functions."""
+    """The division and its operands, recursively through operators and parentheses, but not through casts and
+    functions."""
     waiting = [division]
     while waiting:
         yield (node := waiting.pop())

@@ -60,7 +60,7 @@ BY_ARRAY_OID: Final = {kind.array_oid: kind for kind in TYPES if kind.array_oid}
 BY_DUCKDB_NAME: Final = {name: kind for kind in TYPES for name in kind.stands_for}
 
 DIMENSIONS_MAX: Final = 6
-"""Of an array, as in PostgreSQL."""
+"""The most dimensions of an array, as in PostgreSQL."""
 
 _NESTED: Final = frozenset({"STRUCT", "MAP", "UNION", "TUPLE"})
 _LIST: Final = re.compile(r"(.*)\[\d*\]", re.DOTALL)

@@ -45,7 +45,7 @@ class Prepared(NamedTuple):
     enums: dict[str, str]
     """By name, the checked query for the values of each enum type that its PIVOTs need."""
     references: list[Reference]
-    """To the tables of changes."""
+    """The statement's references to the tables of changes (`schema.OF_REVISIONS`)."""
     only_reader: Reference | None
     """The only reference that reads the history's rows, if it is one that `narrowing` knows."""
 

@@ -23,7 +23,7 @@ LOG_ROWS_SCHEMA: Final = ENTRY_SCHEMA.append(pa.field("member_name", pa.string()
 PAYLOAD_MARK: Final = "etcray raft_log: the payloads were not fetched"
 INDEX_MAX: Final = 2**63 - 1
 LOG_CALLS_MAX: Final = 16
-"""In one statement."""
+"""The most calls of `raft_log` in one statement."""
 
 _PARAMETERS: Final = ("member", "first_index", "last_index")
 _USAGE: Final = (

@@ -24,7 +24,8 @@ _OPERATORS: Final = {
 }
 _MIRRORED: Final = str.maketrans("<>", "><")
 _TIME_FUNCTIONS: Final = ("now", "trunc", "date_trunc", "make_timestamptz", "epoch_ms")
-"""With operators and to_days() and its kind, what a time that is the same for all rows is made of."""
+"""The functions that a constant time expression may call, besides operators and `to_*` functions such as
+to_days()."""
 
 
 class Reference(NamedTuple):
@@ -36,9 +37,9 @@ class Reference(NamedTuple):
     first: int = 0
     last: int = ALL_REVISIONS
     earliest: tuple[Node, ...] = ()
-    """Constant expressions that bound `committed_at` from below,"""
+    """Constant expressions that bound `committed_at` from below."""
     latest: tuple[Node, ...] = ()
-    """and from above."""
+    """Constant expressions that bound `committed_at` from above."""
 
     @property
     def has_times(self) -> bool:
@@ -143,7 +144,8 @@ def _bounded(reference: Reference, parameters: QueryParameters) -> Reference:
 
 
 def _comparisons(condition: Node | None) -> Iterator[tuple[Node, str, Node]]:
-    """Those that all rows satisfy, each in both directions."""
+    """The comparisons that every selected row satisfies. A binary one is also yielded with its sides
+    swapped."""
     waiting = [condition] if condition else []
     while waiting:
         node = waiting.pop()

@@ -234,7 +234,8 @@ class Sandbox:
             engine.close()
 
     def _narrowed(self, run: Run, relations: Mapping[str, pa.Table], prepared: Prepared) -> Narrowed | None:
-        """None if the statement has to run over all parts. It reports its own errors then."""
+        """Narrow the statement to the parts that it needs. None if it has to run over all parts; that run
+        then reports any error in the statement."""
         if prepared.only_reader is None or run.query.only_columns or len(run.part_ranges) != len(run.parts):
             return None
 

@@ -115,7 +115,8 @@ _TIME_SOURCE: Final = f"""CASE author WHEN {_OBSERVED_AUTHOR} THEN 'observed' WH
     ELSE 'commit' END AS time_source"""
 
 LATE_TIME: Final = UnknownTime(0, 0, "the copy was behind its source before the next change arrived")
-"""Only its text is used: the spans follow from the rows."""
+"""The warning for a time at which a copy was behind its source. Only its text is used: the time spans are
+computed from the rows."""
 
 _PAIR_COLUMNS: Final = f"""key, value, key_text, try(decode(value)) AS value_text,
     store.value_json(value, main, decoded) AS value_json, main AS mod_revision, sub AS sub_revision,
@@ -332,11 +333,12 @@ _LISTED_WITH_PREVIOUS: Final = f"""SELECT {_PREVIOUS_COLUMNS}
 
 
 def _with_previous(keys: str = "") -> str:
-    """With `keys`, only the changes of the keys that it selects, and its columns too. They are joined before
-    the values are, because a join holds one of its sides in memory. So would the window, which therefore
-    leaves the values out.
+    """SQL for the changes with their previous values. `keys` is an optional query: it limits the result to
+    the keys that it selects, and adds its columns.
 
-    If a put's version does not follow that of the row before it, its previous value is in a gap."""
+    `keys` is joined before the values, because a join holds one of its sides in memory. The window holds its
+    rows in memory too, so it leaves the values out. If a put's version does not follow that of the row before
+    it, its previous value is in a gap."""
     join = f"JOIN ({keys}) AS keys USING (key, key_text)" if keys else ""
     more = ", keys.* EXCLUDE (key, key_text)" if keys else ""
     return f"""SELECT {_PREVIOUS_COLUMNS}{more}

@@ -113,7 +113,7 @@ def closing_of(tokens: Sequence[Token], opening: int) -> int:
 
 
 def edited(sql: str, edits: Iterable[Edit]) -> str:
-    """An edit that begins inside an earlier one is dropped."""
+    """Apply the edits to the text. An edit that begins inside an earlier one is dropped."""
     pieces, position = [], 0
     for start, end, text in sorted(edits, key=lambda edit: edit[0]):
         if start >= position:

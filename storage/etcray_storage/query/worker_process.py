@@ -36,8 +36,8 @@ from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.query_limits import THREAD_ADDRESS_SPACE_MIB, QueryLimits
 
 HISTORY_QUERY_LEFTOVER_MIB: Final = 512
-"""A worker that keeps more address space than this after a query is replaced. Allocators keep what they
-have mapped, so a query that fills its memory takes it from those that come after it."""
+"""A worker that keeps more address space than this after a query is replaced. Allocators keep what they have
+mapped, so a query that fills its memory leaves less for later queries."""
 
 HISTORY_WORKER_START_SECONDS: Final = 30.0
 """A worker that is not ready by then is replaced."""
@@ -142,7 +142,8 @@ class WorkerProcess:
         return msgspec.structs.replace(answer, arrow=body)
 
     def interrupt(self, query_id: str) -> None:
-        """Ask it to stop. Does not wait for a worker that does not read: its killing follows anyway."""
+        """Ask the worker to stop the query. This does not wait for a worker that is not reading, since that
+        worker will be killed anyway."""
         if self._write_lock.acquire(blocking=False):
             try:
                 with suppress(OSError, ValueError):
@@ -179,7 +180,8 @@ class WorkerProcess:
 
 
 def mapped_bytes(process_id: int) -> int:
-    """A process's address space; that of one that has ended is empty. Raises OSError without a process."""
+    """The size of a process's address space; 0 if it has ended. Raises OSError if the process does not
+    exist."""
     return int(Path(f"/proc/{process_id}/statm").read_text().split()[0]) * os.sysconf("SC_PAGE_SIZE")
 
 

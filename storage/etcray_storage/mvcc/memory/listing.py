@@ -40,7 +40,7 @@ class Piece:
         return [pair for pair in self.pairs if pairs.is_reference(pair)]
 
     def with_values(self, whole: list[bytes]) -> bytes:
-        """`whole`: the `references` with their values."""
+        """The piece's bytes with all values. `whole` has the pairs of `references`, with their values."""
         found = self.pairs
         if len(whole) == len(found):
             found = whole

@@ -41,7 +41,7 @@ meanwhile, which would cost milliseconds a page from the tables. The event ring 
 WHOLE: Final = -1
 """As `Store.inline_bytes`: responses hold no references."""
 FEW_ROWS: Final = 16
-"""So many old revisions are read with their values at once. More are first read as references."""
+"""Up to this many old revisions are read together with their values. More are first read as references."""
 
 
 class Store:
@@ -75,7 +75,7 @@ class Store:
         self._taken_revision: i64 = FIRST_REVISION
         """The rows up to here are handed to the tables; those that follow are pending."""
         self._changes = ChangeWriter()
-        """Since `end_entry`, so it is bounded by what one entry can change."""
+        """The changes since `end_entry`, so its size is bounded by what one entry can change."""
         self._recent = RecentChanges(RECENT_BYTES)
         self.used: dict[bytes, int] = {}
         """The bytes of the pairs under each prefix with a quota. `Quotas` adds the prefixes; every change
@@ -222,8 +222,8 @@ class Store:
         return len(found) > 0 and found[0][1] == point.main
 
     def previous_point(self, point: Point) -> Point | None:
-        """What the key held at the revision before this change of it; None if nothing, or if that
-        revision is compacted."""
+        """The key's row just before the change at `point`; None if the key did not exist then, or if the
+        revision before the change is compacted."""
         if point.main - 1 < self.compact_revision:
             return None
         found = self.index.mains_at(point.key, b"", point.main - 1)

@@ -20,8 +20,9 @@ from etcray_storage.mvcc.tables.schema import REVISIONS, REVISIONS_ARROW
 from etcray_storage.mvcc.tables.staged import as_arrow
 
 STAGED_PIECE_BYTES: Final = 1 * MIB
-"""A piece is copied four times on its way out. The copies of a small one fit into memory that was just freed;
-for a large one a busy leader takes new pages from the system. From the disk each piece costs a query."""
+"""The size of a piece from the staged flushes. A piece is copied four times while it is sent. The copies of a
+small one reuse memory that was just freed; for a large one a busy leader takes new pages from the system.
+Pieces from the disk are not limited to this, because each costs a query."""
 
 
 class FeedRows(NamedTuple):

@@ -32,7 +32,8 @@ from etcray_storage.mvcc.tables.schema import CREATE_SIZES, REVISIONS
 
 LARGE_ROW_BYTES: Final = 1 * KIB
 LARGE_BYTES_MIN: Final = 2 * MIB
-"""A row group is not compressed if this many of its bytes are in batches of such large rows."""
+"""A row group is not compressed if this many of its bytes are in batches whose rows average at least
+LARGE_ROW_BYTES."""
 
 SLOW_BYTES_MIN: Final = 32 * MIB
 
@@ -114,8 +115,8 @@ def scan(engine: Engine, condition: str, first_row: int = 0) -> Iterator[pa.Reco
 
 
 def row_ranges(engine: Engine, first_row: int = 0) -> Iterator[str]:
-    """Conditions that divide the rows from a row id on into consecutive parts, each with about SCAN_BYTES of
-    values at most, and as much of keys."""
+    """SQL conditions that split the rows from `first_row` on into consecutive ranges. Each range has at most
+    about SCAN_BYTES of values, and at most about SCAN_BYTES of keys."""
     starts = {first_row}
     for sizes in (_VALUE_SIZES, _KEY_SIZES):
         totals = _totals(sizes, f"rowid >= {first_row:d}")
@@ -133,8 +134,8 @@ def first_row_from(engine: Engine, main: int) -> int | None:
 
 
 def revision_after(engine: Engine, main: int, size_bytes: int) -> int | None:
-    """The revision in which the values or the keys from revision `main` on reach a size; None if both are
-    smaller."""
+    """The revision at which the total size of either the values or the keys, counted from revision `main`,
+    reaches `size_bytes`; None if neither does."""
     first_row = first_row_from(engine, main)
     if first_row is None:
         return None

@@ -1,8 +1,8 @@
 """The tables, and the SQL statements that select revisions and items from them.
 
-Rules for this file: no primary key, no index, no UPDATE, DELETE or ALTER (DuckDB's known faults in
-replaying a WAL live there), and all tables are created before the file counts. What is newer wins, and
-*newer* is the row id: rows are only ever appended, so it is the order in which they were written.
+Rules for this file: no primary key, no index, no UPDATE, DELETE or ALTER (DuckDB's known WAL replay bugs
+involve these), and all tables are created before the file is published. The row with the higher row id wins:
+rows are only ever appended, so row ids give the order in which they were written.
 
 `revisions` is ordered by (main, sub), always, and rewrites keep the order. That is what makes an old
 revision cheap to find without an index: a row group's smallest and largest `main` rule out nearly all
@@ -125,8 +125,9 @@ _decode_membership = msgspec.msgpack.Decoder(Membership).decode
 
 
 def needed_revisions(engine: Engine, compact_revision: int, through: int) -> str:
-    """Select the rows of revisions up to `through` that a compaction at this revision leaves, in order.
-    `through` is written, and not below the compact revision. To be run on this connection."""
+    """SQL that selects, in order, the rows up to revision `through` that a compaction at `compact_revision`
+    leaves. `through` must be written already, and not below `compact_revision`. The SQL is valid only on
+    `engine`."""
     return f"{REVISIONS} {is_needed(engine, compact_revision, through)}"
 
 
@@ -148,15 +149,15 @@ def is_needed(engine: Engine, compact_revision: int, through: int) -> str:
 
 
 def is_newest(engine: Engine, revision: int) -> str:
-    """The condition that a row is its key's newest and no tombstone. `revision` is the last that is written.
-    It holds on this connection, for `revisions` and `value_sizes`."""
+    """The SQL condition that a row is its key's newest and not a tombstone. `revision` is the last written
+    revision. The condition is valid only on `engine`, for `revisions` and `value_sizes`."""
     among = f"main <= {revision}"
     return _newest_rows(engine, "revisions", _GROUPED_KEY, among, "NOT arg_max(tombstone, rowid)")
 
 
 def current_items(engine: Engine, applied_index: Index) -> str:
-    """Select the newest row of each item as of an applied index, but not of one that is removed, in order. To
-    be run on this connection."""
+    """SQL that selects, in order, each item's newest row as of `applied_index`, without removed items. It is
+    valid only on `engine`."""
     among, keep = f"applied_index <= {applied_index}", "NOT arg_max(removed, rowid)"
     newest = _newest_rows(engine, "items", f"part, {_GROUPED_KEY}", among, keep)
     return f"SELECT part, key, value, removed, applied_index FROM items WHERE {newest}"

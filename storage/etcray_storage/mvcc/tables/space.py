@@ -33,7 +33,8 @@ TABLES_GARBAGE_BYTES_MIN: Final = 32 * MIB
 
 QUOTA_TIGHT_SHARE: Final = 0.8
 QUOTA_GAIN_SHARE_MIN: Final = 0.05
-"""Above the first share of the quota, a rewrite is also done if it frees the second share."""
+"""When more than QUOTA_TIGHT_SHARE of the quota is used, a rewrite is also done if it frees this share of the
+quota."""
 
 NOTHING_UNREAD: Final = sys.maxsize
 """The history's position if there is no history, or no rows are kept for it."""
@@ -174,7 +175,8 @@ def quota_needs_compression(live_bytes: int, size_bytes: int, quota_bytes: int) 
 
 
 def _is_worth_it(garbage: int, size_bytes: int, live_bytes: int, quota_bytes: int) -> bool:
-    """Where values compress well, the quota counts the smaller size of the file, and garbage with it."""
+    """Whether a rewrite would free enough space. Near the quota less garbage suffices: if values compress
+    well, the quota counts the file's size, which includes the garbage."""
     used = min(size_bytes, live_bytes)
     gain = used - (size_bytes - garbage)
     if 0 < quota_bytes * QUOTA_TIGHT_SHARE < used and gain >= quota_bytes * QUOTA_GAIN_SHARE_MIN:
@@ -189,5 +191,6 @@ def _revisions_bytes(engine: Engine, condition: str) -> int:
 
 
 def _bytes_of(engine: Engine, rows: str) -> int:
-    """`rows`: a table with keys and values, and a condition if there is one."""
+    """The uncompressed size of `rows`: SQL that names a table with keys and values, and optionally a
+    condition."""
     return int(engine.query(f"SELECT coalesce(sum({_SIZE}), 0) FROM {rows}")[0][0])

@@ -67,7 +67,8 @@ class TableFile:
         return _bytes_of(wal_path(self.path))
 
     def will_write(self, large_bytes: int) -> None:
-        """Choose the compression for the rows since the last checkpoint, and these."""
+        """Choose the compression for the rows since the last checkpoint, including the ones about to be
+        written."""
         self._large_bytes += large_bytes
         choose_compression(self.writer, self._large_bytes)
 

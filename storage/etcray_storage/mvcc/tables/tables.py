@@ -354,9 +354,9 @@ class Tables:
         return self._complete_from
 
     def feed(self, after: int, last: int, bytes_max: int) -> FeedRows | None:
-        """All rows above revision `after`, a piece from the start of them, as Arrow: from the disk, or
-        from what is staged, never from both. `last` is staged or written. Rows below `complete_from`
-        may be missing; None means, as with `events`, that the tables are closed."""
+        """The first piece of the rows after revision `after`, as Arrow. It comes from the disk or from the
+        staged flushes, never from both. `last` must be staged or written. Rows below `complete_from` may be
+        missing. None if the tables are closed, as with `events`."""
         assert after < last, f"nothing follows {after} up to {last}"
         staged = [flush for flush in self._staged if flush.rows]  # before the disk: as in `rows`
         on_disk = min(last, staged[0].rows.main(0) - 1) if staged else last
@@ -387,8 +387,8 @@ class Tables:
 
     @contextmanager
     def _maintaining(self) -> Iterator[None]:
-        """The maintenance lock. Its holders use the file without counting as its readers, so a write that
-        finds no room may reopen it under them. Raises TablesClosedError, StorageFullError."""
+        """Hold the maintenance lock. Its holder does not count as a reader of the file, so a write on a full
+        disk may reopen the file while the holder uses it. Raises TablesClosedError, StorageFullError."""
         with self._maintenance_lock:
             if self._current.is_closed:
                 raise TablesClosedError

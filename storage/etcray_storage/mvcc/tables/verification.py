@@ -68,7 +68,7 @@ class Verifier:
         return False
 
     def _check_rows(self, engine: Engine) -> int:
-        """How many rows there were to check."""
+        """Check the next rows, and return how many were checked."""
         rows = 0
         size = 0
         first = self._last[0]
