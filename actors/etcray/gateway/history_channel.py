@@ -14,7 +14,7 @@ PROBE_SECONDS: Final = 2.0
 """A copy that is no longer active has to answer within this time, or its running calls are given up. The
 active one is called this often while a call runs: only sending reveals a connection that was dropped."""
 PROBES_MAX: Final = 256
-"""Unanswered calls of the second kind."""
+"""The limit on unanswered probes that are sent to reveal a dropped connection."""
 
 _Method = Callable[..., Awaitable[Any]]
 
@@ -47,8 +47,10 @@ class RayHistoryChannel:
         return reply
 
     def retire(self) -> None:
-        """Another copy is active. Running calls may finish as long as this one answers: Ray would fail those
-        to a lost machine only once it has declared the node dead."""
+        """Called when another copy has become active. Running calls may finish as long as this copy answers
+        probes. Without probes, Ray would fail calls to a lost machine only once it has declared the node
+        dead.
+        """
         self._probing = asyncio.get_running_loop().create_task(self._probe())
 
     async def _probe(self) -> None:

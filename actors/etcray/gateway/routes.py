@@ -24,7 +24,7 @@ class HttpRoutes:
     """Set it before the first request."""
 
     def __init__(self, *, only_added: bool = False) -> None:
-        """`only_added`: without the JSON API and the console."""
+        """`only_added`: serve neither the JSON API nor the console."""
         self._only_added = only_added
         self._handlers: dict[str, tuple[str, PlainHandler]] = {}
         self.request_count = 0

@@ -10,8 +10,9 @@ from typing import Final
 from etcray_storage.limits import KIB
 
 HANDSHAKES_PAUSE: Final = 9.0
-"""After each step of a TLS handshake, other work gets the event loop for so many times as long, if there is
-any. So a flood of handshakes takes a tenth of the loop."""
+"""After each step of a TLS handshake, other work, if there is any, gets the event loop for this multiple of
+the step's duration. So a flood of handshakes takes a tenth of the loop.
+"""
 UNAUTHENTICATED_CONNECTIONS_MAX: Final = 8_192
 """While authentication is enabled: connections that have shown neither a valid token nor a certificate. Above
 it the oldest of them is closed, so they cannot crowd out authenticated ones."""
@@ -20,7 +21,7 @@ LOGIN_BYTES_MAX: Final = 4 * KIB
 LOGINS_WAITING_MAX: Final = 256
 """Passwords that wait for bcrypt, or are being checked."""
 LOGINS_OF_ADDRESS_MAX: Final = 64
-"""Of these, so many may come from one address."""
+"""How many of `LOGINS_WAITING_MAX` may come from one address."""
 LOGINS_DELAYED_MAX: Final = 4_096
 """Logins that wait because of wrong passwords before them."""
 DELAY_SECONDS_MAX: Final = 10.0
@@ -28,10 +29,11 @@ DELAY_SECONDS_MAX: Final = 10.0
 WRONG_PASSWORDS_MAX: Final = 20
 """Different wrong passwords for one user from one address that are checked without delay."""
 WRONG_PASSWORD_SECONDS: Final = 1.0
-"""After these, one more is checked in this time."""
+"""After `WRONG_PASSWORDS_MAX` wrong passwords, one further guess is checked in each such interval."""
 SHARED_FACTOR: Final = 4
-"""One address over all users, and one user over all addresses, get so many times that burst and rate. So a
-client that tries one user from one address delays no other user and no other address."""
+"""The burst and rate for one address over all users, and for one user over all addresses, are higher by this
+factor. So a client that tries one user from one address delays no other user and no other address.
+"""
 NAMES_MAX: Final = 10_000
 """Entries in each table of `GuessLimiter`. Above it the oldest are dropped."""
 
@@ -68,7 +70,9 @@ class GuessLimiter:
         self._addresses = _Buckets(SHARED_FACTOR)
         self._users = _Buckets(SHARED_FACTOR)
         self._trusted: OrderedDict[_Key, None] = OrderedDict()
-        """Users and the addresses from which they have logged in. Only the pair's own limit applies."""
+        """The pairs of user and address that have logged in successfully. They are exempt from the shared
+        limits, so only the pair's own limit applies.
+        """
 
     def delay(self, user: str, address: str, now: float) -> float:
         """The seconds that a login has to wait."""
@@ -83,7 +87,7 @@ class GuessLimiter:
             buckets.refund(key)
 
     def trust(self, user: str, address: str) -> None:
-        """After a successful login."""
+        """Record a successful login, which exempts this pair of user and address from the shared limits."""
         self._trusted[user, address] = None
         self._trusted.move_to_end((user, address))
         if len(self._trusted) > NAMES_MAX:

@@ -53,7 +53,7 @@ class CheckedToken:
         self.id = token_id
         """The ID of a simple token. Empty if use does not extend the token."""
         self.report_at = report_at
-        """The first use from then on is reported."""
+        """The first use at or after this time is reported to the members."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -66,7 +66,7 @@ class Callers:
         idle_seconds: float = TOKEN_SECONDS,
         web_tokens: JsonWebTokens | None = None,
     ) -> None:
-        """`web_tokens`: in place of simple tokens."""
+        """`web_tokens`: if given, JWTs are used instead of simple tokens."""
         self.clock: Callable[[], float] = time.monotonic
         self.wall_clock: Callable[[], float] = time.time
         self._dispatcher = dispatcher

@@ -58,12 +58,14 @@ class Passwords:
         """By user, the digest of the right password."""
         self._wrong: OrderedDict[bytes, None] = OrderedDict()
         self._checks: dict[bytes, asyncio.Task[bool]] = {}
-        """Delayed or under way, by digest."""
+        """The password checks that are delayed or running, by digest."""
         self._waiting: Counter[str] = Counter()
         """Checks that wait for bcrypt, by address."""
         self._guesses = limits.GuessLimiter()
         self._nobodys = b""
-        """Compared for users that do not exist, so that the response time does not reveal them."""
+        """A dummy hash. It is checked for users that do not exist, so that the response time does not reveal
+        which users exist.
+        """
 
     async def hashed(self, password: str) -> str:
         """Return the hash as it is stored in the log. The caller has checked the length and the
@@ -110,7 +112,7 @@ class Passwords:
     def _start(
         self, user: str, password: bytes, digest: bytes, known: Credentials, address: str, delay: float
     ) -> None:
-        """The check goes on if its client gives up, for the benefit of the next attempt."""
+        """Start a password check. It continues if its client gives up, so that a retry can use the result."""
 
         async def check() -> bool:
             if delay:

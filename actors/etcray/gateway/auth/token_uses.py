@@ -33,9 +33,11 @@ class TokenUses:
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
         self._unsent: dict[bytes, float] = {}
-        """By token ID, the seconds to report; 0 only asks."""
+        """The remaining validity to report, in seconds, by token ID. 0 only asks whether the token is in
+        use.
+        """
         self._questions: dict[bytes, asyncio.Future[bool | None]] = {}
-        """About unsent tokens. The result is None if no member answered."""
+        """The futures of `is_in_use` for tokens in `_unsent`. The result is None if no member answered."""
         self._is_sending = False
 
     def report(self, token: bytes, seconds: float) -> None:

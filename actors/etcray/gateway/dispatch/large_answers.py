@@ -43,7 +43,7 @@ STREAMED_BYTES_MAX: Final = 256 * MIB
 WHOLE_BYTES_MAX: Final = 256 * MIB
 """Bodies that one gateway collects whole. Further ones wait, and a larger one is collected alone."""
 LARGE_ANSWERS_MAX: Final = 1_024
-"""In progress or waiting in one gateway. One more read is refused: too many requests."""
+"""Large answers that one gateway transfers or queues. A further read fails with "too many requests"."""
 PIECE_CALLS_MAX: Final = 3
 """Calls for pieces in flight. The response with the fewest bytes left goes first: under overload some finish
 in time, instead of all too late."""
@@ -52,9 +52,11 @@ MESSAGE_BYTES_MAX: Final = 2**31 - 1 - 64
 STALLED_SECONDS: Final = 60.0
 """A client that does not read one piece in this time loses its response: it holds memory that others need."""
 ATTEMPTS_MAX: Final = 5
-"""Of one call for a piece, and of one answer."""
+"""The limit on attempts to fetch one piece, and on attempts to deliver one answer."""
 PAUSE_SECONDS: Final = 0.05
-"""After a call that failed or found the member busy, and between two looks for clients that have left."""
+"""The pause after a call that failed or found the member busy. It is also the interval between checks for
+clients that have left.
+"""
 
 _REVISION_FIELD: Final = 4
 
@@ -89,9 +91,9 @@ class _Transfer:
         self.member = reply.member
         self.size = 0
         self.offset = 0
-        """Of the next piece."""
+        """The offset of the next piece."""
         self.stream: AnswerStream | None = None
-        """Once the response has begun."""
+        """The client's response stream. None until streaming has begun."""
 
 
 class LargeAnswers:
@@ -127,8 +129,9 @@ class LargeAnswers:
             self._begin_tending()
 
     async def events_of(self, reply: api.HistoryReply) -> api.HistoryReply | None:
-        """The reply with the events that its member holds; None if they are lost. A watch response has whole
-        revisions, so they are collected."""
+        """Fetch the events that the member holds, and return the reply with them; None if they are lost. They
+        are collected instead of streamed, because a watch response contains whole revisions.
+        """
         nobody = FutureTicket(asyncio.get_running_loop().create_future())
         transfer = _Transfer(nobody, Reply(0, b"", reply.member, reply.term), Held(reply.held))
         transfer.size = reply.held_bytes

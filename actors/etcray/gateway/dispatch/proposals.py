@@ -60,7 +60,9 @@ class Reply:
 
 
 class Held(NamedTuple):
-    """A body that stays at its member, to be fetched in pieces; and the read that it answers, if any."""
+    """A response body that stays at its member, to be fetched in pieces. If it answers a read, the other
+    fields describe that read.
+    """
 
     number: int
     kind: ReadKind | None = None

@@ -48,7 +48,9 @@ class Ticket:
         raise NotImplementedError
 
     def stream(self, reply: Reply) -> AnswerStream | None:
-        """In place of `answered`, for a reply whose body follows in pieces. None: it wants the body whole."""
+        """Called instead of `answered` for a reply whose body follows in pieces. Returns None if the caller
+        wants the body whole.
+        """
         return None
 
 

@@ -38,9 +38,9 @@ class Tally:
         self.started: i64 = 0
         self.succeeded: i64 = 0
         self.failed: list[int] = [0] * CODES
-        """By the code of their status."""
+        """Failed calls, by status code."""
         self.received = 0
-        """Messages of streams, as `sent`. A unary call has one of each."""
+        """Messages received on streams; `sent` counts the other direction. A unary call has one of each."""
         self.sent = 0
         self.took = Histogram(0.001, 14)
 

@@ -239,7 +239,7 @@ _KEPT_BYTES: Final = 2 * _FIELD_BYTES + len("content-typeapplication/grpcgrpc-st
 
 
 def _encoded_number(number: int, mask: int, first: int) -> bytes:
-    """The bits above the mask are those of `first`."""
+    """Encode an HPACK integer. `mask` selects its bits in the first byte, and `first` has the other bits."""
     if number < mask:
         return bytes((first | number,))
     encoded = bytearray((first | mask,))

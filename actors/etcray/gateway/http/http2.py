@@ -338,7 +338,7 @@ class Http2(Answering):
             raise Fault(frames.FRAME_SIZE_ERROR, "SETTINGS acknowledgement with a payload")
 
     def _settings(self, values: list[tuple[int, int]]) -> None:
-        """Apply them, and send nothing: the acknowledgement comes first."""
+        """Apply the client's settings. Nothing is sent here, because the acknowledgement must come first."""
         window = self.stream_window
         for name, value in values:
             if name == frames.HEADER_TABLE_SIZE:

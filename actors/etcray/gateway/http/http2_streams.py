@@ -177,7 +177,7 @@ class Answering:
         self.encoder = HeaderEncoder()
         self.receive_window: i64 = CONNECTION_WINDOW_BYTES
         self._released_bytes: i64 = 0
-        """Bytes to return to that window, once they are worth a frame."""
+        """Bytes to return to `receive_window`, once they are worth a WINDOW_UPDATE frame."""
         self.send_window: i64 = frames.WINDOW_BYTES
         self.stream_window: i64 = frames.WINDOW_BYTES
         """The client's initial window for each new stream."""

@@ -50,11 +50,11 @@ class Traffic:
         self.refused: Counter[str] = Counter()
         """Refused connections, by reason."""
         self.refused_peers: dict[str, list[str]] = {}
-        """By the reason, the first addresses since it was last logged."""
+        """By reason, the first addresses that were refused since that reason was last logged."""
         self.unauthenticated: dict[Connection, None] = {}
         """Connections that were not authenticated when last checked, oldest first."""
         self.when_crowded: Callable[[], bool] = lambda: False
-        """Called above the limit on such connections. Returns whether to close the oldest."""
+        """Called when there are too many unauthenticated connections. Returns whether to close the oldest."""
 
     def refuse(self, reason: str, address: str = "") -> None:
         if address:

@@ -125,5 +125,5 @@ def read_head(fields: Fields) -> RequestHead | None:
 
 
 def is_trailers(fields: Fields) -> bool:
-    """Whether these may follow a body."""
+    """Whether these fields are valid as trailers."""
     return all(name and not name.startswith(":") for name, _ in fields)

@@ -22,7 +22,7 @@ from etcray.protocol import http2_frames as frames
 from etcray.support.tls_session import TlsSession
 
 HANDSHAKE_SECONDS_MAX: Final = 10.0
-"""As in etcd."""
+"""The timeout of a TLS handshake, as in etcd."""
 IDLE_SHARE: Final = 0.1
 """An event loop that is busy for less than this share of the time counts as idle."""
 REFUSED_SECONDS: Final = 2.0
@@ -51,10 +51,10 @@ class HandshakeQueue:
         self._waiting: deque[SecureConnection] = deque()
         """Bounded by the connections of a gateway."""
         self._took = 0.0
-        """The last step, in seconds."""
+        """The duration of the last step, in seconds."""
         self._ended_at = 0.0
         self._used = 0.0
-        """This thread's CPU time at that moment."""
+        """This thread's CPU time when the last step ended."""
 
     def add(self, connection: SecureConnection) -> None:
         self._waiting.append(connection)
@@ -77,7 +77,9 @@ class HandshakeQueue:
                 asyncio.get_running_loop().call_later(self._took / 2, self._turn)
 
     def _is_turn_of_others(self, passed: float) -> bool:
-        """False if the loop was nearly idle since the last step."""
+        """Whether the next step has to wait for other work. False if the loop was nearly idle since the last
+        step.
+        """
         is_wanted = time.thread_time() - self._used > IDLE_SHARE * passed
         return is_wanted and passed < limits.HANDSHAKES_PAUSE * self._took
 

@@ -24,8 +24,9 @@ LOOK_SECONDS: Final = 15.0
 """How often connections are checked for that."""
 
 _INFO: Final = struct.Struct("BxBB52xI")
-"""Of Linux's `struct tcp_info`: the state; how often data was sent again, and how often a client with a full
-window was asked, both since it last answered; milliseconds since then."""
+"""The fields that are read from Linux's `struct tcp_info`: the state, the retransmissions and the probes
+since the client's last acknowledgement, and the milliseconds since that acknowledgement.
+"""
 _CLOSED: Final = 7
 
 

@@ -1,14 +1,14 @@
-"""etcd's API as JSON over plain HTTP: each POST becomes a call of the handler that gRPC has.
+"""etcd's API as JSON over plain HTTP: each POST becomes a call of the gRPC handler.
 
-So everything that a service checks, refuses or limits is the same on both ways. What is different is the
-form: `codec` for the messages, HTTP statuses for the codes, and for streams one line
-`{"result": ...}` a message. The body of a stream is read completely before the call begins; its end is no
-reason to end a watch. On a WebSocket (`websocket`) requests and answers go both ways at any time.
+So a service's checks, refusals and limits are the same for both protocols. Only the form differs: `codec`
+converts the messages, gRPC codes become HTTP statuses, and a stream has one line `{"result": ...}` for each
+message. A stream's request body is read completely before the call begins, and the end of that body does not
+end a watch. On a WebSocket (`websocket`) requests and responses flow at any time.
 
-Errors carry their text twice, as `error` and as `message`, because releases of etcd differ in which one
-they send and clients in which one they read. As in etcd's gateway, a request that is no JSON is
-InvalidArgument in a unary call and Unknown in a stream, and malformed JSON behind the first request of
-a stream only ends the requests; on a WebSocket, whose client would wait in vain, it ends the stream.
+Errors carry their text twice, as `error` and as `message`, because releases of etcd differ in which one they
+send and clients in which one they read. As in etcd's gateway, invalid JSON gets the code InvalidArgument in a
+unary call and Unknown in a stream. After a stream's first request, invalid JSON only ends the requests. On a
+WebSocket it ends the whole stream, because the client would otherwise wait in vain.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ class Route(NamedTuple):
     request: MessageCodec
     response: MessageCodec
     client_streams: bool
-    """The body is any number of requests, one behind the other."""
+    """The body is any number of concatenated requests."""
 
 
 ROUTES: Final = {

@@ -40,7 +40,7 @@ class Wanted(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     member: str = ""
     """The member's name or ID; not for `add` and `resize`."""
     name: str = ""
-    """Of the new member, for `add` and `replace`; empty: one is chosen."""
+    """For `add` and `replace`: the new member's name. If it is empty, a name is chosen."""
     learner: bool = False
     """For `add`: do not promote the new member."""
     voters: int = 0

@@ -26,7 +26,7 @@ SAMPLES_MAX: Final = 11
 EVENTS_MAX: Final = 500
 """The newest events that are kept for new subscribers."""
 FOLLOWERS_MAX: Final = 64
-"""One more is refused: 429."""
+"""The limit on subscribers. Further ones get status 429."""
 ANSWER_SECONDS: Final = 3.0
 """The timeout of the supervisor's status call."""
 

@@ -28,7 +28,7 @@ class Sample(NamedTuple):
     members: Mapping[MemberId, MemberStatus]
     """The members that answered."""
     calls: Mapping[str, Durations]
-    """This gateway's, by `CALLS`."""
+    """This gateway's call durations, by the method paths in `CALLS`."""
     writes: int = 0
     """Like `reads`, the cluster's total since the first sample, including members that have since gone."""
     reads: int = 0

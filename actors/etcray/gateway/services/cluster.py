@@ -118,8 +118,9 @@ class ClusterService:
 
 
 def checked_urls(urls: Any) -> tuple[str, ...]:
-    """The peer URLs of a new member, sorted. etcd's rules, and besides those `ray://CLUSTER/NAME`, which
-    is what members of ours are called. Raises MEMBER_BAD_URLS."""
+    """Validate a new member's peer URLs, and return them sorted. etcd's rules apply, but
+    `ray://CLUSTER/NAME`, the URL of an etcray member, is accepted too. Raises MEMBER_BAD_URLS.
+    """
     stripped = tuple(sorted(url.strip() for url in urls))
     if not stripped or not all(_is_peer_url(url) for url in stripped):
         raise error_by_number(MEMBER_BAD_URLS.number)
@@ -137,7 +138,8 @@ def _is_peer_url(url: str) -> bool:
 
 
 def new_member_id(cluster: ClusterId, urls: tuple[str, ...], time_ns: int) -> MemberId:
-    """63 bits and never 0, which means nobody. The time is in it because a removed id never comes back,
-    and its URLs may."""
+    """Return a 63-bit ID that is never 0, which means no member. The hash includes the time, because the ID
+    of a removed member must not be reused, while its URLs may be.
+    """
     digest = hashlib.sha256("\0".join((f"{cluster:x}", *urls, str(time_ns))).encode()).digest()
     return MemberId((int.from_bytes(digest[:8], "big") >> 1) or 1)

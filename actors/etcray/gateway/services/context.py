@@ -22,7 +22,7 @@ from etcray_storage.types import NOBODY as NO_MEMBER
 from etcray_storage.types import ClusterId, MemberId, Term
 
 SERVER_VERSION = "3.7.1"
-"""The version of etcd whose API this is: clients decide by it what they may use."""
+"""The etcd version whose API is served. Clients use it to decide which features are available."""
 CLUSTER_VERSION = "3.7.0"
 STORAGE_VERSION = "3.7.0"
 ANYBODY: Final[By] = ("", 0, 0, 0)
@@ -73,7 +73,7 @@ class ServiceContext:
         self._header_end = b""
         self._header_revision = -1
         self._header = b""
-        """Of the last answer. Renewals and reads that were answered together share it."""
+        """The header of the last answer. Renewals and reads that were answered together share it."""
 
     def answer(self, reply: Reply) -> bytes:
         """The response message: header and body."""

@@ -1,7 +1,8 @@
-"""Maintenance.Downgrade: whether the API may go back to an earlier release of etcd's.
+"""Maintenance.Downgrade: validates a downgrade request, but never downgrades.
 
-etcd goes back one minor release at a time. What it checks before is checked here, too, with its answers.
-There is no release to go back to, so that is refused; an etcd of an earlier release takes a snapshot instead.
+etcd downgrades by one minor release at a time. The target version is checked as in etcd, with the same
+errors. etcray has no earlier release to go back to, so the downgrade itself is refused. Instead, an earlier
+release of etcd can restore a snapshot.
 """
 
 from __future__ import annotations

@@ -33,7 +33,9 @@ class ElectionService:
         router.server_stream("/v3electionpb.Election/Observe", self.observe)
 
     async def campaign(self, request: bytes, call: Call) -> bytes:
-        """Return when elected. Again with the same lease and another value: that is proclaimed."""
+        """Return once the caller is elected. A repeated campaign with the same lease and a different value
+        updates the value of its key, as Proclaim does.
+        """
         message = parse_message(election.CampaignRequest, request)
         prefix = message.name + b"/"
         lease = await self._line.lease_for(message.lease, call)
@@ -77,7 +79,9 @@ class ElectionService:
     # --- observing --------------------------------------------------------------------------------
 
     async def observe(self, request: bytes, call: Call) -> AsyncGenerator[bytes, None]:
-        """The leader and what it proclaims, then its successors; waits while there is none."""
+        """Stream the leader's key whenever the leader or its value changes. Waits while there is no
+        leader.
+        """
         prefix = parse_message(election.LeaderRequest, request).name + b"/"
         async with aclosing(self._proclamations(prefix, call)) as proclamations:
             async for response in proclamations:
@@ -105,7 +109,7 @@ class ElectionService:
                     yield response
 
     async def _wait_for_candidate(self, prefix: bytes, revision: int, call: Call) -> None:
-        """Until something is put under the prefix after this revision; the caller looks who leads then."""
+        """Wait for a put under the prefix after this revision. The caller then reads who leads."""
         async with aclosing(self._line.watch(prefix, line_end(prefix), revision + 1, call)) as responses:
             async for response in responses:
                 if any(event.type == kv.Event.PUT for event in response.events):

@@ -31,6 +31,6 @@ class HealthService:
         return _SERVING
 
     async def watch(self, request: bytes, _call: Call) -> AsyncGenerator[bytes, None]:
-        """The state now; it does not change while the gateway lives, so nothing follows."""
+        """Send the current status. It never changes while the gateway runs, so no further message follows."""
         yield _SERVING if request in _NO_SERVICE_NAMED else _SERVICE_UNKNOWN
         await asyncio.get_running_loop().create_future()

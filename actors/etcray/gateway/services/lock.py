@@ -22,8 +22,9 @@ class LockService:
         router.unary("/v3lockpb.Lock/Unlock", self.unlock)
 
     async def lock(self, request: bytes, call: Call) -> bytes:
-        """Return with the lock held. With the same lease again: at once, because it is held already. A
-        caller that leaves before gives up its place."""
+        """Return once the caller holds the lock. A repeated call with the holder's lease returns at once. A
+        caller that leaves while it waits loses its place in the queue.
+        """
         message = parse_message(lock.LockRequest, request)
         prefix = message.name + b"/"
         lease = await self._line.lease_for(message.lease, call)
@@ -34,7 +35,7 @@ class LockService:
         return lock.LockResponse(header=header, key=place.key).SerializeToString()
 
     async def unlock(self, request: bytes, call: Call) -> bytes:
-        """A key that is not there is as good as unlocked."""
+        """Delete the lock's key. This also succeeds if the key does not exist."""
         delete = rpc.DeleteRangeRequest(key=parse_message(lock.UnlockRequest, request).key)
         answer = await self._line.delete(delete.SerializeToString(), call)
         header = rpc.DeleteRangeResponse.FromString(answer).header

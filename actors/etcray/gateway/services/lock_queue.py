@@ -32,12 +32,12 @@ class Place(NamedTuple):
 
     key: bytes
     revision: int
-    """Its create revision. Other places under the prefix are before or behind by this number."""
+    """The key's create revision, which determines its position in the queue."""
     created: bool
     """False: the key was there already, from an earlier call with the same lease."""
     value: bytes
     first: bool
-    """It was at the head of the queue at once."""
+    """Whether the key was already at the head of the queue when `join` ran."""
     header: rpc.ResponseHeader
 
 
@@ -104,7 +104,7 @@ class LockQueue:
                 await self.leave(place.key, place.revision, call)
 
     async def leave(self, key: bytes, revision: int, call: Call) -> rpc.ResponseHeader:
-        """Delete the key if it is still the one of that place."""
+        """Delete the key if its create revision is still `revision`."""
         delete = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=key))
         txn = rpc.TxnRequest(compare=[_exists_since(key, revision)], success=[delete])
         return (await self.commit(txn, call)).header
@@ -139,7 +139,9 @@ class LockQueue:
         return own.header if there else None
 
     async def _wait_until_deleted(self, key: bytes, revision: int, call: Call) -> None:
-        """The key was there at this revision. May return early: the caller looks again."""
+        """Wait for the deletion of a key that existed at this revision. May return early, so the caller has
+        to check again.
+        """
         async with aclosing(self.watch(key, b"", revision + 1, call)) as responses:
             async for response in responses:
                 if any(event.type == kv.Event.DELETE for event in response.events):
@@ -148,7 +150,9 @@ class LockQueue:
     async def watch(
         self, key: bytes, range_end: bytes, start_revision: int, call: Call
     ) -> AsyncGenerator[rpc.WatchResponse, None]:
-        """Responses with events. Ends when the start revision is compacted: read again then."""
+        """Yield the watch responses that have events. Ends if the start revision is compacted; the caller
+        then has to read again.
+        """
         create = rpc.WatchCreateRequest(key=key, range_end=range_end, start_revision=start_revision)
 
         async def requests() -> AsyncGenerator[bytes, None]:
@@ -175,7 +179,7 @@ class LockQueue:
         return await self.range(_by_age(prefix, rpc.RangeRequest.ASCEND), call)
 
     async def write(self, key: bytes, revision: int, value: bytes, lease: int, call: Call) -> rpc.TxnResponse:
-        """Put a value if the key is still the one of that place."""
+        """Put a value if the key's create revision is still `revision`."""
         put = rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=value, lease=lease))
         return await self.commit(rpc.TxnRequest(compare=[_exists_since(key, revision)], success=[put]), call)
 

@@ -44,12 +44,12 @@ from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.types import NOBODY, MemberId
 
 RETRY_SECONDS: Final = 0.05
-"""Before the leader is looked for again."""
+"""The pause between attempts to move the leader, and between polls of a member that is catching up."""
 
 BUSY_MEMBER_SECONDS: Final = 2.0
-"""For a second try at the status of a member that is needed: a large entry delays its answer."""
+"""The timeout of the second attempt to get a member's status: a large entry may delay its answer."""
 LONG_CALL_SECONDS_MAX: Final = 3_600.0
-"""One member's hash over all rows, or its defragmentation."""
+"""The timeout for one member to hash all rows, or to defragment."""
 
 _UINT32: Final = (1 << 32) - 1
 
@@ -218,7 +218,9 @@ class MaintenanceService:
         return rpc.MoveLeaderResponse().SerializeToString()
 
     async def _moved(self, target: MemberId) -> bool:
-        """One attempt. A call that was lost may have been obeyed: then the target leads at the next."""
+        """Try once to transfer the leadership, and return whether the target leads. A lost call may still
+        have taken effect; the next attempt then finds that the target leads.
+        """
         leader = next((s for s in await self._statuses() if s.role == "leader"), None)
         if leader is None:
             return False
@@ -238,7 +240,7 @@ class MaintenanceService:
         return reply.outcome is api.Outcome.ANSWERED and reply.leader == target
 
     async def _statuses(self, seconds: float = PROBE_SECONDS_MAX) -> list[api.MemberStatus]:
-        """The leader's first; at least one. Raises UNHEALTHY."""
+        """Return at least one member's status, the leader's first. Raises UNHEALTHY if no member answers."""
         statuses = await self._context.dispatcher.statuses(seconds)
         if not statuses:
             raise error_by_number(UNHEALTHY.number)

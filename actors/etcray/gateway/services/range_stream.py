@@ -30,9 +30,9 @@ class RangeStreamService:
         Header, `more` and `count` come with the last page only. Pages start small, so that the first
         pair arrives soon, and then follow the size of a request message.
 
-        A sort target without an order is obeyed as long as one page is enough. More come by key: to go
-        on behind the last key of a page, a page has to end with its highest. (etcd sorts each page, and
-        so leaves out some pairs and sends others twice.)
+        A sort target without a sort order is honoured only if the result fits into one page. A longer result
+        is sorted by key, because each page continues after the last key of the previous one, which must
+        therefore be its highest. (etcd sorts each page, and so leaves out some pairs and sends others twice.)
         """
         message = parse_message(rpc.RangeRequest, request)
         validate.check_range(message)

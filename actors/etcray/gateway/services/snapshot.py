@@ -39,7 +39,9 @@ PIECE_SECONDS_MAX: Final = 10.0
 async def snapshot_responses(
     dispatcher: Dispatcher, links: AsyncIterator[AsyncLink]
 ) -> AsyncGenerator[bytes, None]:
-    """The file of the first of these members that has one, then its SHA-256. Raises EtcdError."""
+    """Stream the snapshot file of the first member that can create one, then its SHA-256. Raises
+    EtcdError.
+    """
     made = asyncio.ensure_future(_make(links))
     try:
         link, piece = await asyncio.shield(made)
@@ -85,7 +87,7 @@ async def _make(links: AsyncIterator[AsyncLink]) -> tuple[AsyncLink, BackupPiece
 
 
 async def _next_piece(link: AsyncLink, request: BackupRequest) -> BackupPiece:
-    """Raises EtcdError if there is none: the client has to begin anew."""
+    """Fetch the next piece. Raises EtcdError if that fails; the client then has to request a new snapshot."""
     try:
         async with asyncio.timeout(PIECE_SECONDS_MAX):
             piece = api.decode_backup_piece(await link.call(Kind.BACKUP, api.encode(request)))

@@ -6,10 +6,10 @@ and never reads is stopped by HTTP/2 flow control.
 
 A client that closes its side of the stream goes on receiving, as with etcd.
 
-Whether a client may watch is asked when it begins, and again when users or roles have changed: a watch
-that is no longer permitted ends within a second or so, with the reason. (At etcd it goes on for ever.)
-The token counts at the beginning alone: most libraries get another one for a new watch, none for a
-running one.
+A watch's permission is checked when it is created, and again when users or roles have changed. A watch that
+is no longer permitted is cancelled within about a second, with the reason. (In etcd it continues for ever.)
+The token is verified only at the start, because most client libraries refresh it for a new watch, but not for
+a running one.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.wire import plain_watch
 
 REVIEWED_AT_ONCE: Final = 256
-"""Watchers that are asked about together when permissions have changed."""
+"""Watchers whose permissions are checked concurrently after an auth change."""
 REVIEW_AGAIN_SECONDS: Final = 1.0
 """The pause before a retry, if the members could not check a permission."""
 
 
 def as_go_prints(error: EtcdError) -> str:
-    """A status of gRPC in a text."""
+    """Format an error as Go prints a gRPC status."""
     code = error.code.name.title().replace("_", "")
     return f"rpc error: code = {code} desc = {error.message}"
 
@@ -72,13 +72,15 @@ class WatchService:
         router.direct_stream("/etcdserverpb.Watch/Watch", self._watch)
 
     def _watch(self, call: Call, responses: Responses) -> StreamSession:
-        """Ends only with the client, with an error, or with the gateway."""
+        """Open a watch stream. It ends only when the client leaves, an error occurs or the gateway stops."""
         guard = self._guard if call.wants_leader else None
         return _Watching(self._feed, self._context, responses, guard, call, self)
 
     def may_watch(self, by: By | None, key: bytes, range_end: bytes) -> asyncio.Future[Reply]:
-        """Fails with the EtcdError that says no. Anonymous clients may watch everything or nothing, so those
-        that come before a check is sent share it."""
+        """Check the permission to watch a range. The future fails with an EtcdError if it is denied.
+        Anonymous clients may watch everything or nothing, so they share a check as long as it has not been
+        sent.
+        """
         if by is not None:
             return self._context.may(by, Right.RANGE, key, range_end)
         delivery = self._context.dispatcher.delivery
@@ -98,7 +100,9 @@ class WatchService:
             self._context.dispatcher.start(self._end_forbidden())
 
     async def _end_forbidden(self) -> None:
-        """Ask for each watcher whether it may go on, until nothing has changed meanwhile."""
+        """Check every watcher's permission again, and cancel the watchers that have lost it. Repeats until no
+        check fails and no auth change occurs during a pass.
+        """
         seen = -1
         while seen != self.changes:
             seen = self.changes
@@ -124,7 +128,7 @@ class _Request:
 
     def __init__(self, key: bytes, range_end: bytes, message: rpc.WatchRequest | None, since: int) -> None:
         self.key = key
-        """Empty, if it is no creation."""
+        """Empty unless the request creates a watcher."""
         self.range_end = range_end
         self.message = message
         """None for a plain creation, which has only a key and a range end."""

@@ -42,7 +42,7 @@ left out.
 SUITES_ALWAYS: Final = frozenset(
     {"TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"}
 )
-"""Those of TLS 1.3, which cannot be disabled, as in Go."""
+"""The TLS 1.3 suites, which cannot be disabled, as in Go."""
 
 
 class Contents(NamedTuple):
@@ -62,7 +62,9 @@ def parts_of(tls: ClientTls) -> list[tuple[str, ...]]:
 
 
 def read_files(tls: ClientTls, before: Contents | None = None, part: int | None = None) -> Contents:
-    """Read all files, or one of `parts_of` with the others as `before`. Raises TlsFileError."""
+    """Read all files, or only the group with the index `part` in `parts_of`; the other contents then come
+    from `before`. Raises TlsFileError.
+    """
     cert, key, trusted, revoked = before or Contents()
     if part in (None, 0):
         cert, key = read_file(tls.cert_file, "certificate"), read_file(tls.key_file, "key")
@@ -74,7 +76,9 @@ def read_files(tls: ClientTls, before: Contents | None = None, part: int | None 
 
 
 def _revocation_lists(path: str) -> bytes:
-    """From PEM, or from DER as etcd reads it. OpenSSL would trust certificates in the file: drop them."""
+    """Read revocation lists from PEM, or from DER as etcd does. Certificates in the file are dropped, because
+    OpenSSL would trust them.
+    """
     content = read_file(path, "revocation list")
     blocks = pem_blocks(content, CRL) if b"-----BEGIN" in content else [base64.encodebytes(content)]
     if len(blocks) < content.count(b"-----BEGIN X509 CRL"):
@@ -92,7 +96,7 @@ def expiry_warnings(tls: ClientTls, contents: Contents, now: float) -> list[str]
 
 
 def server_context(tls: ClientTls, contents: Contents | None = None) -> ssl.SSLContext:
-    """`contents` in place of the files. Raises TlsFileError."""
+    """Build the SSL context from `contents`, or from the files if that is None. Raises TlsFileError."""
     contents = contents or read_files(tls)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.options |= ssl.OP_NO_RENEGOTIATION
@@ -152,7 +156,7 @@ def common_name_in(certificate: Any) -> str:
 
 
 def is_named(host: str, names: list[str]) -> bool:
-    """Whether one of them is this host; `*.example` matches exactly one more label."""
+    """Whether one of the names matches this host; `*.example` matches exactly one more label."""
     host = host.lower().rstrip(".")
     for name in names:
         name = name.lower().rstrip(".")

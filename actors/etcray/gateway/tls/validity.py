@@ -24,7 +24,7 @@ def pem_blocks(content: bytes, label: str) -> list[bytes]:
 
 
 def warnings(name: str, content: bytes, label: str, now: float) -> Iterator[str]:
-    """For each block of a PEM file that needs attention. `name` is what to call the file."""
+    """Yield a warning for each block of a PEM file that needs attention. Warnings call the file `name`."""
     blocks = pem_blocks(content, label)
     for number, block in enumerate(blocks, 1):
         which = name if len(blocks) == 1 else f"{name} (number {number} of {len(blocks)})"

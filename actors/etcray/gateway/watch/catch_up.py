@@ -22,7 +22,9 @@ WATCH_CATCH_UPS_MAX: Final = 4
 """Reads of the past that one gateway has under way."""
 
 WATCH_CATCH_UP_RANGES_MAX: Final = 16
-"""Up to so many key ranges that lag behind are read one by one; above it all keys are read once for all."""
+"""Up to this many lagging key ranges are read separately. Above it, their watchers share reads of all
+keys.
+"""
 
 WATCH_CATCH_UP_WINDOW_REVISIONS: Final = 10_000
 """Watchers share one read of all keys if their positions are no further apart."""
@@ -70,8 +72,9 @@ class CatchUp:
 
 
 class CatchUps:
-    """Each watcher that is behind is in exactly one of: `_waiting`, the watchers of one read under way,
-    the parked of its stream."""
+    """Tracks the watchers that are behind. Each is in exactly one place: `_waiting`, the `watchers` of one
+    running read, or its stream's `parked`.
+    """
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
@@ -210,7 +213,9 @@ class CatchUps:
         return True
 
     def _catch_up_from_memory(self) -> None:
-        """Serve those whose position is above the floor; they are synced then, or parked."""
+        """Serve waiting watchers from the recent events, if their position is above `_floor`. Each ends up
+        synced or parked.
+        """
         served = [watcher for watcher in self._waiting if self._in_memory(watcher)]
         if not served:
             return

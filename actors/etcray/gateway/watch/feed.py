@@ -1,15 +1,17 @@
-"""The asyncio shell around the watch hub: it asks members for events and for the past, and keeps time.
+"""The asyncio shell around the watch hub: it fetches live and past events from members, and runs the timers.
 
-From whom the events come: the leader, if it is known. It applies first, and a follower learns that an
-entry is committed only with the next message, so a put's event would take one more call between members;
-and the leader's answer to the put takes the same way at the same time. A poll costs the leader one answer
-per round of consensus and gateway. Reads of the past cost a member real work, so they go to followers first;
-except a new watcher's first, because the leader knows of every compaction that a client was told of. Such a
-read may take long, so a follower is waited for as long as it answers for its status.
+Live events come from the leader, if it is known. The leader applies an entry first, and a follower learns of
+the commit only with the next message, so a put's event would take one more call between members. From the
+leader, the event travels the same way and at the same time as the response to the put. Polling costs the
+leader one answer per consensus round and gateway.
 
-A member that fails, is silent, or knows no leader is left for the next one at once. The hub's position
-goes along, so nothing is lost or repeated by a change. Then the pause between attempts grows, up to
-`RETRY_SECONDS_MAX`.
+Reads of past events are expensive, so they go to followers first. The exception is a new watcher's first
+read, because the leader knows of every compaction that a client was told of. A read of past events may take
+long, so the gateway waits for a follower as long as it answers status polls.
+
+If a member fails, is silent, or knows no leader, the feed switches to the next one. Each poll carries the
+hub's position, so a switch neither loses nor repeats events. While attempts keep failing, the pause between
+them grows, up to `RETRY_SECONDS_MAX`.
 """
 
 from __future__ import annotations
@@ -63,7 +65,7 @@ class WatchFeed:
         self._looking: asyncio.TimerHandle
         """The timer that checks the poll in flight."""
         self._failed_at: dict[MemberId, float] = {}
-        """When a poll last failed there, or it was silent."""
+        """By member, when it last failed a poll or was silent."""
         self._awaiting: dict[Callable[[], None], None] = {}
         """Callbacks that wait for the hub to have a position."""
         self._soon: dict[Callable[[], None], None] = {}
@@ -74,14 +76,16 @@ class WatchFeed:
         """Called when users, roles or the auth setting have changed, while there are watchers."""
 
     def when_ready(self, call: Callable[[], None]) -> None:
-        """Call this once, when the hub knows its position and watchers may be created. It stays so while a
-        stream is open, and there is one."""
+        """Call `call` once, when the hub knows its position and watchers may be created. The caller has an
+        open stream, and the hub keeps its position as long as any stream is open.
+        """
         self._awaiting[call] = None
         self._schedule()
 
     def soon(self, send: Callable[[], None]) -> None:
-        """Call this once, when all that comes together is in the queues: the events of one answer, or what
-        else happens in this turn of the loop."""
+        """Call `send` once, after everything that arrives together has been queued: the events of one answer,
+        or whatever else happens in this loop iteration.
+        """
         if not self._soon:
             self._loop.call_soon(self._send)
         self._soon[send] = None
@@ -161,8 +165,9 @@ class WatchFeed:
             call()
 
     def _choose(self) -> MemberId:
-        """The leader, else the same member again, else the next one; but not one that has just failed, unless
-        all have."""
+        """Choose the member to poll: the leader, else the same member again, else the next one. A member that
+        has recently failed is skipped, unless all have.
+        """
         members = self._dispatcher.members
         if not members:
             return NOBODY
@@ -177,7 +182,9 @@ class WatchFeed:
         return self._loop.time() <= self._failed_at.get(member, -math.inf) + AVOID_SECONDS
 
     async def _call_watch(self, member: MemberId, poll: bytes) -> api.WatchEvents | None:
-        """The answer; None if there is none, or if another member leads by now: this one may be cut off."""
+        """Poll a member for events. Returns None if it does not answer, or if another member becomes the
+        leader meanwhile, because the polled one may then be cut off.
+        """
         link = self._dispatcher.link(member)
         if link is None:
             return None
@@ -207,8 +214,10 @@ class WatchFeed:
     # --- the past -----------------------------------------------------------------------------
 
     async def _read(self, catch_up: CatchUp) -> None:
-        """Ask each member once. The one that sends the events has surely applied as far as is asked; it
-        comes first for new watchers, else last but for those that have just failed."""
+        """Read past events, trying each member once. The member that supplies live events has certainly
+        applied the requested revisions. It is tried first for new watchers; otherwise it is tried after the
+        other members, but before any that have recently failed.
+        """
         encoded = api.encode(catch_up.request)
         members = self._dispatcher.members
         members.sort(key=lambda member: (member == self._poll_member) != catch_up.unchecked)
@@ -256,8 +265,9 @@ class WatchFeed:
 def _encode(
     cluster: int, catch_up: CatchUp, watchers: list[tuple[Watcher, Bucket]], reply: api.HistoryReply
 ) -> dict[Bucket, Variants]:
-    """The responses to a large reply, off the event loop. Those to a read of all keys are left to the hub,
-    unless their watchers have few ranges."""
+    """Encode the responses to a large reply, off the event loop. This covers at most
+    `WATCH_CATCH_UP_RANGES_MAX` key ranges; after a read of all keys, the hub encodes the rest.
+    """
     identity = Identity(cluster, reply.member, reply.term)
     piece = Piece(catch_up.request.from_revision, reply.through_revision, reply, identity)
     hits: dict[Bucket, list[int]] = {}
@@ -271,5 +281,5 @@ def _encode(
 
 
 async def _fail(error: Exception) -> None:
-    """Run by the dispatcher, which ends with it."""
+    """Raise the error in a task of the dispatcher, which stops the dispatcher."""
     raise error

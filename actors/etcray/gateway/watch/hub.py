@@ -1,15 +1,15 @@
 # etcray: pure, compiled
-"""All watches of one gateway, fed by one stream of events. Pure: time, chance and answers are given to it.
+"""All watches of one gateway, fed by one event stream. Pure: time, randomness and replies are passed in.
 
 The hub has a position: it has been given every event up to there, once, in order. A watcher is *synced*
 if everything it wants up to the position is in its stream's queue; then a new batch of events is matched
 through the index and goes to it at once. All others are behind: they wait for a read of the past
 (`catch_up`), or, *parked*, for their client to read.
 
-Where "now" is. A watcher without a start revision starts behind the highest revision that this gateway has
-answered to anybody, even if the events up to there have not arrived yet: a client must not be told of its
-own earlier write as if it were news. Its `created` answer names that revision, so that a client that
-reconnects later knows where it was.
+A watcher without a start revision starts after the highest revision that this gateway has returned to any
+client, even if the events up to there have not arrived yet: a client must not get its own earlier write as a
+new event. The `created` response names that revision, so that a client that reconnects later knows where it
+was.
 
 How a watcher is handed over from the past to the present, as a story:
 
@@ -51,7 +51,7 @@ from etcray_storage.limits import MIB, WATCH_POLL_SECONDS
 from etcray_storage.proto.rpc_pb2 import WatchCreateRequest
 
 WATCH_POLL_BYTES: Final = 1 * MIB
-"""Events in one answer, about; one larger revision travels alone."""
+"""The approximate size of the events in one poll's answer. A larger revision is sent alone."""
 
 WATCH_BUFFERED_BYTES_MAX: Final = 256 * MIB
 """Queued responses of all streams. Above it, each stream may queue only one."""
@@ -66,10 +66,12 @@ WATCH_RANGES_BYTES_MAX: Final = 256 * MIB
 PROGRESS_SECONDS: Final = 600.0
 PROGRESS_SECONDS_MIN: Final = 0.1
 PROGRESS_JITTER: Final = 0.1
-"""Progress is reported up to a tenth of the interval later, so that streams do not do it together."""
+"""Progress reports are delayed by up to this share of the interval, so that streams do not report
+together.
+"""
 
 TAKEN_BYTES: Final = 16 * 1024
-"""Of responses that are taken together, about: a frame of HTTP/2."""
+"""The approximate size of the responses that one `take` returns: one HTTP/2 frame."""
 LARGE_RESPONSE_BYTES: Final = 4 * MIB
 
 EMPTY_RANGE_TEXT: Final = "mvcc: watcher range is empty"
@@ -99,11 +101,11 @@ class WatchHub:
         self.position: int | None = None
         """Never goes back while anybody watches. None: nobody watches, so nobody asks for events."""
         self.with_previous = False
-        """Some watcher wanted previous pairs since the hub has its position."""
+        """Whether any watcher has asked for `prev_kv` since the hub got its position."""
         self.watcher_count = 0
         self.range_bytes = 0
         self.buffered_bytes = 0
-        """In the queues of all streams."""
+        """The size of the queued responses of all streams."""
         self.streams: dict[WatchStream, None] = {}
         self._progress: list[tuple[float, int, WatchStream]] = []
         self._progress_number = 0
@@ -135,8 +137,9 @@ class WatchHub:
             stream.notify()
 
     def take(self, stream: WatchStream, bytes_max: int = TAKEN_BYTES) -> list[bytes]:
-        """The next responses, for the client that is ready to read them: one if there is any, and more until
-        they have so many bytes."""
+        """Dequeue responses for a client that is ready to read: at least one if any is queued, and more until
+        their size reaches `bytes_max`.
+        """
         heads, tails = stream.queue, stream.tails
         taken: list[bytes] = []
         size = 0
@@ -195,8 +198,10 @@ class WatchHub:
         start_revision: int = 0,
         watch_id: int = 0,
     ) -> Watcher | None:
-        """Answer a creation. The hub has a position (see `poll`), and `answered_revision` is the highest
-        that any client of this gateway has been told. None if it is refused."""
+        """Create a watcher and queue the response. Returns None if it is refused. The hub must have a
+        position (see `poll`). `answered_revision` is the highest revision that this gateway has returned to
+        any client.
+        """
         position = self.position
         assert position is not None, "a watcher before the hub knows where it is"
         current = max(position, answered_revision)
@@ -237,8 +242,9 @@ class WatchHub:
         return None
 
     def cancel(self, stream: WatchStream, watch_id: int, reason: str = "") -> None:
-        """End one watcher. An unknown id gets no answer, as in etcd. `reason`: why, if it was not its
-        client's wish."""
+        """Cancel one watcher. An unknown id gets no response, as in etcd. `reason` is set if the client did
+        not ask for the cancellation.
+        """
         watcher = stream.watchers.get(watch_id)
         if watcher is not None:
             self._drop(watcher)
@@ -246,7 +252,9 @@ class WatchHub:
             self._answer(stream, responses.canceled(self.identity, current, watch_id, reason=reason))
 
     def request_progress(self, stream: WatchStream) -> None:
-        """Say how far the whole stream is, if all its watchers are there; else say nothing, as etcd."""
+        """Report the progress of the whole stream if all its watchers are synced. Otherwise send nothing, as
+        etcd does.
+        """
         if self.position is None or not stream.watchers or not stream.all_synced(self.position):
             return
         report = responses.progress(self.identity, self.position, responses.WHOLE_STREAM)
@@ -265,7 +273,7 @@ class WatchHub:
         return WatchPoll(self.position or 0, self.with_previous, WATCH_POLL_BYTES, WATCH_POLL_SECONDS)
 
     def _forget(self) -> None:
-        """Nobody watches: the next watcher must not start where the last one ended."""
+        """Reset the hub when nobody watches: the next watcher must not start where the last one ended."""
         self.position = None
         self.with_previous = False
         self.catch_ups.forget()
@@ -317,7 +325,7 @@ class WatchHub:
                     self.park(watcher, stopped_at)
 
     def hits_of(self, piece: Piece) -> dict[Bucket, list[int]]:
-        """The places of the events that concern each bucket."""
+        """Return, for each bucket, the indexes of the piece's events that are in its range."""
         hits: dict[Bucket, list[int]] = {}
         find = self.index.find
         for place, key in enumerate(piece.keys):
@@ -330,8 +338,9 @@ class WatchHub:
         return hits
 
     def deliver(self, watcher: Watcher, piece: Piece, hits: list[int], variants: Variants) -> int | None:
-        """Queue the events at these places that are at or above the watcher's position. If there is no
-        room for all, returns the revision of the first that was left."""
+        """Queue the events with the indexes `hits` that are at or above the watcher's position. If they do
+        not all fit, returns the revision of the first one that was not queued.
+        """
         encoded = piece.variant(hits, watcher, variants)
         if not encoded:
             return None
@@ -356,7 +365,7 @@ class WatchHub:
         self.schedule()
 
     def move_on(self, watcher: Watcher, position: int) -> None:
-        """A watcher that is behind has everything below `position` now."""
+        """Advance a lagging watcher that has received everything below `position`."""
         assert self.position is not None
         watcher.position = position
         if position > self.position:
@@ -365,8 +374,9 @@ class WatchHub:
             self.catch_ups.wait(watcher)
 
     def park(self, watcher: Watcher, position: int) -> None:
-        """There was no room for what begins at `position`. So the queue is not empty, and a `take` will
-        come that wakes the watcher."""
+        """Park a watcher whose events from `position` on did not fit into its stream's queue. The queue is
+        therefore not empty, so a later `take` will wake the watcher.
+        """
         assert watcher.stream.queue, f"watcher {watcher.watch_id} is parked at an empty queue"
         watcher.position = position
         watcher.stream.parked[watcher] = None
@@ -374,7 +384,7 @@ class WatchHub:
     # --- ends ---------------------------------------------------------------------------------
 
     def cancel_compacted(self, watcher: Watcher, compact_revision: int) -> None:
-        """What the watcher should get next does not exist any more."""
+        """Cancel a watcher whose next events have been compacted."""
         self._drop(watcher)
         self._answer(watcher.stream, responses.canceled(self.identity, 0, watcher.watch_id, compact_revision))
 

@@ -21,8 +21,9 @@ from etcray.gateway.watch.stream import UNBOUNDED, Bucket, Watcher
 
 BLOCK: Final = 64
 UNSORTED_MAX: Final = 64
-"""Ranges that may be outside of the sorted array, or gone and still in it, before it is rebuilt. A
-larger array may have a quarter of its size."""
+"""The sorted array is rebuilt when more ranges than this have been added or removed. For a large array the
+threshold is a quarter of its size.
+"""
 
 
 def prefix_of(key: bytes, range_end: bytes) -> bytes | None:

@@ -1,9 +1,8 @@
 # etcray: pure, compiled
-"""WatchResponses, put together from parts that are bytes already.
+"""Builds WatchResponses from parts that are already encoded.
 
-An event is encoded once, by the member that sent it. What a range's watchers get of a batch is joined
-once for all that want the same of it (`Piece.encode`); for each watcher only the head, with its id, is
-put in front.
+An event is encoded once, by the member that sent it. A batch's events for one range are joined once for all
+watchers with the same options (`Piece.encode`). For each watcher, only the head with its id is prepended.
 
 How a batch is cut into responses: all events of one revision go into one response, and several revisions
 go together up to a size. Only a watcher that asked for fragments gets a large revision in parts, of which
@@ -75,11 +74,11 @@ class Encoded(NamedTuple):
     """Everything behind the watch id."""
     first_revision: int
     continued: bool
-    """Part of the revision whose first part is in the response before: both are sent, or neither."""
+    """This response continues a revision that began in the previous one: both are sent, or neither."""
 
 
 class Piece:
-    """A stretch of history: all events above one revision and up to another, or those of some range."""
+    """The events from revision `first` to revision `through`, for all keys or for one range."""
 
     __slots__ = ("events", "first", "identity", "keys", "previous", "revisions", "through")
 
@@ -94,7 +93,7 @@ class Piece:
         self.previous: Sequence[bytes] | None = (
             reply.previous if len(reply.previous) == len(reply.events) else None
         )
-        """None if the member was not asked for them."""
+        """The events' previous key-value pairs. None if the member was not asked for them."""
         self.identity = identity
         assert len(reply.keys) == len(reply.events) == len(reply.revisions), "events of unequal columns"
         if self.revisions:
@@ -107,13 +106,15 @@ class Piece:
         return sum(map(len, self.events)) + sum(map(len, self.previous or ())) + 100 * len(self.events)
 
     def from_revision(self, hits: Sequence[int], revision: int) -> int:
-        """The first of `hits` (places of events) that is at or above a revision."""
+        """Return the position in `hits` (indexes of events) of the first event at or above this revision."""
         if not hits or self.revisions[hits[0]] >= revision:
             return 0
         return bisect_left(hits, revision, key=self.revisions.__getitem__)
 
     def variant(self, hits: list[int], watcher: Watcher, variants: Variants) -> list[Encoded]:
-        """The responses to a watcher from its position on, encoded once for all that want the same."""
+        """Return the responses for a watcher from its position on. Watchers with the same options and the
+        same first event share one encoding, which is cached in `variants`.
+        """
         start = self.from_revision(hits, watcher.position)
         options = (watcher.with_previous, watcher.no_put, watcher.no_delete, watcher.fragment, start)
         encoded = variants.get(options)
@@ -122,7 +123,7 @@ class Piece:
         return encoded
 
     def encode(self, hits: Sequence[int], watcher: Watcher) -> list[Encoded]:
-        """The responses to all watchers that want the same of the same events."""
+        """Encode these events as responses, which fit every watcher that has this watcher's options."""
         responses: list[Encoded] = []
         group: list[bytes] = []
         group_size, group_first, last = 0, 0, 0
@@ -223,4 +224,4 @@ def progress(identity: Identity, revision: int, watch_id: int) -> bytes:
 
 
 Variants = dict[tuple[bool, bool, bool, bool, int], list[Encoded]]
-"""What was encoded already of one piece for one bucket: by previous, filters, fragment, first event."""
+"""The cached responses for one piece and one bucket, by `prev_kv`, filters, `fragment` and first event."""

@@ -27,7 +27,9 @@ class Bucket:
         self.range_end = range_end
         """Empty: the single key."""
         self.watchers: list[Watcher] = []
-        """In no order: a watcher knows its place and the last one fills the place of one that leaves."""
+        """Unordered: each watcher knows its index, and the last one is moved into the gap when one is
+        removed.
+        """
 
     def holds(self, key: bytes) -> bool:
         if not self.range_end:
@@ -36,14 +38,16 @@ class Bucket:
 
 
 NO_BUCKET: Final = Bucket(b"", b"")
-"""Of a watcher that is not in the index, before and after its life."""
+"""The bucket of a watcher that has not been added to the index yet, or has been removed from it."""
 
 
 @mypyc_attr(acyclic=True)
 @final
 class Watcher:
-    """One watch. Slotted and small: a gateway may have 100,000 that nothing happens to. If compiled, unknown
-    to the garbage collector, as its bucket is: the hub takes it out of its stream and its bucket itself."""
+    """One watch. It has slots and is small, because a gateway may have 100,000 idle ones. When compiled,
+    neither it nor its bucket is tracked by the garbage collector: the hub breaks the reference cycles by
+    removing it from its stream and its bucket.
+    """
 
     __slots__ = (
         "bucket",
@@ -69,16 +73,19 @@ class Watcher:
         self.place = -1
         """Its index in the bucket's list."""
         self.position = position
-        """No event below this revision may be delivered any more. While the watcher is synced, this
-        is only what it was when it became so, or where it wants to start."""
+        """No event below this revision may be delivered any more. It is not updated while the watcher is
+        synced: it stays the position at which the watcher became synced, or its start revision.
+        """
         self.progress_from = position
         """Progress is not reported while the store has not reached this revision."""
         self.synced = True
-        """It gets everything that the live stream brings; never true while an event at or above its
-        position, and at or below the hub's, is not in its stream's queue."""
+        """Whether the watcher gets live events. Never true while an event at or above its position, and at or
+        below the hub's, is not in its stream's queue.
+        """
         self.unchecked = False
-        """It starts in the past, and no member has yet said whether that past still exists. Events in
-        the hub's memory are no proof: a client that has compacted them is to be told so."""
+        """The watcher starts at a past revision, and no member has confirmed yet that this is not compacted.
+        Events in the hub's memory are no proof: a client that has compacted them must be told so.
+        """
         self.with_previous = False
         self.no_put = False
         self.no_delete = False
@@ -89,9 +96,10 @@ class Watcher:
 
 
 class WatchStream:
-    """The queue is bounded; only control answers go over the bound, and then the stream's requests
-    are not read until it is below again. `notify` is called when there is something to take, and was
-    nothing before; and when the stream is over."""
+    """The watchers and the response queue of one stream. The queue is bounded. Only control responses may
+    exceed the bound, and the stream's requests are then not read until the queue is below it again. `notify`
+    is called when the queue becomes non-empty, and when the stream ends.
+    """
 
     __slots__ = (
         "error",
@@ -131,7 +139,7 @@ class WatchStream:
 
     @property
     def read_enough(self) -> bool:
-        """Whether the client has read so much that its parked watchers are worth a new start."""
+        """Whether the client has drained the queue to half its limits, so that parked watchers may resume."""
         return (
             len(self.queue) <= WATCH_STREAM_RESPONSES_MAX // 2
             and self.queued_bytes <= WATCH_STREAM_BYTES_MAX // 2
@@ -146,6 +154,7 @@ class WatchStream:
         return picked
 
     def all_synced(self, revision: int) -> bool:
-        """Whether every watcher has been sent everything up to the revision and wants to be past its
-        start. Also true of a stream without watchers."""
+        """Whether every watcher has been sent everything up to this revision, and the revision has reached
+        each watcher's `progress_from`. Also true of a stream without watchers.
+        """
         return all(w.synced and revision >= w.progress_from for w in self.watchers.values())
