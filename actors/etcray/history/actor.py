@@ -33,8 +33,8 @@ class _RayPeer:
 
     handle: Any
     unanswered: list[Any] = field(default_factory=list, compare=False)
-    """Calls that timed out. Ray would queue them without bound; but only a further call reveals a connection
-    that was dropped silently."""
+    """Calls that timed out. Their number is limited, because Ray would queue them without bound. The limit
+    allows several, because only a further call reveals a connection that was dropped silently."""
 
     def __call__(self, data: bytes, seconds: float) -> bytes:
         import ray
@@ -61,7 +61,8 @@ class HistoryActor:
 
     version: Final = VERSION
     backs_up_to_urls: Final = True
-    """For `has_method`: earlier releases take a URL for a relative path."""
+    """Callers check for this attribute with `has_method`, because earlier releases treat a backup URL as a
+    relative path."""
 
     def __init__(self, spec: bytes) -> None:
         from etcray_storage.engine import configure_arrow
@@ -103,7 +104,7 @@ class HistoryActor:
         self._service.set_peers(exchanges, is_active=is_active, is_one_starting=is_one_starting)
 
     def exchange(self, data: bytes) -> bytes:
-        """A call of another copy."""
+        """Answer a call from another copy of the history."""
         return self._service.exchange(data)
 
     def rest(self, number: int, offset: int) -> bytes:
@@ -111,7 +112,7 @@ class HistoryActor:
         return self.large_replies.rest(number, offset)
 
     def sync(self) -> bytes:
-        """Repeat the erasures and prunings of the other copies. An encoded `api.SyncReply`."""
+        """Repeat the erasures and prunings of the other copies. Returns an encoded `api.SyncReply`."""
         return api.encode(self._service.sync())
 
     def discard(self) -> None:

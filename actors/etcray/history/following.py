@@ -41,10 +41,12 @@ from etcray_storage.types import NOBODY, MemberId
 
 CALL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 2.0
 CALL_TIMEOUT_SECONDS_MAX: Final = 300.0
-"""A revision travels whole, and one that deletes gigabytes of keys takes long. So the timeout doubles while
-calls time out at a member that answers small ones."""
+"""The upper bound of the call timeout. A revision is sent in one reply, which takes long if it deletes
+gigabytes of keys. So the timeout doubles while requests for rows time out at a member that still answers
+small calls."""
 TELL_SECONDS: Final = 2.0
-"""The interval at which members consider rewriting their tables."""
+"""How often the position is reported to the members. They consider rewriting their tables at the same
+interval."""
 FORGET_SECONDS: Final = 10.0
 """The interval between retention checks."""
 STORAGE_SECONDS: Final = 5.0
@@ -89,7 +91,8 @@ class Following:
         self._storage_failures = 0
         self._call_seconds = CALL_TIMEOUT_SECONDS
         self._clearings: list[tuple[Future[None], Callable[[], None]]] = []
-        """Requests to drop everything, which only the follower may do. One for each caller that waits."""
+        """Pending requests to drop all revisions, one for each waiting caller. Only the follower thread may
+        execute them."""
         self._threads = [
             threading.Thread(target=self._run, args=(turn,), name=name, daemon=True)
             for name, turn in (

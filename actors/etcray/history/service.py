@@ -179,7 +179,7 @@ class HistoryService:
         return None if source is None else source.status()
 
     def exchange(self, data: bytes) -> bytes:
-        """A call of another copy; see `peer_link`."""
+        """Answer a call from another copy; see `peer_link`."""
         return self._peer_server.exchange(data)
 
     def _answer_peer(self, data: bytes) -> bytes:
@@ -379,7 +379,8 @@ class HistoryService:
         return opened.backups.make(directory, keep)
 
     def finish_backups(self) -> None:
-        """Before a clean stop, once the gateways accept no more writes."""
+        """Make the last continuous backup. Call before a clean stop, once the gateways accept no more
+        writes."""
         if (opened := self._opened) is not None and (problem := opened.backups.finish()):
             opened.log.note("trouble", reason=f"no backup at the stop: {problem}")
 

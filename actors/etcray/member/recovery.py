@@ -121,8 +121,8 @@ def open_directory(cluster: ClusterSpec, spec: MemberSpec) -> DataDirectory:
 
 
 def enforce_minimum(recovered: RecoveredMember, spec: MemberSpec) -> None:
-    """Refuse a log that lacks acknowledged entries, and give up the vote in every term in which another copy
-    may have cast it. Raises OperatingError; nothing stays open then."""
+    """Refuse a log that lacks acknowledged entries, and prevent a vote in any term in which another copy of
+    the directory may have voted. Raises OperatingError; nothing stays open then."""
     log, minimum = recovered.log, spec.minimum
     try:
         if log.last_index < minimum.index:

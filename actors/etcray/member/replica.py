@@ -67,8 +67,8 @@ class Dependencies:
     on_snapshot: Callable[[SnapshotMeta], None]
     """The core accepted a snapshot: install it, then `driver.reset_log`."""
     hold_back: Callable[[list[Message]], AbstractContextManager[list[Message]]]
-    """Filters out install requests whose snapshot has not arrived, and keeps the snapshots of the others
-    while the core handles them."""
+    """Filters out install requests whose snapshot has not arrived. The snapshots of the remaining requests
+    are kept while the core handles those requests."""
     on_failure: Callable[[BaseException], None]
     on_leader: Callable[[SoftState, SoftState], None]
     """Called with the old and new state when the leader changes. Must not block."""

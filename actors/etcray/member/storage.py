@@ -42,7 +42,8 @@ DISK_POLL_SECONDS: Final = 1.0
 
 LOG_CATCH_UP_ENTRIES: Final = 5_000
 LOG_CATCH_UP_BYTES: Final = 128 * MIB
-"""The log keeps flushed entries up to both limits, so that a short absence needs no snapshot."""
+"""The log keeps flushed entries up to the entry limit and this byte limit, so that a peer that was briefly
+away needs no snapshot."""
 
 FLUSH_BYTES: Final = 24 * MIB
 """A flush is due at this many unflushed bytes of rows or log, so that large values fill neither the memory
@@ -186,15 +187,16 @@ class MemberStorage:
         self.defragmentations.note(time.monotonic() - begun)
 
     def disk_is_full(self) -> bool:
-        """A write found the disk full. Report that to the peers, and release the ballast. Returns whether
-        there was one, so that a retry may succeed."""
+        """Called when a write found the disk full: report it to the peers, and release the ballast. Returns
+        whether there was a ballast to release, in which case a retry may succeed."""
         self._replica.free_bytes = 0
         self._on_disk_full()
         return self._ballast.release()
 
     @property
     def read_by_history(self) -> int:
-        """The tables keep later revisions for the history, unless there is none or the disk is low."""
+        """The revision that the history has read; the tables keep later revisions for it. NOTHING_UNREAD if
+        there is no history or disk space is low."""
         if self.cluster.history is None or self._replica.free_bytes < DISK_FREE_LOW_BYTES:
             return NOTHING_UNREAD
         return self._history_position()
@@ -277,7 +279,7 @@ class MemberStorage:
                 self._log_verifier.step()
 
     def _current_tables_verifier(self) -> Verifier:
-        """A new one after a snapshot has replaced the tables."""
+        """The verifier of the current tables. It is recreated after a snapshot has replaced them."""
         tables = self.tables
         if self._tables_verifier is None or self._tables_verifier[0] is not tables:
             self._tables_verifier = (tables, tables.verifier(self._find_difference))

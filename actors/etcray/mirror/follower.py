@@ -31,7 +31,8 @@ RETRY_SECONDS: Final = 1.0
 STALL_SECONDS_MAX: Final = 30.0
 """A watch that is behind and delivers nothing for this long is replaced."""
 OVERLAP: Final = 32
-"""A session compares up to this many keys, of this many of the copy's last revisions, with the source."""
+"""A session replays this many of the copy's last revisions from the source, and compares up to this many of
+the keys that they changed."""
 SAMPLES_MAX: Final = 1_024
 REVISION_BYTES_MAX: Final = 32 * MIB
 """A revision is one log entry. A larger one, such as the deletion of 200,000 keys, becomes a gap."""
@@ -61,7 +62,7 @@ class Lag:
     def __init__(self, now: float) -> None:
         self._lock = threading.Lock()
         self._pending: deque[tuple[float, int]] = deque(maxlen=SAMPLES_MAX)
-        """Times, and the source's revision at each, that the copy has not reached."""
+        """Samples of (time, the source's revision) whose revision the copy has not reached yet."""
         self._current_at = now
         self._was_current = False
 
@@ -75,7 +76,7 @@ class Lag:
                 self._current_at, self._was_current = self._pending.popleft()[0], True
 
     def seconds(self, now: float) -> float:
-        """Counted from the start, as long as the copy has never been current."""
+        """The lag in seconds. If the copy has never been current, this is the time since the start."""
         return now - self._current_at
 
     def is_late(self, now: float) -> bool:
@@ -98,13 +99,14 @@ class Follower:
         self._state = SourceState(True, 0, 0, "")
         self._cluster_id = 0
         self._position = 0
-        """The copy has all changes up to this revision. Above the copy's own if the last had no effect."""
+        """The copy has all changes up to this revision. It exceeds the copy's own revision if the last
+        changes had no effect there."""
         self._newest = 0
         """The source's revision, as last read."""
         self._compacted = 0
         """The source's compact revision, as last read."""
         self._repeated = 0
-        """The last of its compactions that was repeated at the copy."""
+        """The source's last compaction that was repeated at the copy."""
         self._copies_newest = False
         """The next session copies the source's newest revision, instead of its oldest."""
         self._phase = "connecting"
@@ -195,8 +197,10 @@ class Follower:
     # --- copying ------------------------------------------------------------------------------
 
     def _copy_if_needed(self, source: Store) -> bool:
-        """The oldest revision that the source has leaves the smallest gap. It is also the next to be
-        compacted, so after a failure the newest is taken."""
+        """If the watch cannot resume, compare all keys and write the differences. Returns whether it did.
+
+        It copies the source's oldest available revision, which leaves the smallest gap. That revision is also
+        the next to be compacted, so after a failure it copies the newest instead."""
         marker = self._copy.get(MARKER)
         if marker is None and self._compacted < self._position and not self._copies_newest:
             return False

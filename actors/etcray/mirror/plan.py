@@ -16,7 +16,8 @@ MARKER: Final = IMPORT_MARKER
 """Exists at the target during a copy. A migration stores in it the revision that wrote it."""
 
 TXN_CHANGES_MAX: Final = 64 * 64 - 1
-"""With a limit of 128 operations, a transaction can hold 64 nested ones of 64 each. One is for the marker."""
+"""The most changes in one transaction. Under the limit of 128 operations, a transaction can hold 64 nested
+transactions of 64 operations each. One operation is reserved for the marker."""
 TXN_BYTES_MAX: Final = REQUEST_BYTES_MAX - KIB
 DELETIONS_PER_REVISION: Final = 1_024
 """A copy cannot know when a key was deleted, so it spreads deletions over the first revisions."""
@@ -37,7 +38,7 @@ class Change(NamedTuple):
     range_end: bytes = b""
     create_revision: int = 0
     version: int = 0
-    """Only a follower can set these two."""
+    """Only a follower can set `create_revision` and `version`."""
 
     @property
     def size(self) -> int:
@@ -72,8 +73,9 @@ def identical(old: KeyValue | None, new: KeyValue | None) -> bool:
 
 
 def is_current(old: KeyValue | None, new: KeyValue | None, *, keep_revisions: bool) -> bool:
-    """Whether the target's key can stay. A mod_revision below the source's could be one that a client
-    remembers for an older value, and its compare-and-swap would then succeed."""
+    """Whether the target's key can stay as it is. With `keep_revisions`, its mod_revision must not be below
+    the source's: a client could remember that revision for an older value, and its compare-and-swap would
+    then wrongly succeed."""
     if old is None or new is None or not same_content(old, new):
         return False
     return not keep_revisions or old.mod_revision >= new.mod_revision
@@ -86,7 +88,8 @@ class Ownership:
         self._shared = 0
         """Both sides have the same history up to this revision."""
         self._unrelated = 0
-        """The newest write to a key that is not an earlier version of a key of the source."""
+        """The highest mod_revision among the target's keys that are not earlier versions of the source's
+        keys."""
         self._newest: KeyValue | None = None
 
     def observe(self, old: KeyValue | None, new: KeyValue | None) -> None:
@@ -109,12 +112,14 @@ class Ownership:
 
     @property
     def has_only_earlier_versions(self) -> bool:
-        """Weaker evidence, for a source that has compacted the suspect's revision."""
+        """Whether the keys at risk that are newer than the shared history are all earlier versions of the
+        source's keys. This is weaker evidence, used if the source has compacted the suspect's revision."""
         return self._shared > 0 and self._unrelated <= self._shared
 
 
 def changes_for(pairs: Iterable[Pair], start: int, goal: int, *, keep_revisions: bool) -> Iterator[Change]:
-    """What turns the target at revision `start` into the source at revision `goal`, in key order."""
+    """The changes that turn the target at revision `start` into the source at revision `goal`, in key
+    order."""
     deletions = 0
 
     def deletion(key: bytes, last_key: bytes, before: int) -> Change:
@@ -144,9 +149,11 @@ def changes_for(pairs: Iterable[Pair], start: int, goal: int, *, keep_revisions:
 
 
 def transactions(changes: Iterable[Change], start: int, goal: int) -> Iterator[list[Change]]:
-    """One list for each revision after `start`, at least up to `goal`; an empty list only fills a revision.
+    """Yield one list of changes for each revision after `start`, at least up to `goal`. An empty list only
+    advances the revision.
 
-    `changes` are sorted by revision. A change whose revision is past or full goes into the next with room."""
+    `changes` must be sorted by revision. If a change's revision has passed or is full, the change goes into
+    the next revision that has space."""
     revision = start + 1
     batch: list[Change] = []
     keys: set[bytes] = set()
@@ -211,8 +218,9 @@ def commands(changes: Iterable[Change]) -> Iterator[list[Change]]:
 def marked_commands(
     changes: Iterable[Change], start: int, goal: int, marker: KeyValue | None
 ) -> Iterator[list[Change]]:
-    """The `commands` of a copy. The marker holds the goal, and exists at the revisions after `start` and
-    before `goal`. Each command rewrites it in its last revision, which extends the history's gap."""
+    """Like `commands`, with the writes of the marker that flags an unfinished copy. The marker's value is
+    `goal`, and it exists at the revisions after `start` and before `goal`. Each command rewrites the marker
+    in its last revision, which extends the history's gap."""
     created, version = (start + 1, 0) if marker is None else (marker.create_revision, marker.version)
 
     def mark(revision: int) -> Change:

@@ -42,7 +42,7 @@ ALL: Final = b"\0"
 
 
 def quoted(key: bytes) -> str:
-    """A key for a message."""
+    """Quote a key for a message, and shorten it if it is long."""
     return f"'{show_key(key[:KEY_SHOWN_BYTES_MAX])}{'...' if len(key) > KEY_SHOWN_BYTES_MAX else ''}'"
 
 
@@ -134,7 +134,7 @@ class Events:
 
 
 class Store:
-    """`option`: the command-line option that names it, for errors."""
+    """An etcd behind a client. `option` is the command-line option that names it, for error messages."""
 
     def __init__(
         self,
@@ -175,7 +175,7 @@ class Store:
                 return result
 
     def revision(self) -> int:
-        """The current one, by a linearizable read."""
+        """The store's current revision, from a linearizable read."""
         return self.call(lambda: self.client.range(ALL, count_only=True)).revision
 
     def has_compacted(self, revision: int) -> bool:
@@ -186,7 +186,8 @@ class Store:
         return False
 
     def compact_revision(self) -> int:
-        """0 if it was never compacted. Only the refusal of a watch tells it."""
+        """The store's compact revision; 0 if it was never compacted. etcd reports it only when it refuses a
+        watch."""
         if self.has_compacted(1):
             try:
                 with self.events(1) as events:

@@ -43,11 +43,12 @@ class EraseReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoredErasure(msgspec.Struct, frozen=True, kw_only=True):
-    """A copy of an erasure in the cluster's spec. A history that has lost its directory copies the members'
-    revisions again, and has to repeat it."""
+    """A record of an erasure, stored in the cluster's spec. A history that has lost its directory copies the
+    members' revisions again, and must then repeat the erasure."""
 
     cluster_id: int
-    """A recovery changes the id, and may take the revision back: the copy is ignored then."""
+    """A recovery changes the cluster ID and may lower the revision, so a record with another ID is
+    ignored."""
     id: int
     key: bytes
     is_prefix: bool

@@ -131,7 +131,7 @@ class CopyStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The copy's current step while it is being built; empty once it follows the members."""
     is_erasing: bool = False
     dropped_through: int = 0
-    """The end of its first gap, if retention or pruning made it."""
+    """The last revision of the copy's first gap, if retention or pruning caused that gap."""
 
 
 class SyncReply(msgspec.Struct, frozen=True, kw_only=True):
@@ -142,7 +142,7 @@ class SyncReply(msgspec.Struct, frozen=True, kw_only=True):
     host: str = ""
     set_aside: list[str] = []
     files_in_use: list[str] = []
-    """Both as in `EraseReply`."""
+    """`set_aside` and `files_in_use` mean the same as in `EraseReply`."""
 
 
 class SourceStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -154,9 +154,9 @@ class SourceStatus(msgspec.Struct, frozen=True, kw_only=True):
     revision: int
     """The copy has the source's changes up to here."""
     lag_revisions: int
-    """Behind the source's revision as last read."""
+    """How many revisions the copy is behind the source's revision, as last read."""
     lag_seconds: float
-    """Since the copy was last known to have everything, or since the follower started."""
+    """The time since the copy was last known to be current, or else since the follower started."""
     is_late: bool
     """The lag is unknown, or above `LATE_SECONDS`."""
     problem: str = ""
@@ -202,7 +202,7 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     copy: CopyStatus | None = None
     """None if the history runs a release without copies."""
     imports: list[tuple[int, int]] = []
-    """As `gaps`: revisions that were copied from another cluster without their states."""
+    """Revisions that were copied from another cluster without their states, as ranges like `gaps`."""
     follow: SourceStatus | None = None
     """None unless the cluster follows a source and this is the active copy."""
 

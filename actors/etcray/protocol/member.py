@@ -46,8 +46,8 @@ class ProposeReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stages: Stages | None = None
     """None unless the call was slow."""
     held: dict[int, int] | None = None
-    """Bodies that are too large for this reply, and are empty in it: by position, the number under which
-    the member holds each for `PieceRequest`s. Only for a batch that `takes_pieces`."""
+    """Maps the position of each body that is too large for this reply to the number under which the member
+    holds it for `PieceRequest`s. Such a body is empty in the reply. Set only if the batch `takes_pieces`."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -143,7 +143,7 @@ class KeepAliveReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     errors: list[int] = []
     """For each lease, 0 or the number of the `EtcdError` that denies its renewal. Empty if all are 0."""
     tokens: dict[bytes, float] = {}
-    """Those of the request's tokens that are valid, with their remaining seconds."""
+    """The valid tokens of the request, each with its remaining lifetime in seconds."""
 
 
 class WatchPoll(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -142,9 +142,9 @@ class HistoryReport(ActorReport, frozen=True, kw_only=True):
     redact: tuple[str, ...] = ()
     """Prefixes whose values it does not store."""
     imports: Sequence[tuple[int, int]] = ()
-    """As `gaps`: revisions that were copied from another cluster without their states."""
+    """Revisions that were copied from another cluster without their states, as ranges like `gaps`."""
     follow: SourceStatus | None = None
-    """With `--follow`, of the active copy."""
+    """How far the cluster is behind its source. Set only with `--follow`, and only for the active copy."""
 
 
 class SupervisorReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -179,8 +179,8 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """A majority knows a leader, and all gateways serve. With one gateway on each machine, one must serve,
     and each initial gateway must have opened or failed."""
     ready: bool
-    """It serves, the gateways that `serving` needs reach the leader, no alarm refuses what clients write, and
-    the history is not down."""
+    """True if the cluster is `serving`, the gateways that `serving` requires reach the leader, no alarm
+    blocks client writes, and the history is not down."""
     leader: MemberId
     """0 if there is none."""
     endpoints: tuple[str, ...]
@@ -203,7 +203,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     cluster_version: int = 1
     """Which commands and file formats are in use; see `etcray_storage.versions`."""
     supported_version: int = 1
-    """The highest that all members support."""
+    """The highest cluster version that all members support."""
     configured_version: int = 1
     """The cluster version that the leader will set once all members support it."""
     tuning: Tuning = Tuning()

@@ -110,8 +110,9 @@ def _ask_for_vote(state: State, voter: MemberId, transfer: bool) -> None:
 
 
 def _ask_again(state: State, voter: MemberId) -> None:
-    """Repeat a vote or pre-vote request that the voter ignored because it still trusted the leader. Its own
-    pre-vote request shows that it would respond now; otherwise both members would wait for their timeouts."""
+    """Repeat a vote or pre-vote request that the voter ignored because it still trusted the leader. The voter
+    has now asked for a pre-vote itself, so it would respond. Without the repeat, both members would wait for
+    their timeouts."""
     if voter in state.votes or voter not in state.membership.voters:
         return
     if state.role is Role.PRE_CANDIDATE:

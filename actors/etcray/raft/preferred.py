@@ -74,7 +74,8 @@ def note_wait(state: State, leading: Leadership, progress: Progress) -> None:
 
 
 def _near(quick: list[Progress], needed: int) -> list[Progress]:
-    """The nearest `needed` peers and those about as near; all of them if there are too few."""
+    """The `needed` peers with the shortest round trips, plus any peer that is about as near. Returns all
+    peers if there are too few."""
     if not 0 < needed < len(quick):
         return quick
     limit = sorted([each.round_trip_s for each in quick])[needed - 1] * NEAR_FACTOR + NEAR_SECONDS

@@ -100,8 +100,8 @@ class Progress:
         self.asked_at = inf
 
     def start_timing(self, now: float, index: int, read_sequence: int) -> None:
-        """Time a message with new entries or a new read round: only its response can be told from earlier
-        ones."""
+        """Start measuring the round trip of a message with new entries or a new read round. Only the response
+        to such a message can be distinguished from earlier responses."""
         if self._timed_at == inf and self.state is ProgressState.REPLICATE:
             self._timed_at, self._timed_index, self._timed_sequence = now, index, read_sequence
 

@@ -178,7 +178,7 @@ class State:
         return self.leader != NOBODY and self.now < self.leader_heard_at + self.config.election_s
 
     def quorum_heard_at(self) -> float:
-        """The latest time since which a quorum, this leader included, has responded."""
+        """The latest time T such that a quorum, counting this leader, has responded at or after T."""
         assert self.leading is not None, "only a leader counts whom it hears"
         heard = [progress.heard_at for progress in self.leading.voter_progress]
         return self.reached_with_own(heard, self.now)

@@ -34,10 +34,11 @@ from etcray_storage.query.schema import EXPORT_COLUMNS, LAST_TIME_MS
 
 ROWS_PER_FILE: Final = 500_000
 BYTES_PER_FILE: Final = 32 * MIB
-"""Keys and values before compression. Low enough that decoded Kubernetes objects fit in a result too."""
+"""The target size of a file's keys and values, before compression. It is low enough that decoded Kubernetes
+objects fit in a result too."""
 KEYS_PER_QUERY: Final = 100_000
 ROW_BYTES: Final = 128
-"""Of a row in a result, besides its key and value."""
+"""The approximate size of a row in a result, excluding its key and value."""
 
 _BETWEEN: Final = "mod_revision BETWEEN ? AND ?"
 _ROWS: Final = (
@@ -170,8 +171,9 @@ class Export:
         return answer
 
     def _unknown_times(self, position: int) -> list[UnknownTime]:
-        """The export is complete until the next change, or until this run began. That of a copy which is
-        behind its source is complete only until its last change."""
+        """The time ranges whose state the export does not know. The export is complete until the next change
+        after `position`, or else until this run began. If the cluster is behind the source that it follows,
+        and there is no next change, the export is complete only until its last change."""
         ((next_ms,),) = self._rows(_NEXT_TIME, position) if position < self._now else [(None,)]
         known_ms = self._begun_ms if next_ms is None else next_ms - 1
         if self._is_behind and next_ms is None:
@@ -183,7 +185,8 @@ class Export:
     # --- lineage ----------------------------------------------------------------------------------
 
     def _claim(self, gaps: Sequence[Gap]) -> None:
-        """Refuses a directory of another history, and records this one before any of its rows is written."""
+        """Refuse a directory that holds another history's export. Record this history's lineage and
+        permissions before any of its rows is written."""
         directory, (lineage, permissions) = self._directory, self._source
         state = directory.state
         if directory.files:
@@ -206,8 +209,9 @@ class Export:
         return "" if is_same else "it was made with other permissions"
 
     def _why_different(self, gaps: Sequence[Gap], *, is_known: bool) -> str:
-        """Compares the newest run of revisions that both have whole. That also finds a data directory that
-        was replaced by an older copy, which keeps its cluster ID."""
+        """Why the directory's rows do not match this history; empty if they do. Compares the newest range of
+        revisions that is complete in both. This also detects a data directory that was replaced by an older
+        copy, which has the same cluster ID."""
         chain = self._directory.chain()
         last, paths = chain[-1].last, [file.path for file in chain]
         unknown = [*gaps, *self._directory.holes(last), *(gap for file in chain for gap in file.gaps or ())]
@@ -225,7 +229,8 @@ class Export:
     # --- new revisions ----------------------------------------------------------------------------
 
     def _upgrade(self, gaps: Sequence[Gap]) -> Iterator[tuple[Path, int]]:
-        """Files of an earlier etcray lack columns. Those that the history still has whole are replaced."""
+        """Rewrite the files of an earlier etcray release, which lack some columns. A file is replaced only if
+        the history still has all of its revisions."""
         for file in self._directory.chain():
             if file.gaps is None and not within(gaps, file.first - 1, file.last):
                 pages = [self._read(*page) for page in self._pages(file.first, file.last)]

@@ -59,11 +59,11 @@ class State(msgspec.Struct):
     format: int = FORMAT
     erasures: list[int] = []
     databases: list[str] = []
-    """The SHA-256 of the database; while it is being replaced, also of the one before."""
+    """The SHA-256 of the database. While the database is being replaced, the previous one's is listed too."""
     lineage: Lineage | None = None
     """The lineage of the exported history. None if an earlier release wrote the files."""
     permissions: str = ""
-    """As in the metadata of a result."""
+    """The exporting user's permissions, as the metadata of a query result gives them."""
 
 
 def other_content(path: Path, why: str = "") -> CommandFailedError:
@@ -114,7 +114,8 @@ class ExportDirectory:
         return [hole for hole in found if hole.first <= hole.last]
 
     def add(self, first: int, last: int, rows: pa.Table, gaps: Sequence[Gap]) -> Path:
-        """A file with other rows may be the only copy of them, so it is not replaced."""
+        """Write the file for these revisions. An existing file with different rows is not replaced, because
+        it may be the only copy of those rows."""
         path = self.path / f"history-{first:012}-{last:012}.parquet"
         if any(file.path == path for file in self.files):
             present = parquet.read_table(path)
@@ -133,7 +134,7 @@ class ExportDirectory:
         self._replace(self.path / STATE, lambda new: new.write_bytes(msgspec.json.encode(self.state)))
 
     def save_database(self, contents: exported.Contents) -> None:
-        """Refuses to replace one in which the user has stored something."""
+        """Rebuild the database. Refuses to replace a database that the user has changed."""
         path, new = self.path / DATABASE, self.path / f"{TEMPORARY}.duckdb"
         before = [_checksum(path)] if path.exists() else []
         if set(before) - set(self.state.databases) or path.with_name(f"{DATABASE}.wal").exists():
@@ -205,7 +206,8 @@ def _remove_temporary(directory: Path) -> None:
 
 
 def _sorted(rows: pa.Table) -> pa.Table:
-    """Earlier releases wrote a revision's rows in any order for a user who cannot see sub revisions."""
+    """Sort the rows for comparison: earlier releases wrote a revision's rows in any order if the user could
+    not see sub revisions."""
     return rows.sort_by([("mod_revision", "ascending"), ("key", "ascending")])
 
 

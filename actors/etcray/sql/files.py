@@ -22,14 +22,14 @@ _NUMBER: Final = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?")
 
 
 def rows_of(table: pa.Table) -> Iterator[tuple[Any, ...]]:
-    """As exact values."""
+    """Yield the table's rows, converted by `exact_values`."""
     for start in range(0, table.num_rows, ROWS_AT_ONCE):
         columns = table.slice(start, ROWS_AT_ONCE).columns
         yield from zip(*map(exact_values, columns, table.schema), strict=True)
 
 
 def write_json(table: pa.Table, file: IO[bytes]) -> None:
-    """One object a row."""
+    """Write each row as a JSON object on its own line."""
     names = unique_names(table.column_names)
     for row in rows_of(table):
         content = dict(zip(names, map(json_value, row), strict=True))

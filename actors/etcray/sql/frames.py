@@ -51,7 +51,7 @@ def pandas_frame(table: pa.Table, pandas: Any) -> Any:
 
 
 def polars_table(table: pa.Table) -> pa.Table:
-    """A table that polars holds."""
+    """Convert the columns that polars cannot represent."""
     return _held(table, _polars_holds)
 
 
@@ -124,8 +124,8 @@ def _all_held(array: pa.Array, field: pa.Field, holds: Holds) -> bool:
 
 
 def _durations(column: pa.ChunkedArray, field: pa.Field) -> pa.ChunkedArray | None:
-    """None if the array has no duration, has one that is too long, or also has a time outside Python's
-    range."""
+    """Convert the column's durations to `duration[us]`. None if the column has no duration, has one that is
+    too long, or also has a time outside Python's range."""
     kind = _with_durations(field.type)
     if kind == field.type or not _is_held(column, field, _is_plain):
         return None

@@ -78,7 +78,7 @@ def _json(value: Any, depth: int) -> object:
 
 
 def _python_value(value: Any) -> Any:
-    """Unwraps what numpy, pandas, polars and Arrow return. None of them is imported for that."""
+    """Convert a numpy, pandas, polars or Arrow value to a Python value, without importing those libraries."""
     numpy, pandas = sys.modules.get("numpy"), sys.modules.get("pandas")
     if pandas is not None and (value is pandas.NA or value is pandas.NaT):
         return None
@@ -93,7 +93,8 @@ def _python_value(value: Any) -> Any:
 
 
 def _numpy_scalar(value: Any, numpy: Any) -> Any:
-    """`item` alone would give an integer for a time in nanoseconds."""
+    """Convert a numpy scalar to a Python value. Times need extra care, because `item` returns an integer for
+    a time in nanoseconds."""
     if not isinstance(value, numpy.datetime64 | numpy.timedelta64):
         return value.item() if isinstance(value, numpy.generic) else value
     unit = numpy.datetime_data(value.dtype)[0]
@@ -142,7 +143,7 @@ def _temporal(value: datetime.date | datetime.time | datetime.timedelta) -> dict
 
 
 def from_json(given: list[Any] | dict[str, Any]) -> list[Any] | dict[str, Any]:
-    """As `QueryRequest` has them. Raises ValueError."""
+    """Convert JSON parameters to the form that `QueryRequest` carries. Raises ValueError."""
     if isinstance(given, dict):
         return {name: _checked(value, 0) for name, value in given.items()}
     return [_checked(value, 0) for value in given]

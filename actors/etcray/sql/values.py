@@ -107,7 +107,7 @@ class Nanoseconds(datetime.datetime):
     """A time with more precision than microseconds."""
 
     nanosecond = 0
-    """Beyond the microseconds."""
+    """The nanoseconds beyond the last whole microsecond, 0 to 999."""
 
     @classmethod
     def of(cls, moment: datetime.datetime, nanosecond: int) -> Nanoseconds:
@@ -172,7 +172,7 @@ def _zoned_time(text: str) -> datetime.time | str:
 
 
 def _number(text: str) -> float | Decimal:
-    """A number of JSON, without a loss of digits."""
+    """Parse a JSON number as a float, or as a Decimal if a float would lose digits."""
     number = float(text)
     return number if Decimal(repr(number)) == Decimal(text) else Decimal(text)
 
@@ -255,7 +255,7 @@ def _calendar(days: int) -> str:
 
 
 def _clock(stored: int, per_second: int) -> str:
-    """A time of the day, or a longer one, as DuckDB writes it."""
+    """Format a time of day as DuckDB does. The hours may exceed 24."""
     seconds, fraction = divmod(stored, per_second)
     digits = f"{fraction:0{len(str(per_second)) - 1}}".rstrip("0") if fraction else ""
     return f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}{'.' if digits else ''}{digits}"

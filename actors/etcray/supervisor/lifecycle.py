@@ -174,8 +174,8 @@ class Lifecycle:
         return self.supervision.states[record.name].phase is Phase.SERVING
 
     def gateways(self) -> list[GatewaySpec]:
-        """The gateways to advertise to clients. One that has only ever failed to open is left out, unless all
-        have: another program may have its port."""
+        """The gateways to advertise to clients. A gateway that has failed and never opened is left out,
+        because another program may have its port. If that would leave none, all are returned."""
         gateways = [one for one in self.records.values() if isinstance(one, GatewayRecord)]
         able = [one for one in gateways if one.has_opened or not self.supervision.states[one.name].problem]
         return [one.spec for one in able or gateways]

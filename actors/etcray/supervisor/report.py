@@ -68,7 +68,8 @@ def make_report(lifecycle: Lifecycle, spec: ClusterSpec, membership: str, next_n
 
 
 def _with_contact(lifecycle: Lifecycle, report: GatewayReport, leader: MemberId) -> GatewayReport:
-    """The time without a leader does not count against a gateway."""
+    """Mark the gateway as cut off if it has not reached the leader for `CUT_OFF_SECONDS`. Time before the
+    current leader was elected does not count."""
     gateway = lifecycle.records[report.name]
     leading = next((member for member in members_of(lifecycle.records) if member.spec.id == leader), None)
     if leading is None or not isinstance(gateway, GatewayRecord):

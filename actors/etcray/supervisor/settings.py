@@ -49,7 +49,8 @@ class SettingsController:
         self._lifecycle = lifecycle
         self._spec_store = spec_store
         self._submitted: queue.SimpleQueue[Request] = queue.SimpleQueue()
-        """Bounded by the number of the supervisor's threads, because each waits for its request."""
+        """The queue is bounded by the number of the supervisor's threads, because each thread waits for its
+        request."""
         self._stored: list[Request] = []
         self._sent: dict[str, tuple[int, Settings]] = {}
         """By actor name: the generation and the settings of the call in flight."""

@@ -128,7 +128,8 @@ class SpecStore:
             raise
 
     def formed(self, unopened: Collection[str] = ()) -> None:
-        """From now on only the founders that have never opened may begin with an empty directory."""
+        """Mark the cluster as formed. From now on, only the founders in `unopened` may start with an empty
+        directory."""
         if not self.spec.formed:
             members = tuple(
                 msgspec.structs.replace(member, joining=True) if member.name in unopened else member

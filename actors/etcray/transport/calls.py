@@ -77,7 +77,7 @@ class CallTransport:
     """See `link.PeerTransport`. Its addresses are `Callee`s."""
 
     def __init__(self, timeout_seconds: float) -> None:
-        """`timeout_seconds`: of a call that carries Raft messages."""
+        """`timeout_seconds` is the timeout of a call that carries Raft messages."""
         self._timeout_seconds = timeout_seconds
 
     def listen(self, service: Service) -> CallServer:
@@ -95,7 +95,7 @@ class CallTransport:
 
 class _Calling:
     problem: Final = ""
-    """Ray has the addresses, and reports nodes that it cannot reach."""
+    """Always empty: Ray manages the addresses, and itself reports nodes that it cannot reach."""
 
     def __init__(self, member: MemberId, address: Callee) -> None:
         self.member: Final = member

@@ -102,9 +102,8 @@ class Assembly:
 
 
 def call_in_pieces(handle: Any, method: str, request: bytes) -> Any:
-    """Call a method of one argument in an actor of any version. Returns a reference to the input of
-    `Assembly.add`.
-    """
+    """Call a one-argument method of an actor of any version. Returns a Ray object reference, whose value is
+    to be passed to `Assembly.add`."""
 
     def call(actor: Any, *pieces: bytes) -> Any:  # local, so that Ray sends it by value
         reply = getattr(actor, method)(b"".join(pieces))

@@ -26,8 +26,9 @@ ABANDONED_CALLS_MAX: Final = 4
 Ray would queue calls to a paused process without bound."""
 PROBE_SECONDS: Final = 2.0
 PROBES_MAX: Final = 256
-"""A link at its limit still sends a status call this often, up to so many. Only sending reveals a connection
-that was dropped silently, whose calls would otherwise never end."""
+"""A link that has reached ABANDONED_CALLS_MAX still sends a status call every PROBE_SECONDS, with at most
+PROBES_MAX in flight. Only sending reveals a silently dropped connection, whose calls would otherwise never
+end."""
 
 _TAKES_PIECES: Final = b""
 """Passed as the last argument, it says that the caller understands a `Beginning`. An older member appends it
@@ -39,7 +40,7 @@ class RayAddress:
     """The `calls.Callee` of one actor process. Each link has its own copy."""
 
     def __init__(self, handle: Any, node: str) -> None:
-        """`node`: the id of its Ray node."""
+        """`node` is the ID of the actor's Ray node."""
         self._handle = handle
         self._node = node
         self._unfinished: set[Future[bytes]] = set()

@@ -15,7 +15,8 @@ network."""
 
 
 def transport_of(cluster: ClusterSpec, member: MemberSpec | None = None) -> PeerTransport:
-    """`member`: the one that listens, in a member's process."""
+    """The cluster's transport. In a member's process, `member` is that member, for which the transport
+    listens."""
     carrier: PeerTransport
     if cluster.transport is Transport.RAY:
         carrier = CallTransport(cluster.timing.election_seconds)

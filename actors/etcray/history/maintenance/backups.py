@@ -50,7 +50,7 @@ CONTINUOUS_SECONDS: Final = 3.0
 IDLE_LISTING_SECONDS: Final = 10.0
 """How often an idle cluster with continuous backups checks that it has not been superseded."""
 LISTING_SECONDS: Final = 60.0
-"""The same between scheduled backups."""
+"""How often a cluster checks between scheduled backups that it has not been superseded."""
 LAST_BACKUP_SECONDS: Final = 12.0
 """How long a stop waits for the last continuous backup. The supervisor ends the process after 15 s."""
 
@@ -81,18 +81,19 @@ class Backups:
         self._not_before = 0.0
         self._on_failure = on_failure
         self._making = threading.Lock()
-        """A requested backup waits for a scheduled one, and the reverse."""
+        """Held during a backup, so that requested and scheduled backups run one at a time."""
         self._making_elsewhere = threading.Lock()
-        """Used instead for other directories, so that they do not hold up continuous backups."""
+        """Replaces `_making` for backups to other directories, so that they do not delay continuous
+        backups."""
         self._closing = threading.Event()
         self._woken = threading.Event()
-        """The plan has changed, or this is closing."""
+        """Set when the plan changes, and on `close`."""
         self._thread: threading.Thread | None = None
         self._continuous: _Continuous | None = None
         self.status = BackupStatus()
         """The state of the scheduled backups."""
         self.attempts = 0
-        """Counts the results that belong in the event log."""
+        """Incremented for each backup result that should be written to the event log."""
         for left in store.directory.glob(f"{_STAGING}*"):  # after a crash; it may hold erased values
             shutil.rmtree(left, ignore_errors=True)
 
@@ -186,7 +187,7 @@ class Backups:
 
     @contextmanager
     def _content(self, take_snapshot: Callable[[], Snapshot]) -> Iterator[Content]:
-        """The cluster's state now."""
+        """Yield the content of a backup of the cluster's current state."""
         time_ms, deadline, is_closing = wall_ms(), time.monotonic() + FRESH_SECONDS, self._closing.is_set
         revision, leases = self._leases(deadline)
         users = self._reads.users(deadline, is_closing)
@@ -244,7 +245,8 @@ class Backups:
             raise
 
     def _run_scheduled(self, plan: BackupPlan) -> None:
-        """Until woken. The first backup is due one interval after the newest in the directory."""
+        """Make scheduled backups until `_woken` is set. The first is due one interval after the newest backup
+        in the directory."""
         self._read_status(plan)
         pause = max(0.0, self.status.time_ms / 1000 + plan.every_seconds - wall_ms() / 1000)
         due = max(time.monotonic() + min(pause, plan.every_seconds), self._not_before)
@@ -277,7 +279,7 @@ class Backups:
                 self.status = BackupStatus(own[-1].revision, own[-1].time_ms)
 
     def _run_continuous(self, plan: BackupPlan) -> None:
-        """Until woken."""
+        """Make continuous backups until `_woken` is set."""
         due = 0.0
         while not self._woken.wait(due - time.monotonic()):
             due = time.monotonic() + CONTINUOUS_SECONDS

@@ -55,9 +55,8 @@ def new_pruning(directory: Path, keep_bytes: int | None) -> Pruning:
 def prune_running(
     store: HistoryStore, following: Following, pruning: Pruning, is_cancelled: Callable[[], bool]
 ) -> PruneReply:
-    """Prune an open store. A cleared store records the pruning before it follows again, or it would fetch
-    everything back from another copy.
-    """
+    """Prune an open store. If the store is cleared, the pruning is recorded before following resumes;
+    otherwise the store would fetch everything back from another copy."""
     record = partial(_record, store.directory, pruning)
     reply = prune_store(store, pruning.keep_bytes, partial(following.clear, record), is_cancelled)
     if not reply.problem:

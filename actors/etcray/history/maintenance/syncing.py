@@ -27,7 +27,7 @@ from etcray_storage.history.store import HistoryStore
 SYNC_SECONDS: Final = 10.0
 """The interval between comparisons. A change in the set of copies triggers one at once."""
 REVISION_SECONDS: Final = 2.0
-"""How long a description waits for the revision that was asked for."""
+"""How long the answer to a `Describe` waits for this copy to reach the requested revision."""
 CLOSE_SECONDS: Final = 5.0
 
 

@@ -43,9 +43,8 @@ class Copying:
         self._receiver: Receiver | None = None
         self._source = ""
         self._removals: object = None
-        """The erasures and prunings when the transfer began. Received files may hold data that a later one
-        removes.
-        """
+        """The erasures and prunings at the start of the transfer. If they change, the received files are
+        dropped, because they may hold data that has since been removed."""
         self._waits_since = math.inf
         self._waits_for = ""
 
@@ -78,7 +77,8 @@ class Copying:
         self._is_needed = True
 
     def step(self) -> float | None:
-        """Seconds until the next step, or None if the members are to be followed. Raises StorageFullError."""
+        """Run one step of copying. Returns the seconds until the next step, or None if the caller should
+        follow the members instead. Raises StorageFullError."""
         if not self.may_follow:
             return RETRY_SECONDS
         if self._receiver is not None and self._removals_now() != self._removals:

@@ -17,7 +17,7 @@ from etcray.transport.direct.tls import READ_BYTES, context_of
 
 SESSION_ID_BYTES: Final = 16
 SESSIONS_MAX: Final = 16
-"""That one copy serves. The least recently used is dropped."""
+"""The most TLS sessions that one copy serves. Beyond it, the least recently used session is dropped."""
 
 Exchange = Callable[[bytes, float], bytes]
 """Gives bytes to another copy's `PeerServer.exchange`, with a timeout. Raises PeerUnreachableError."""
@@ -36,7 +36,7 @@ class _Session:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=listens)
 
     def receive(self, records: bytes) -> bytes:
-        """The message in them; empty during the handshake."""
+        """Decrypt TLS records and return their message, which is empty during the handshake."""
         self._incoming.write(records)
         pieces = []
         try:
@@ -47,7 +47,7 @@ class _Session:
         return b"".join(pieces)
 
     def send(self, message: bytes) -> bytes:
-        """The records of the handshake that are due, and those of the message."""
+        """Return the TLS records to send: any pending handshake records, then the encrypted message."""
         view = memoryview(message)
         while view:
             view = view[self._tls.write(view) :]
@@ -64,7 +64,8 @@ class PeerServer:
         self._lock = threading.Lock()
 
     def exchange(self, data: bytes) -> bytes:
-        """Empty if there is no answer."""
+        """Answer a call from another copy. Returns empty bytes if there is no answer, as after a TLS
+        error."""
         if self._authority is None:
             return self._answer(data)
         name, records = data[:SESSION_ID_BYTES], data[SESSION_ID_BYTES:]

@@ -86,7 +86,7 @@ class Peers:
 
     @property
     def names(self) -> list[str]:
-        """The best source first."""
+        """The names of the other copies, the best source first."""
         return list(self._links)
 
     def describe(self, name: str, revision: int = 0) -> Description:

@@ -299,7 +299,8 @@ class Applier:
             self._queue.appendleft(committed)
 
     def _run(self) -> None:
-        """A pause that brought entries is followed by another, so a steady stream needs no wake-ups."""
+        """The applier thread's loop. After applying entries it pauses for more instead of waiting to be
+        woken, so a steady stream of entries needs no wake-ups."""
         is_busy = False
         try:
             while True:

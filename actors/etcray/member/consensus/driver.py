@@ -375,8 +375,8 @@ class Driver:
             self._notice(ready.soft_state)
 
     def _persist(self, record: ReadyRecord | None, promises: tuple[Message, ...]) -> None:
-        """Submit the record to the log writer. Without a record, `promises` wait for the newest one in
-        flight."""
+        """Submit the record to the log writer; `promises` are sent once it is durable. Without a record, they
+        wait for the newest record in flight, if there is one."""
         if record is None:
             if self._unsynced:
                 self._unsynced[-1].extend(promises)

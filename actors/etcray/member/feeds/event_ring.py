@@ -174,8 +174,9 @@ class EventRing:
 def _cut(
     pieces: Sequence[Changes], after: i64, bytes_max: i64, with_previous: bool
 ) -> tuple[list[Change], int]:
-    """Whole revisions above `after`, at least one, until `bytes_max` is passed, and the last one taken. If
-    the first revision is too large: no changes, and that revision."""
+    """Return the changes of whole revisions above `after`, and the last revision included. Takes at least one
+    revision, and stops once `bytes_max` is reached. If the first revision exceeds
+    `POLLED_REVISION_BYTES_MAX`, returns its number without any changes."""
     taken: list[Change] = []
     size: i64 = 0
     main = after

@@ -158,7 +158,8 @@ def _with_previous(
 def _references(
     tables: HistoryTables, points: list[Point | None], here: dict[tuple[bytes, int], RevisionRow]
 ) -> list[bytes]:
-    """The pairs at these points: whole if their rows are `here`, otherwise as references."""
+    """The pairs at these points. A pair whose row is in `here` includes its value; the others are
+    references."""
     wanted = [point for point in points if point is not None and point not in here]
     read = dict(zip(wanted, tables.references(wanted) if wanted else (), strict=True))
     return [b"" if point is None else read.get(point) or record_of(here[point]).key_value for point in points]

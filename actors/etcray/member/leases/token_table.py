@@ -23,7 +23,8 @@ class TokenTable:
         self._lock = threading.Lock()
 
     def exchange(self, tokens: Mapping[bytes, float], now: float) -> dict[bytes, float]:
-        """Keep each token for at least its seconds; 0 only asks. Returns the seconds left of valid ones."""
+        """Keep each token valid for at least the given seconds; 0 only looks the token up. Returns the
+        remaining seconds of each given token that is valid."""
         table = self._ends_at
         with self._lock:
             for token, seconds in tokens.items():

@@ -61,7 +61,8 @@ class Columns:
     def set_held(
         self, place: int, number: int, refusal: int = errors.REQUEST_TOO_MANY_REQUESTS.number
     ) -> None:
-        """`number` is 0 if the member refused to hold the body."""
+        """Record that the body at `place` is held under `number`. If `number` is 0, the member refused to
+        hold the body, and the answer becomes the error `refusal`."""
         self.set_error(place, 0 if number else refusal)
         if number:
             self.held[place] = number
@@ -105,8 +106,9 @@ class Answers:
             return PieceReply(Outcome.NOT_LEADER, error=errors.INTERNAL.number)
 
     def of_commands(self, answer: BatchAnswer, takes_pieces: bool) -> Steps[Columns]:
-        """The session keeps `answer`, so it is not changed. A response that cannot be completed becomes a
-        timeout, which tells the client that the write may have happened."""
+        """Build the reply to a batch of commands. `answer` is not modified, because the session keeps it. A
+        response that cannot be completed becomes a timeout, which tells the client that the write may have
+        happened."""
         try:
             return (yield from self._of_commands(answer, takes_pieces))
         except Exception as error:

@@ -192,7 +192,8 @@ class HeldAnswers:
         return PieceReply(Outcome.ANSWERED, held.listing.size, data, 0 if reader is None else reader.revision)
 
     def _admit(self, number: int, held: _Held, reader: RangeReader) -> bool:
-        """Reserve what the reader needs now, unless an older answer waits for memory, too."""
+        """Reserve the memory that the reader needs now. Returns False if it must wait: the memory is in use,
+        or an older answer is waiting for memory too."""
         wanted, now = reader.memory_bytes, time.monotonic()
         with self._lock:
             if number not in self._held:

@@ -66,8 +66,9 @@ class RangeReader:
         return len(first.pairs) in (first.count, self._wanted)
 
     def step(self) -> bool:
-        """Do a bounded part of the work; True once `listing` is complete. Starts over from the first key, at
-        the newest revision unless the request names one. Raises RangeChangedError, EtcdError."""
+        """Do a bounded part of the work; True once `listing` is complete. The first step does not reuse
+        `first_slice`: it starts from the first key, at the newest revision unless the request names one.
+        Raises RangeChangedError or EtcdError."""
         if not self._is_collected:
             self._collect()
             if self._is_collected and self.request.sort_target == RangeRequest.VALUE:
@@ -142,7 +143,8 @@ class RangeReader:
 
 
 def reader_of(applier: Applier, kind: int, data: bytes) -> RangeReader | None:
-    """None unless this is a valid read of the pairs of a key range."""
+    """A reader for the request. None unless it is a valid range read that has a `range_end` and is not
+    `count_only`."""
     try:
         by = decode_by_user(data) if kind == ReadKind.AS_USER else None
         if (kind if by is None else by.kind) != ReadKind.RANGE:
@@ -155,5 +157,6 @@ def reader_of(applier: Applier, kind: int, data: bytes) -> RangeReader | None:
 
 
 def _is_last(pair: bytes, range_end: bytes) -> bool:
-    """No key lies between this one and the range's end. Permissions refuse such an empty range."""
+    """Whether no key can lie between this pair's key and `range_end`. The rest of the range is then empty,
+    and the permission check would refuse a read of it."""
     return pairs.key(pair) + b"\0" == range_end

@@ -81,8 +81,9 @@ class Values:
     # --- for any thread -------------------------------------------------------------------------
 
     def complete(self, bodies: list[bytes]) -> Steps[tuple[list[bytes], list[int]]]:
-        """These response bodies with their values, and the positions of those whose rows a compaction has
-        removed, which are empty. Values that were read enter the cache."""
+        """Fill in the values of these response bodies. Returns the bodies, and the positions of the bodies
+        that are left empty because a compaction has removed their rows. Values that were read enter the
+        cache."""
         places = [place for place in range(len(bodies)) if references.is_marked(bodies[place])]
         lost: list[int] = []
         if not places:
@@ -104,7 +105,8 @@ class Values:
         return result, lost
 
     def complete_pairs(self, found: list[bytes]) -> Steps[list[bytes] | None]:
-        """These pairs with their values; empty ones stay empty. None if a compaction has removed a row."""
+        """Fill in the values of these pairs; empty pairs stay empty. None if a compaction has removed a
+        row."""
         for pair in found:
             if pair and pairs.is_reference(pair):
                 return (yield from self._complete(found, True))
@@ -148,7 +150,8 @@ class Values:
     # --- for threads that may wait for the disk ---------------------------------------------------
 
     def fill(self, found: list[bytes]) -> list[bytes]:
-        """These pairs with their values; the cache stays as it is. Raises COMPACTED if a row is gone."""
+        """Fill in the values of these pairs, without changing the cache. Raises COMPACTED if a row is
+        gone."""
         whole = self.fill_or_none(found)
         if whole is None:
             raise error_by_number(errors.COMPACTED.number)
@@ -219,8 +222,8 @@ class Values:
 
 
 class FetchedRows:
-    """The ValueReader of one read that holds the state lock: it has only what was loaded before. A
-    transaction may need several loads, one for each of its ranges."""
+    """The ValueReader of one read. The read holds the state lock, so this returns only rows that `load` has
+    fetched, and raises RowsNeededError for others. A transaction may need one load for each of its ranges."""
 
     def __init__(self, position: int) -> None:
         self.position = position

@@ -52,8 +52,8 @@ class _Backup:
 
 
 def _clean(directory: Path) -> None:
-    """Remove the temporary files, then the directory if it is empty. It is called `backups`, so users may
-    keep their own there."""
+    """Remove the temporary files, then the directory if it is empty. Other files stay: the directory is
+    called `backups`, so users may have put their own backups there."""
     with suppress(OSError):
         for path in directory.iterdir():
             if path.name == DATABASE or re.fullmatch(r"snapshot-\d+-\d+\.tar", path.name):

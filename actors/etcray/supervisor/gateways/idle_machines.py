@@ -50,8 +50,8 @@ class IdleMachines:
         self._states: dict[str, _State] = {}
 
     def update(self, machines: Mapping[str, Machine], now: float) -> frozenset[str]:
-        """Return the idle machines. One serving gateway always remains: if all are unused, that of the first
-        machine."""
+        """Return the idle machines. One serving gateway always remains: if all machines are unused, the first
+        machine keeps its gateway."""
         states = self._states = {name: self._states.get(name) or _State(now) for name in machines}
         for name, machine in machines.items():
             self._observe(states[name], machine, now)

@@ -127,7 +127,7 @@ class HistoryController:
         return [one for one in record if isinstance(one, HistoryRecord) and one.name != self._discarding]
 
     def _member_places(self) -> dict[str, NodePin | None]:
-        """The members' pins, by Ray node; by member name if it has no node."""
+        """The members' pins, keyed by Ray node ID, or by the member's name if it has no node."""
         return {one.placed_on or one.name: one.pin for one in members_of(self._lifecycle.records)}
 
     def _sample_revision(self) -> None:

@@ -49,8 +49,9 @@ def ranked(copies: Sequence[ObservedCopy]) -> list[ObservedCopy]:
 
 
 def choose_active(copies: Sequence[ObservedCopy], active: str) -> str:
-    """The oldest of the best copies, so that backups return to their first machine. A usable copy hands over
-    only to one that has caught up. Empty if none has a process."""
+    """The name of the copy that should be active; empty if no copy has a process. Among equally good copies
+    the oldest wins, so that backups return to their first machine. A usable active copy hands over only to a
+    copy that has caught up."""
     is_usable = any(copy.name == active and copy.is_usable for copy in copies)
     able = [copy for copy in ranked(copies) if not is_usable or copy.is_current or copy.name == active]
     return able[0].name if able else ""
@@ -72,7 +73,8 @@ def place_to_add(copies: Sequence[ObservedCopy], homes: Sequence[NodePin], wante
 
 
 def surplus(copies: Sequence[ObservedCopy], active: str, wanted: int) -> str:
-    """A running copy that can be removed, because enough others on separate nodes have all that it has."""
+    """The name of a running copy that can be removed, because enough other copies on separate nodes have all
+    of its revisions. Empty if there is none."""
     kept: dict[NodePin | None, ObservedCopy] = {}
     for copy in ranked(copies):
         if copy.is_current and not copy.is_draining and not copy.is_alone and len(kept) < wanted:

@@ -206,7 +206,8 @@ class MembershipController:
     # --- facts --------------------------------------------------------------------------------
 
     def _form_without_late_founders(self) -> None:
-        """No member is replaced, and no goal pursued, before the cluster is formed."""
+        """Mark the cluster as formed once it has had a leader for `FOUNDERS_SECONDS`, even if some founders
+        have not opened. Until the cluster is formed, no member is replaced and no goal is pursued."""
         if self._spec_store.spec.formed:
             return
         members, leader = members_of(self._lifecycle.records), find_leader(self._lifecycle)
@@ -361,7 +362,8 @@ class MembershipController:
         self._note_nodes()
 
     def _new_node(self, member_id: MemberId) -> dict[str, Any] | None:
-        """None if all members run with the supervisor. Raises LookupError if no node may take one."""
+        """The Ray node for a new member; None if all members run on the supervisor's node. Raises LookupError
+        if no node may take the member."""
         facts = self._facts()  # with the members that were placed earlier in this turn
         if facts is None or facts.nodes is None or (member := facts.member(member_id)) is None:
             return None

@@ -64,7 +64,7 @@ class Autoscaling:
     def __init__(self, spec: ClusterSpec, machines: Machines, note: Note) -> None:
         """Only settings that are fixed at launch are read from `spec`."""
         self.usage: Usage | None = None
-        """None as long as no gateway is to be stopped for idleness."""
+        """The latest observation of the nodes; None unless idle gateways are to be stopped."""
         self.described = ""
         """For `etcray status`: which nodes are awaited."""
         self._spec = spec

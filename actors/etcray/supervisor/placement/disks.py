@@ -159,12 +159,12 @@ def choose_copy(
     refused: Collection[str],
     preferred: Sequence[str],
 ) -> str | None:
-    """The node whose copy is to be opened: the one that was opened most often; of those, one on the machine
-    where it last ran (`home`); of those, the one that was written last.
+    """Choose the node whose copy is opened. Precedence, highest first: the highest incarnation, the machine
+    where the actor last ran (`home`), the latest write.
 
-    A directory that several nodes see alike is on a shared file system, and says nothing about where it
-    belongs. It is not taken over by `neighbours`, the nodes that ran beside its last one: that would undo the
-    spread. Among the others, the order of `preferred` decides."""
+    A copy that looks identical from several nodes is on a shared file system, and says nothing about where
+    the actor belongs. `neighbours`, the nodes that ran alongside the actor's last node, do not take over such
+    a copy, because that would undo the spread. Among the other nodes, the order of `preferred` decides."""
     seen = Counter(copies.values())
     usable = [
         node

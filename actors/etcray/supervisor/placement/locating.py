@@ -102,8 +102,8 @@ def _find(
 
 
 def _awaits_volume(record: ActorRecord, members: Collection[MemberRecord]) -> bool:
-    """Whether a directory that its machine lacks may yet be mounted there. A copy of the history may be new,
-    so it goes by the members of that machine."""
+    """Whether the actor's missing directory may yet be mounted on its machine. A history copy may be new and
+    have no directory, so it waits only if a member of the same machine awaits its volume."""
     if isinstance(record, MemberRecord):
         return record.has_opened or not record.spec.joining
     return any(

@@ -24,7 +24,7 @@ NO_ZONES: Final[Mapping[NodePin, str]] = MappingProxyType({})
 
 
 def nodes_at(pin: NodePin, nodes: Sequence[dict[str, Any]]) -> list[str]:
-    """The ids of those nodes that run on the pinned machine, in a fixed order."""
+    """The IDs of the Ray nodes on the pinned machine, sorted."""
     here = [
         n for n in nodes if n["NodeManagerHostname"] == pin.hostname and pin.node_name in ("", _own_name(n))
     ]

@@ -97,7 +97,8 @@ def voter_to_move(facts: Facts) -> ObservedMember | None:
 
 
 def replica_to_move(facts: Facts) -> ObservedMember | None:
-    """A replica for which another node has fewer members, or equally few if its own node is draining."""
+    """A replica that should move, because another node has fewer members than its own. If its own node is
+    draining, a node with equally many members suffices."""
     for replica in facts.replicas if facts.replace_after > 0 else ():
         others = [one for one in facts.members if one.id != replica.id]
         node = _best_node(facts, others, is_replica=True)

@@ -108,9 +108,8 @@ class DirectLink:
             self._calls.close()
 
     def _connect_and_read(self, observer: Observer) -> bool:
-        """Dial, and read until the connection ends. Returns whether to report a loss: a connection broke, or
-        messages wait for one.
-        """
+        """Dial, and read until the connection ends. Returns whether to report a loss: either the connection
+        broke, or dialling failed while messages are waiting."""
         address = self._address
         try:
             connection = dial(address, self._credentials, self.member, "member")

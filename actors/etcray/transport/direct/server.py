@@ -155,7 +155,7 @@ class StreamServer:
     """Listens from its creation until `close`."""
 
     def __init__(self, served: Service, credentials: Credentials, path: Path) -> None:
-        """`path`: of the Unix socket. An existing socket there is replaced."""
+        """Listen on a Unix socket at `path`, replacing any existing socket there."""
         self._served = served
         self._credentials = credentials
         self._path = path
@@ -233,9 +233,8 @@ class StreamServer:
                 self._listen_again()
 
     def _listen_again(self) -> None:
-        """Recreate the socket after a cleaner of temporary files deleted it, or no restarted actor could
-        connect.
-        """
+        """Recreate the socket after a cleaner of temporary files has deleted it. Otherwise restarted actors
+        could not connect."""
         with self._lock:
             if self.is_closed:
                 return
