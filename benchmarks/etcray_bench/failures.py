@@ -71,7 +71,8 @@ def _declare(events: tuple[str, ...], **fields: Value) -> None:
 
 
 def is_failure(event: Event) -> bool:
-    """A refusal to open counts only if the data is damaged, because the cluster would heal that unnoticed."""
+    """Whether the event is a failure. `cannot_open` counts only if the data is corrupt, which the cluster
+    would otherwise repair unnoticed."""
     reason = str(event.fields.get("reason", ""))
     if event.event == "cannot_open":
         return reason.startswith("StorageCorruptError:")
@@ -149,6 +150,7 @@ class Watch:
 
 
 def add_events(lines: Iterable[str]) -> None:
-    """For a cluster in a joined Ray, whose actors lack the variable: the lines of its event log."""
+    """Copy the failures in a cluster's event log to the failure log. This is for a cluster in a joined Ray,
+    whose actors lack ETCRAY_FAILURE_LOG."""
     with open(os.environ[FAILURE_LOG], "a") as file:
         file.writelines(f"{event.line}\n" for event in in_order(lines) if is_failure(event))

@@ -44,7 +44,7 @@ def proportional_bytes(process_id: int) -> int:
 
 
 def use_of(processes: Sequence[int]) -> RoleUse:
-    """Of all of them together, so far and now."""
+    """The total CPU time so far, and the total resident memory now, of these processes."""
     return RoleUse(
         processes=len(processes),
         cpu_seconds=sum(cpu_seconds(process_id) for process_id in processes),

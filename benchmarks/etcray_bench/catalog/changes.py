@@ -50,7 +50,7 @@ class Changes:
         return f"{self.count} changes"
 
     def load(self, client: Client) -> int:
-        """Write all of it, unless the store has it already; returns the revision at the end."""
+        """Write the test data, unless the store already has it. Returns the revision of its last change."""
         there = client.get(LOADED_KEY)
         if there is not None:
             assert there.text == str(self.count), f"{there.text} changes were written, not {self.count}"

@@ -140,8 +140,8 @@ def _store_of(system: str, directory: Path, settings: Settings) -> Store:
 
 
 def _short_log(etcd: Path | None) -> dict[str, str]:
-    """etcd keeps a number of log entries in memory, whatever their size. These are its defaults, divided by
-    the keys of an entry here. Older releases lack the second flag."""
+    """Flags that shorten etcd's in-memory log, which is limited by the number of entries, not by their size.
+    The values are etcd's defaults divided by the keys per entry here. Older releases lack the second flag."""
     usage = subprocess.run([etcd or "etcd", "--help"], capture_output=True, text=True, check=False)
     counts = {"--snapshot-count": 10_000, "--snapshot-catchup-entries": 5_000}
     known = usage.stdout + usage.stderr

@@ -14,10 +14,11 @@ from etcray_bench.systems.system import System
 FACTOR: Final = 10
 CLIENTS_MAX: Final = 16_000
 OUTSTANDING_BYTES_MAX: Final = 400_000_000
-"""Requests of the open loop that may be outstanding, and their values: more than a gateway queues."""
+"""Limits on the open loop's outstanding requests and their values' bytes. They exceed what a gateway
+queues."""
 DEADLINE_SECONDS: Final = 5.0
 NORMAL_PUTS: Final = 20
-"""So many puts in a row that take at most twice the p99 from before mean that the overload is over."""
+"""The overload is over after this many consecutive puts that take at most twice the earlier p99."""
 
 LOADS: Final[dict[str, dict[str, Value]]] = {
     "small puts": {"workload": "put"},
@@ -78,7 +79,7 @@ def _term(system: System) -> int:
 
 
 def _recovery(writer: probes.Writer, ended_at: float, normal: float) -> float:
-    """If latency never was normal again: the time for which it was watched."""
+    """Seconds from the end of the overload until latency is normal. If it never is, the time observed."""
     for place, begun in enumerate(writer.starts[: -NORMAL_PUTS + 1]):
         if begun >= ended_at and max(writer.waits[place : place + NORMAL_PUTS]) <= normal:
             return begun - ended_at

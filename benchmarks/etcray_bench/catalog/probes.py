@@ -80,7 +80,7 @@ def time_gets(endpoints: Sequence[str], numbers: Sequence[int]) -> list[float]:
 
 
 def time_lists(endpoints: Sequence[str], keys: int, *, clients: int = 1, keys_only: bool = False) -> float:
-    """Seconds until so many clients have each read the first keys, with one request."""
+    """Seconds until `clients` concurrent clients have each read the first `keys` keys in one request."""
 
     def read(number: int) -> None:
         with connect([endpoints[number % len(endpoints)]]) as client:
@@ -134,9 +134,9 @@ def large_puts_per_second(endpoints: Sequence[str], seconds: float) -> float:
 
 
 class Writer:
-    """Small puts, one after the other, for as long as the context lasts; then `waits` has the seconds of
-    each, retries included, and `starts` their times of day. It runs in a process of its own, so that it does
-    not wait for this one's GIL."""
+    """Sends small puts one after the other during the `with` block. Afterwards `waits` has each put's latency
+    in seconds, retries included, and `starts` its wall-clock start time. It runs in a separate process, so
+    that it does not wait for this process's GIL."""
 
     def __init__(self, endpoints: Sequence[str]) -> None:
         self._command = [sys.executable, "-m", __name__, *endpoints]

@@ -40,7 +40,7 @@ assert all(ray.get([actor.ready.remote() for actor in actors]))
 pathlib.Path(sys.argv[1]).touch()
 input()
 """
-"""As many empty actors as a cluster of three has members, gateways, supervisors and histories."""
+"""Starts Ray with six empty actors, as many as three members, a gateway, the supervisor and the history."""
 
 
 class Start(Experiment):

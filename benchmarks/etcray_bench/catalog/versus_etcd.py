@@ -40,7 +40,7 @@ LOADS: Final = (
 WATCHERS: Final = 100
 """Watchers of each put in the load `watch-1`, on ten streams."""
 WATCH_CREATIONS: Final = "watch-create-10"
-"""The number is that of the streams."""
+"""The load that creates watchers. The number in its name is the number of streams."""
 FAILOVER: Final = "failover"
 KILLS: Final = 50
 LONG_LOADS: Final = ("put-256-1M-keys", FAILOVER)

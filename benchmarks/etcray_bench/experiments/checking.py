@@ -18,7 +18,7 @@ from etcray_bench.systems.spec import ETCD
 
 
 def parse_settings(experiment: Experiment, texts: Iterable[str]) -> dict[str, tuple[Value, ...]]:
-    """`members=1,3` and so on. Raises LaboratoryError."""
+    """Parse settings such as `members=1,3`. Raises LaboratoryError."""
     chosen: dict[str, tuple[Value, ...]] = {}
     declared = {variable.name: variable for variable in experiment.variables}
     for text in texts:

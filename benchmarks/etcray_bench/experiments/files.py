@@ -21,7 +21,7 @@ def is_file(name: str) -> bool:
 
 
 def load(source: str) -> Experiment:
-    """`FILE.py`, or `FILE.py:NAME` if it defines several. Raises LaboratoryError."""
+    """Load the experiment in `FILE.py`, or `FILE.py:NAME` if the file has several. Raises LaboratoryError."""
     file, _, name = source.rpartition(":") if not source.endswith(".py") else (source, "", "")
     if not Path(file).is_file():
         raise LaboratoryError(f"there is no file {file}")

@@ -148,7 +148,7 @@ def _names(names: Sequence[str]) -> tuple[str, ...]:
 
 
 def _digest(experiment: Experiment) -> str:
-    """Differs if the user's code does. Code that cannot be compared counts as changed."""
+    """A hash of the user's code. Code that cannot be pickled gets a random one, and so counts as changed."""
     try:
         return hashlib.sha256(pickled(experiment)).hexdigest()[:16]
     except LaboratoryError:

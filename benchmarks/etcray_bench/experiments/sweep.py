@@ -124,7 +124,7 @@ class Clusters(AbstractContextManager["Clusters"]):
         self._running: dict[SystemSpec, tuple[System, ExitStack]] = {}
 
     def want(self, specs: frozenset[SystemSpec]) -> None:
-        """Stop all others, so that they take no CPU from these."""
+        """Stop every cluster that is not in `specs`, so that it takes no CPU from the measured ones."""
         for spec in [spec for spec in self._running if spec not in specs]:
             self.discard(spec)
 

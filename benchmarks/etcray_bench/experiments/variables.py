@@ -134,7 +134,7 @@ def parse(name: str, value: object) -> Value:
 
 
 def unknown(name: str, others: Iterable[str] = ()) -> str:
-    """Advice for a name that is neither a setting nor one of the others."""
+    """Advice for a name that is neither a setting nor in `others`."""
     if name in RESERVED:
         return RESERVED[name]
     near = get_close_matches(name.replace("_size", "_bytes"), [*others, *SETTINGS], 1, cutoff=0.7)

@@ -101,5 +101,5 @@ async def connect(endpoint: str) -> Connection:
 
 
 async def connect_all(endpoints: Sequence[str], count: int) -> list[Connection]:
-    """So many connections, spread over the endpoints."""
+    """Open `count` connections, spread over the endpoints."""
     return [await connect(endpoints[number % len(endpoints)]) for number in range(count)]

@@ -187,7 +187,7 @@ class Connection(asyncio.Protocol):
         self._flush_soon()
 
     def expire(self, started_before: float, error: str) -> None:
-        """Cancel and fail the calls that were begun before then."""
+        """Cancel and fail the calls that started before `started_before`."""
         late: list[tuple[int, Call]] = []
         for stream, call in self._pending.items():
             if call.started >= started_before:

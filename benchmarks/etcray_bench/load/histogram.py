@@ -44,7 +44,7 @@ class Histogram:
         self._counts[shift * _PER_BUCKET + (value >> shift)] += times
 
     def at(self, percentile: float) -> int:
-        """The value that so many percent do not exceed; 0 if the histogram is empty."""
+        """The value at this percentile; 0 if the histogram is empty."""
         rank = max(1, int(percentile * self.count / 100 + 0.5))
         for index in sorted(self._counts):
             rank -= self._counts[index]

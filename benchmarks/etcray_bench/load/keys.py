@@ -39,7 +39,7 @@ class KeySpace:
         return self._format % number
 
     def is_key(self, number: int, text: bytes, start: i64, end: i64) -> bool:
-        """Whether this part of a text is the key of that number."""
+        """Whether `text[start:end]` is the key with this number."""
         digits = end - NUMBER_DIGITS_MIN
         return text[start:digits] == self._head and _number(text, digits, end, 10) == number
 

@@ -87,7 +87,8 @@ def guarded(key: bytes, revision: int, change: bytes) -> bytes:
 
 
 def put_and_get(key: bytes, message: bytes) -> bytes:
-    """A transaction whose condition is always true: the version is above -1, also where there is no key."""
+    """A transaction that puts the key and reads it. Its condition, version > -1, holds even without the
+    key."""
     compare = b"\x08\x01" + bytes_field(3, key) + _VERSION_BELOW_ALL
     change, read = to_put(message), to_get(bytes_field(1, key))
     return bytes_field(1, compare) + bytes_field(2, change) + bytes_field(2, read)

@@ -71,7 +71,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     warmup_seconds: float = 2.0
     keys: int = 10_000
     preload: bool | None = None
-    """Whether all keys are written before. None: if the workload reads."""
+    """Whether all keys are written before the load starts. None: only if the workload reads."""
     key_bytes: int | None = None
     """None: the prefix and eight digits."""
     value_bytes: int | None = None

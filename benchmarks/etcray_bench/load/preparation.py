@@ -20,10 +20,10 @@ from etcray_bench.load.options import WRITERS_MAX, Load
 from etcray_bench.load.single_key import revision_of
 
 PRELOADERS: Final = 4
-"""More would make a store's queues the limit."""
+"""Concurrent clients of the preload. More would run into the limits of a store's queues."""
 REVOKERS: Final = 64
 REQUEST_SECONDS_MAX: Final = 120.0
-"""Deleting a million keys is one request."""
+"""The timeout of a request. It is long because a single request may delete a million keys."""
 
 Thing = TypeVar("Thing")
 

@@ -109,7 +109,7 @@ class Watchers:
     def __init__(self, load: Load, ledger: Ledger, revision: int, driver: Driver) -> None:
         self.count = load.watchers or KUBERNETES_WATCHERS
         self.batches: dict[bytes, Batch] = {}
-        """By tail."""
+        """Decoded batches, by the tail of their response (see `split`)."""
         self.changes: list[Change] = []
         """The changes seen so far, in order. The workload `watch` drops the oldest; see CHANGES_KEPT."""
         self._dropped = 0

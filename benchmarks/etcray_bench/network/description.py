@@ -66,7 +66,7 @@ class Network(msgspec.Struct, frozen=True, kw_only=True):
     rtt_ms: Matrix = 0.0
     """Round-trip time; each direction takes half."""
     jitter_ms: Matrix = 0.0
-    """Each message takes up to so much more or less, evenly distributed."""
+    """The delay of each message varies uniformly by up to this much, up or down."""
     loss: Matrix = 0.0
     """The share of messages that have to be retransmitted."""
     mbit_per_second: Matrix = 0.0
@@ -171,7 +171,8 @@ def _between(matrix: Matrix, one: str, other: str) -> float:
 
 
 def network_of(variables: Variables) -> Network | None:
-    """None if there is no variable of the network among these. Raises LaboratoryError."""
+    """The network that these variables describe; None if none is a network variable. Raises
+    LaboratoryError."""
     if not VARIABLES.keys() & variables.keys():
         return None
     count = int(variables.get("sites", 3))

@@ -35,7 +35,8 @@ from etcray_storage.types import MemberId
 GIVE_UP_SECONDS: Final = 2.0
 """A call or a stream fails after so long in a partition, as the sockets of `direct` do."""
 QUEUED_BYTES_MAX: Final = 16 * MIB
-"""A stream that holds so much is not ready. Above Raft's window, so that only the window limits it."""
+"""A stream with this many bytes queued is not ready. It exceeds Raft's window, so only the window limits
+it."""
 POLL_SECONDS: Final = 0.25
 """How often an idle stream checks for a partition."""
 
@@ -283,7 +284,7 @@ class _DelayedCall:
 
 
 def _wait_until(moment: float, deadline: float) -> bool:
-    """False if the deadline came first."""
+    """Sleep until `moment`. Returns False if the deadline came first."""
     if (seconds := min(moment, deadline) - time.monotonic()) > 0:
         time.sleep(seconds)
     return moment <= deadline

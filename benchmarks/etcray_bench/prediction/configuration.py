@@ -122,8 +122,8 @@ class Configuration:
 
 
 def configuration_of(options: Variables, network: Network | None = None) -> Configuration:
-    """From an experiment's options and those of `HARDWARE`. Raises LaboratoryError for any that is not
-    modelled. `network`: instead of the one that the options describe."""
+    """Build a configuration from an experiment's options and the `HARDWARE` variables. `network` replaces the
+    network that the options describe. Raises LaboratoryError for an option that is not modelled."""
     throttling.check(options)
     chosen: dict[str, Any] = {
         name: value

@@ -43,7 +43,7 @@ _Point = tuple[float, ...]
 _SWEEPS_MAX: Final = 20_000
 _ROUNDS: Final = 20
 _SEARCHED: Final = {"network_seconds": (100e-6, 0.01), "overlap": (0.2, 0.8), "crowding": (0.4, CROWDING_MAX)}
-"""The first step of the search for each, and its largest value."""
+"""For each parameter that the search fits: its first step size, and its largest value."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

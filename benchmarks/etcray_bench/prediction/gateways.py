@@ -18,7 +18,7 @@ from etcray_bench.prediction.world import Batch, World
 _TICK_SECONDS: Final = 0.001
 """The resolution of a gateway's clock, which is that of its event loop."""
 _DRAWN_MAX: Final = 32
-"""So many requests choose their kind and group at random. More are divided by the shares."""
+"""Up to this many requests choose their kind and group at random. Larger numbers are split proportionally."""
 
 
 class _Requests(NamedTuple):
@@ -60,14 +60,14 @@ class _Queue:
         return taken
 
     def seconds(self, cost: Cost, request_bytes: int) -> float:
-        """For one request."""
+        """The CPU seconds of one request."""
         if self.is_read:
             return cost.read + request_bytes * cost.read_byte
         return cost.request + request_bytes * cost.byte
 
 
 class Gateway:
-    """Half of each cost is paid on the way in, and half on the way out."""
+    """A simulated gateway. Half of each cost is paid on the way in, and half on the way out."""
 
     def __init__(self, world: World, number: int, leaders: Sequence[Leader], generator: Process) -> None:
         chosen = world.configuration

@@ -105,7 +105,7 @@ class Clock:
         self.at(self.now + seconds, action)
 
     def schedule(self, thread: _Thread) -> None:
-        """Start or stop it, by whether it has work and quota."""
+        """Start or stop the thread, depending on whether it has work and CPU quota."""
         wanted = bool(thread.jobs) and thread.process.budget > _NOTHING
         if wanted != thread.is_running:
             thread.is_running = wanted

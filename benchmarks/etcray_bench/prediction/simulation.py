@@ -20,7 +20,7 @@ from etcray_bench.systems.throttling import PERIOD_SECONDS
 ROUNDS: Final = 60
 """Requests of each client, on average, in the measured time. The warm-up has a quarter as many."""
 ROUNDS_MIN: Final = 15
-"""Several groups have as many batches in fewer rounds."""
+"""The rounds are divided by the number of groups, which yields as many batches, but never fall below this."""
 STEPS_MAX: Final = 400_000
 """A phase ends after so many events, whatever its rounds: that takes a few seconds."""
 SATURATED: Final = 0.8

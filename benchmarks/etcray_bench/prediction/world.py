@@ -51,7 +51,8 @@ class World:
         return self.processes[-1]
 
     def work(self, process: Process, fixed: float, variable: float, then: Action) -> None:
-        """`fixed`: seconds for calls and batches, of which a share delays nobody. `variable`: the rest."""
+        """Run work on the process, then call `then`. `fixed` is the CPU seconds for calls and batches, of
+        which the share `overlap` delays no request. `variable` is all other CPU seconds."""
         if process.is_crowded:
             fixed *= 1 + self._fitted.crowding
         process.run_beside(fixed * self._fitted.overlap)

@@ -14,7 +14,7 @@ from etcray_bench.programs import require
 JOB: Final = "benchmark"
 ITEM_SECONDS: Final = 0.01
 POOL_BATCH_ITEMS: Final = 50
-"""As many as `map` chooses for such items."""
+"""The batch size that `map` chooses for such items."""
 
 
 class Model:
@@ -68,7 +68,7 @@ def compare(cluster: Cluster, items: int, turns: int) -> str:
 
 
 def stream(cluster: Cluster, items: int) -> str:
-    """Items of 1 kB each, which a list of a million would not hold in the driver's budget."""
+    """Stream items of 1 kB through `imap`. A list of a million would exceed the driver's memory budget."""
     started, count = time.monotonic(), 0
     texts = (f"{number:01000}" for number in range(items))
     for text, number in cluster.imap(int, texts, name=JOB, progress=False):

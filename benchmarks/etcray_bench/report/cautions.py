@@ -39,7 +39,7 @@ def _samples(run: Run) -> list[Sample]:
 
 
 def _where(run: Run, holds: Callable[[Sample], bool]) -> str:
-    """Which repetitions and points it holds for; empty if none."""
+    """A phrase that names the repetitions and points for which `holds` is true; empty if there are none."""
     samples = _samples(run)
     count = sum(map(holds, samples))
     if count == len(samples):

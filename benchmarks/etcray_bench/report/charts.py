@@ -44,7 +44,8 @@ class Chart:
 
 
 def built_in(run: Run) -> Experiment | None:
-    """None for a sweep, a user's experiment (whatever its name), and an experiment of another version."""
+    """The run's built-in experiment. None for a sweep, a user's experiment (whatever its name), and an
+    experiment that this version does not have."""
     if run.plan.question:
         return None
     try:
@@ -85,8 +86,8 @@ def plots_of(run: Run) -> list[Plot]:
 
 
 def _chosen(run: Run, varied: Sequence[str]) -> Iterator[Plot]:
-    """Own measures come first. They and throughput are plotted over each variable, latencies over the
-    first variable."""
+    """Choose plots for the run, the experiment's own measures first. These measures and throughput are
+    plotted over each variable, latencies only over the first."""
     samples = [sample for point in run.points for sample in point.samples]
     own = figures_of(samples)
     measures = [name for name in (*own, *STANDARD) if values(samples, name)]

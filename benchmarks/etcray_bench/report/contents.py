@@ -184,7 +184,7 @@ def _with_interval(measured: Sequence[float]) -> tuple[str, str]:
 
 
 def _cpu_each(sample: Sample, role: str) -> float | None:
-    """Microseconds per request."""
+    """The role's CPU time per request, in microseconds."""
     if role not in sample.roles or not sample.requests:
         return None
     return sample.roles[role].cpu_seconds / sample.requests * 1e6

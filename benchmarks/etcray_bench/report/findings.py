@@ -68,7 +68,8 @@ def quantity_of(plot: Plot) -> Quantity:
 
 
 def describe_change(quantity: Quantity, found: Contrast, before: str, after: str) -> str:
-    """`before` and `after` say under which conditions, with their preposition: `with 3 members`."""
+    """Describe a change in a sentence. `before` and `after` name the two conditions, each with its
+    preposition: `with 3 members`."""
     again = number(found.after) if " " in quantity.unit else quantity.amount(found.after)
     first, second = f"{quantity.amount(found.before)} {before}", f"{again} {after}"
     if found.verdict == UNKNOWN:
@@ -195,5 +196,5 @@ def distribution(panel: Panel, plot: Plot) -> Finding:
 
 
 def cells_of(pair: Pair) -> tuple[str, ...]:
-    """The words of its row in the table of ratios."""
+    """The text cells of the pair's row in the table of ratios."""
     return (title_of(pair.measure), settings(pair.common), *pair.sides)

@@ -17,7 +17,7 @@ from typing import Final
 LEAST_CHANGE: Final = 0.03
 """A smaller change is never called clear: conditions drift by that much between runs."""
 EXPONENT_MAX: Final = 700.0
-"""`math.exp` overflows a little above."""
+"""`math.exp` overflows a little above this."""
 
 HIGHER: Final = "higher"
 LOWER: Final = "lower"

@@ -64,7 +64,7 @@ class Panel:
 
 
 def panels(run: Run, plot: Plot) -> list[Panel]:
-    """One for each combination of the varied variables that the plot does not name."""
+    """One panel for each combination of the varied variables that the plot does not name."""
     varied = varied_in(run)
     apart = [name for name in varied if name != plot.x and name not in plot.lines]
     in_lines = [name for name in plot.lines if name in varied]
@@ -113,7 +113,8 @@ def varied_in(run: Run) -> list[str]:
 
 
 def values_of(run: Run, name: str) -> list[Value]:
-    """Numbers by size; other values in the order of the plan, whose first is the baseline of ratios."""
+    """A variable's values: numbers ascending, others in the plan's order. The first is the ratios'
+    baseline."""
     every = [*(point.variables for point in run.points), *(one.variables for one in run.predictions)]
     found = dict.fromkeys(variables[name] for variables in every if name in variables)
     if are_numbers(found):

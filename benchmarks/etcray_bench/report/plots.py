@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 REACH_MAX: Final = 1.7
-"""An ideal or an interval leaves the plot at this multiple of the data, so that the data fills it."""
+"""Ideal lines and intervals are cut off at this multiple of the data's extreme, so the data fills the
+plot."""
 NINES: Final = (0.5, 0.9, 0.99, 0.999, 0.9999, 0.99999)
 LINEAR_UP_TO: Final = 10
 """An axis is logarithmic if its largest value exceeds this multiple of its smallest."""
@@ -322,8 +323,8 @@ def timeline(axes: Axes, panel: Panel, plot: Plot) -> str:
 
 
 def _steps(sample: Sample) -> tuple[list[float], list[float]]:
-    """Rates, and the times between them. Slices after the measured time are empty and left out; those of a
-    long sample are merged."""
+    """The rate of each step of a timeline, and the times of the steps' edges. Slices after the measured time
+    are empty and left out. A long sample's slices are merged."""
     series = [one for one in sample.series if one.at_seconds + one.slice_seconds / 2 < sample.seconds]
     series = series or list(sample.series)
     size = -(-len(series) // TIMELINE_STEPS_MAX)

@@ -28,14 +28,14 @@ def has_events(sample: Sample) -> bool:
 
 
 def typical(samples: Sequence[Sample]) -> Sample | None:
-    """The repetition with the median pause or throughput; of those with events, if there are any."""
+    """The repetition with the median pause or throughput. Repetitions with events are preferred."""
     found = [sample for sample in samples if has_events(sample)] or [one for one in samples if one.series]
     found.sort(key=lambda sample: sample.figures.get("pause_ms", sample.requests_per_second))
     return found[len(found) // 2] if found else None
 
 
 def rate_between(sample: Sample, begin: float, end: float) -> float | None:
-    """Requests per second in the slices whose middle lies within; None if there is none."""
+    """Requests per second over the slices whose midpoint is between `begin` and `end`; None without any."""
     inside = [one for one in sample.series if begin <= one.at_seconds + one.slice_seconds / 2 < end]
     seconds = sum(one.slice_seconds for one in inside)
     return sum(one.requests for one in inside) / seconds if seconds else None
@@ -77,7 +77,7 @@ def _edges(sample: Sample) -> list[float]:
 
 
 def _around_first_fault(sample: Sample) -> tuple[float, float] | None:
-    """Throughput before it, and from then until the next injected event or the end."""
+    """Throughput before the first fault, and from the fault until the next injected event or the end."""
     times = _edges(sample)
     if len(times) < 2:
         return None

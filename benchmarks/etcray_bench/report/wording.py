@@ -28,7 +28,7 @@ def number(value: float) -> str:
 
 
 def interval(estimate: Estimate) -> str:
-    """For a column that is headed `95 % CI`."""
+    """The confidence interval as text, for a column that is headed `95 % CI`."""
     return " to ".join(map(number, estimate.interval)) if estimate.interval else "none"
 
 

@@ -188,7 +188,7 @@ def _histories_in(status: Mapping[str, Any]) -> list[Any]:
 
 
 def _roles_in(status: Mapping[str, Any]) -> dict[str, list[Process]]:
-    """Of two members that claim to lead, the one with the higher term does. Learners come last."""
+    """The processes by role. If two members claim to lead, the higher term wins. Learners come last."""
     members = sorted(status["members"], key=lambda member: member["learner"])
     leaders = sorted((one for one in members if one["role"] == "leader"), key=lambda one: one["term"])[-1:]
     roles = {

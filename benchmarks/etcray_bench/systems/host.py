@@ -142,7 +142,7 @@ class Host:
         return self._control
 
     def do_generate(self, job: str, least: int, most: int, access: Mapping[str, str]) -> dict[str, Any]:
-        """Start a load: a generator on each node, but no more than `most`; or `least`, if that is above 1."""
+        """Start a load with `least` generators if `least` > 1, else with one per node, up to `most`."""
         able = nodes_for("generators_on", self._spec.generators_on)
         nodes = [able[part % len(able)] for part in range(least if least > 1 else min(most, len(able)))]
         keys = [(part, str(node["NodeID"])) for part, node in enumerate(nodes)]

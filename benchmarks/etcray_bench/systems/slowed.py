@@ -46,7 +46,7 @@ def _key(cluster: str) -> bytes:
 
 
 def _install(spec: bytes, emulator: Emulator) -> Emulator:
-    """Before the actor makes its carrier."""
+    """Put the actor behind the emulated network. Call this before the actor creates its carrier."""
     if stored := internal_kv._internal_kv_get(_key(decode_spec(spec).name)):
         emulator.wiring = _decode_wiring(stored)
     selection.wrapper = lambda carrier, member: EmulatedTransport(carrier, emulator)
@@ -159,8 +159,8 @@ class Control:
             self._rewire(self._chosen)
 
     def slow(self, role: str, disk_ms: float, peer_ms: float) -> str:
-        """The leader, or the first follower; returns its name. `peer_ms` is added to each of its round trips.
-        Both 0 undo it."""
+        """Slow the leader or the first follower, and return its name. `disk_ms` is added to each write to its
+        log, and `peer_ms` to each of its round trips. Pass 0 for both to undo it."""
         members = self._cluster.status().members
         member = self._slowed.pop(role, None) or next(
             one for one in members if (one.role == "leader") == (role == "leader")

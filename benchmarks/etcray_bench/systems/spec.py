@@ -32,7 +32,7 @@ class SystemSpec:
     generators_on: str = ""
     """The Ray nodes for load generators, as for --members-on; empty: all."""
     data_dir: str = ""
-    """The cluster gets a temporary directory in it; empty: in that of the run."""
+    """The parent of the cluster's temporary directory; empty: the run's directory."""
     can_be_slowed: bool = False
     purpose: str = ""
     """Specs that differ in it get separate clusters, for data that no other point may change."""

@@ -135,12 +135,13 @@ class System(ABC):
             time.sleep(0.1)
 
     def slow(self, role: str, *, disk_ms: float, peer_ms: float) -> None:
-        """From now on, each sync of the leader's (or of one follower's) log, or each answer to a peer,
-        takes so much longer. Only with `can_be_slowed`."""
+        """Slow the leader or one follower from now on: each sync of its log by `disk_ms`, and each response
+        to a peer by `peer_ms`. Needs `can_be_slowed`."""
         raise SystemFailedError(f"{self.name} cannot be slowed")
 
     def set_network(self, network: Network | None) -> None:
-        """Emulate it from now on, and move the leader to its site. Only with `can_be_slowed`."""
+        """Emulate this network from now on, and move the leader to its `leader_site`. Needs
+        `can_be_slowed`."""
         raise SystemFailedError(f"{self.name} has no emulated network")
 
     def begin_schedule(self) -> None:

@@ -43,7 +43,7 @@ def erase(key: str, prefix: bool, before: str | None, data_dir: str, at: Running
 
 
 def _by_actor(request: EraseRequest, cluster: Cluster) -> EraseReply | None:
-    """None if the history is not running."""
+    """Have the running history do the erasure. Returns None if the history is not running."""
     wait_for_history(cluster.status)
     answer = ask_history(cluster, "erase", encode(request))
     if answer is None:

@@ -16,7 +16,7 @@ from etcray.support.terminal import say
 
 
 def follow(prefix: str, at: At, *, since: int | None, limit: int, full: bool, stale: bool) -> None:
-    """Until it is interrupted. Raises OptionsError, CommandFailedError or EtcrayError."""
+    """Print changes until interrupted. Raises OptionsError, CommandFailedError or EtcrayError."""
     if stale:
         raise OptionsError("--stale cannot be used with --follow")
     if limit < 0 or (limit and since is not None):
@@ -34,7 +34,8 @@ def follow(prefix: str, at: At, *, since: int | None, limit: int, full: bool, st
 
 
 def _start(client: Client, prefix: bytes, limit: int) -> int:
-    """The starting revision: after the last gap, and with a limit just before that many newest changes."""
+    """The revision to follow from: just before the newest `limit` changes (0: all), but after the last
+    gap."""
     ((after_gaps,),) = client.sql("SELECT coalesce(max(last_revision) + 1, 0) FROM gaps")
     since = 0
     if limit:

@@ -20,7 +20,7 @@ from etcray_storage.kubernetes import MAGIC, object_json
 
 ROWS_MAX: Final = 1_000_000
 VALUE_CHARACTERS: Final = 60
-"""Shown of a value without --values."""
+"""How many characters of a value are shown without --values."""
 PATHS_MAX: Final = 4
 """Changed paths shown for a change of a Kubernetes object."""
 ERASED: Final = "(erased)"
@@ -81,7 +81,8 @@ def diff(first: int, last: int | None, at: At, *, prefix: str, stat: bool, stale
 
 
 def key_condition(key: bytes, *, prefix: bool) -> tuple[str, list[Any]]:
-    """For a WHERE, with its parameters; an empty prefix is every key."""
+    """A SQL condition that selects the key or prefix, and its parameters. An empty prefix matches all
+    keys."""
     if not prefix:
         return "key = ?", [key]
     if not key:
@@ -184,7 +185,7 @@ def _decoded(row: dict[str, Any], side: str) -> dict[str, Any]:
 
 
 def _texts(row: dict[str, Any], name: str) -> dict[str, Any]:
-    """As in all JSON of this command line: text where it is UTF-8, else null and the bytes in base64."""
+    """A column's JSON fields, as in all commands: text if it is UTF-8, else null and the bytes in base64."""
     raw = row[name]
     try:
         return {name: None if raw is None else raw.decode()}
@@ -209,7 +210,8 @@ def _diff_lines(row: dict[str, Any]) -> list[str]:
 
 
 def changed_lines(before: bytes | None, after: bytes | None) -> list[str]:
-    """Each with its mark. For binary values only the sizes, because they may fill many screens."""
+    """The lines that differ, each marked with - or +. Binary values may fill many screens, so only their
+    sizes are shown."""
     try:
         old, new = ([] if value is None else value.decode().splitlines() for value in (before, after))
     except UnicodeDecodeError:

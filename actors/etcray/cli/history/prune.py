@@ -59,7 +59,8 @@ def ask_history(cluster: Cluster, method: str, argument: object) -> bytes | None
 
 
 def sync_copies(cluster: Cluster) -> list[tuple[HistoryReport, SyncReply]]:
-    """Have every copy repeat the erasures and prunings of the others. Empty if there is only one."""
+    """Have every copy of the history repeat the erasures and prunings of the others. Returns each copy with
+    its reply, or an empty list if there is only one copy."""
     status = cluster.status()
     copies = [*status.histories, *status.lost_histories]
     return [(copy, _sync(cluster.name, copy)) for copy in copies] if len(copies) > 1 else []
@@ -78,7 +79,7 @@ def _of_copy(copy: HistoryReport, synced: SyncReply) -> Iterator[str]:
 
 
 def _in_directory(keep_bytes: int | None, data_dir: Path, name: str) -> PruneReply:
-    """The store's lock refuses this if a history actor has the directory open after all."""
+    """Prune a stopped history on disk. The store's lock refuses if a history actor has the directory open."""
     from etcray.history.maintenance.pruning import prune_directory
 
     directories, spec = stopped_history(data_dir, name)
@@ -87,8 +88,8 @@ def _in_directory(keep_bytes: int | None, data_dir: Path, name: str) -> PruneRep
 
 
 def stopped_history(data_dir: Path, name: str) -> tuple[list[Path], ClusterSpec]:
-    """The directories of its copies on this machine, and its cluster. Raises CommandFailedError if there is
-    none."""
+    """The directories of the history's copies on this machine, and the cluster's spec. Raises
+    CommandFailedError if there is no such directory or no spec."""
     directory = data_dir / name
     found = copy_directories(directory)
     spec = state_file.load(directory, name) if found else None

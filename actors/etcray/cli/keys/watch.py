@@ -144,7 +144,7 @@ def _type_of(event: WatchEvent) -> str:
 
 
 def event_lines(event: WatchEvent) -> list[bytes]:
-    """As etcdctl prints it: the type, the pair before if it was asked for, the pair."""
+    """An event as etcdctl prints it: its type, the previous pair if requested, and the new pair."""
     before = pair_lines(event.prev_kv) if event.prev_kv else []
     return [_type_of(event).encode(), *before, *pair_lines(event.kv)]
 

@@ -67,7 +67,7 @@ def gateways_of(finder: Finder) -> Gateways:
 
 
 def on_arrival(endpoints: tuple[str, ...], finder: Finder | None) -> tuple[str, ...]:
-    """For a client that was unpickled: its endpoints, with those of this machine first."""
+    """The endpoints for a client that was just unpickled, local ones first."""
     if finder is not None and not any(map(is_local, endpoints)):
         gateways = gateways_of(finder)
         if gateways.newest is not None and gateways.newest.has_local:

@@ -135,7 +135,7 @@ class KeepAliveSchedule:
         self._kept[lease.id] = _Kept(lease, lease.ttl, lease.deadline, next_renewal)
 
     def remove(self, lease: OwnedLease) -> None:
-        """Ignored if it is not kept: it may have been lost just now."""
+        """Stop renewing the lease. An unknown lease is ignored: it may have been lost just now."""
         kept = self._kept.get(lease.id)
         if kept is not None and kept.lease is lease:
             del self._kept[lease.id]

@@ -32,7 +32,8 @@ from etcray.client.values import Data, prefix_end, to_bytes
 from etcray_storage.errors import Code
 
 WATCH_SECONDS_MAX: Final = 86_400.0
-"""Long, because a watch outlasts an outage, and the read that follows it does not."""
+"""The limit of one wait. It is long because a watch survives an outage, while the read after it would
+fail."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +45,7 @@ class Place:
     lease_id: int
     create_revision: int
     revision: int
-    """The store's revision when the place was known to be the first."""
+    """A revision of the store at which this place was first in the queue."""
 
     @property
     def is_taken(self) -> Condition:
@@ -126,7 +127,7 @@ def proclaim(place: Place, value: Data) -> Steps[int]:
 
 
 def resign(place: Place) -> calls.Call[TxnResult]:
-    """No error if the place is gone already."""
+    """Give up the leadership. It is no error if the key is already gone."""
     return _transaction(place.is_taken, [Delete(place.key)], [])
 
 

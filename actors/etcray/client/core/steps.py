@@ -37,7 +37,8 @@ T = TypeVar("T")
 VALUE_BYTES_MAX: Final = 1 * MIB
 """Leaves room for keys, and for base64 in a queue item, within etcd's request limit of 1.5 MiB."""
 TXN_OPS_MAX: Final = 128
-"""etcd's default. A nested transaction may use what the longest list of its parent leaves of it."""
+"""etcd's default limit of operations in a transaction. For a nested transaction, the length of its parent's
+longest list is subtracted from the limit."""
 BATCH_ITEMS_MAX: Final = 100
 """Items in one transaction."""
 RETRY_TIMEOUTS: Final = 6
@@ -91,9 +92,10 @@ class Receipts:
     def __init__(self) -> None:
         self.numbers = itertools.count(1)
         self.free_slots: list[int] = []
-        """Slots that no transaction is using. There are as many as ever ran at once."""
+        """Receipt slots that are not in use. The total number of slots is the peak of concurrent
+        transactions."""
         self.lease = (0, 0.0)
-        """Its id, and until when it is used."""
+        """The id of the receipts' lease, and the time until which new receipts are attached to it."""
 
 
 class Context:
@@ -238,8 +240,8 @@ def object_names(context: Context, folder: bytes) -> Steps[list[str]]:
 
 
 def delete_object(context: Context, prefix: bytes) -> Steps[None]:
-    """Spares the receipts, which sort before all letters: a retry under way needs them. Contains no put,
-    so it works when the store is full."""
+    """Delete an object's keys except its receipts, which a retry in progress needs. Receipts sort before all
+    letters. The transaction has no put, so it works when the store is full."""
     yield from commit(context, TxnParts().then(Delete(prefix + b"a", prefix_end(prefix))))
 
 
@@ -338,7 +340,7 @@ def _with_receipt(
 
 
 def grouped(operations: Sequence[Operation], conditions: int) -> Sequence[Operation]:
-    """For `once`: more operations than one transaction may list, as nested transactions."""
+    """Wrap the operations in nested transactions if there are too many for one transaction of `once`."""
     if len(operations) <= TXN_OPS_MAX - 2:
         return operations
     size = max(1, TXN_OPS_MAX - 1 - max(conditions, TXN_OPS_MAX // 2))

@@ -70,7 +70,7 @@ _FINAL_CODES: Final = frozenset(
         Code.OUT_OF_RANGE,
     }
 )
-"""A stream that ends with one of these would end so again."""
+"""Status codes that a reconnect cannot fix: the new stream would fail in the same way."""
 
 _FORMATTED_STATUS: Final = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)
 
@@ -308,7 +308,7 @@ class ClientWatches:
         return [] if watch_id is None else self._cancel_id(watch_id)
 
     def was_taken_from(self, watch: WatchState) -> list[bytes]:
-        """To be called after each `take`: a paused watch may go on."""
+        """Resume the watch if it is paused and its queue has room again. Call this after each `take`."""
         if not watch.may_resume:
             return []
         watch.phase = Phase.WAITING

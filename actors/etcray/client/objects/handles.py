@@ -40,7 +40,8 @@ def exit_block(handle: object) -> Any:
 
 @lru_cache(STORES_MAX)
 def receipts_of(store: Hashable) -> Receipts:
-    """`store` stands for the process, endpoints, credentials and timeout."""
+    """The receipts shared by all clients with the same `store`: process, endpoints, credentials and
+    timeout."""
     return Receipts()
 
 
@@ -115,7 +116,7 @@ class Operators(MutableMapping[str, V]):
 
 
 class AsyncOperators(Generic[V]):
-    """Operators cannot be awaited."""
+    """Makes the operators of an asyncio dictionary raise TypeError, because they cannot be awaited."""
 
     def _refuse(self, *_: object) -> NoReturn:
         raise TypeError("an asyncio dictionary has no operators: await get, set, delete, contains or size")

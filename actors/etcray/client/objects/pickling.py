@@ -35,7 +35,8 @@ class _Reference(NamedTuple):
 
 
 def dumps(value: Any, definitions: dict[str, bytes] | None = None) -> bytes:
-    """With `definitions`, those of classes that came through Ray are added there, and not to the pickle."""
+    """Pickle a value. If `definitions` is given, the definitions of classes that came through Ray are added
+    to it instead of to the pickle."""
     file = io.BytesIO()
     pickler = _pickler_class()(file, protocol=5)
     pickler.definitions = definitions
@@ -44,8 +45,8 @@ def dumps(value: Any, definitions: dict[str, bytes] | None = None) -> bytes:
 
 
 class Loader:
-    """Loads the results of one job. The job's identity covers the code, so a class counts by its name, as
-    in `pickle`. `definition_of` returns what `dumps` added to `definitions`."""
+    """Loads the results of one job. The job's identity covers the code, so classes are matched by name, as in
+    `pickle`. `definition_of` returns what `dumps` added to `definitions`."""
 
     def __init__(self, definition_of: Callable[[str], bytes]) -> None:
         self._definition_of = definition_of
@@ -112,7 +113,8 @@ def _in_module(module: str, name: str) -> type | None:
 
 
 def _sent_by_ray(module: str, name: str) -> dict[str, type]:
-    """By Ray's id, oldest first. A class that Ray has rebuilt has lost the outer parts of its name."""
+    """The classes of this name that Ray has sent or received, by Ray's id, oldest first. Only the last part
+    of the name is compared, because a class that Ray has rebuilt has lost the outer parts."""
     short = name.rpartition(".")[2]
     return {
         ray_id: kind

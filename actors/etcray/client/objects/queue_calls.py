@@ -41,8 +41,8 @@ JOIN_POLL_SECONDS: Final = 0.2
 
 
 def puts_of(layout: Layout, items: Sequence[tuple[bytes, Item]], due_ns: int | None) -> list[list[Put]]:
-    """For items with consecutive ids; each inner list belongs in one transaction. Delayed items are not
-    packed."""
+    """The puts that enqueue items with consecutive ids. The puts of each inner list must go into the same
+    transaction. Delayed items are not packed."""
     if due_ns is not None:
         return [[Put(layout.waiting_key(name, due_ns), encode_item(item))] for name, item in items]
     packs = steps.batches(items, lambda entry: entry[1].size, PACK_BYTES_MAX)
@@ -124,7 +124,8 @@ def settle(
 def move_all(
     context: Context, pairs: Iterable[KeyValue], target: Callable[[KeyValue], tuple[bytes, bytes]]
 ) -> Steps[int]:
-    """Returns how many were moved; after a lost answer, that includes those that others moved."""
+    """Move each pair to its `target`, and return how many were moved. After a lost response, the count
+    includes pairs that other clients moved."""
     moved = 0
     for batch in steps.batches(pairs, lambda pair: 3 * len(pair.key) + len(pair.value)):
         moves = TxnParts().then(*(replacing(pair, Put(*target(pair))) for pair in batch))

@@ -46,9 +46,9 @@ from etcray.client.values import prefix_end
 MAINTENANCE_SECONDS: Final = 1.0
 SPREAD_MAX: Final = 32
 PAGE_KEYS_MAX: Final = 400
-"""Colliding consumers choose among at most SPREAD_MAX batches, and at most so many keys."""
+"""Colliding consumers choose among at most SPREAD_MAX batches, and among at most this many keys."""
 FRESH_SECONDS: Final = 0.25
-"""Losing candidates that are older than this is no sign of contention."""
+"""A failed claim counts as contention only if its candidates were read less than this long ago."""
 WINDOW_KEYS: Final = 2_048
 """etcd visits every key of a range to count them, whatever the limit. So the range of a long queue is
 narrowed to about this many."""
@@ -100,7 +100,7 @@ class Consumer:
     def get(
         self, context: Context, limit: int, timeout: float | None
     ) -> Steps[tuple[Holder | None, list[Delivery]]]:
-        """The caller must `forget` each delivery at the holder, with its key as the token."""
+        """Claim up to `limit` items. The caller must later pass each delivery's key to `Holder.forget`."""
         layout, deadline = self._layout, context.deadline(timeout)
         yield from self._compact(context)
         candidates, self._candidates = self._candidates, ()
@@ -230,7 +230,8 @@ class Consumer:
         return holder
 
     def _choose(self, context: Context, candidates: Sequence[KeyValue], limit: int) -> list[KeyValue]:
-        """One of the first batches of at most `limit` items; none if the first key is a larger pack."""
+        """Pick at random one of the first batches of at most `limit` items. The result is empty if the first
+        key is a pack of more than `limit` items."""
         choices: list[list[KeyValue]] = [[]]
         room = limit
         for pair in candidates:
@@ -309,7 +310,8 @@ class Consumer:
         return deliveries
 
     def _compact(self, context: Context) -> Steps[None]:
-        """All consumers compute the same targets, so each is compacted once."""
+        """Compact old revisions. All consumers compute the same target revisions, so each is compacted
+        once."""
         keep = self._keep_revisions
         if keep is not None and (target := (self._revision // keep - 1) * keep) > self._compacted:
             with suppress(CompactedError):

@@ -80,7 +80,7 @@ def new_item(value: Any, codec: codecs.Codec) -> Item:
 
 
 def item_in(pair: KeyValue) -> Item | None:
-    """None if another program wrote something else there."""
+    """Decode the item at this key. Returns None if the value is not an item, as from another program."""
     try:
         item = _decode_item(pair.value)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):

@@ -55,7 +55,7 @@ class Participant:
         yield from steps.once(self._context, self._prefix, [], keys)
 
     def leave(self, failure: str | None) -> Steps[None]:
-        """With a `failure`, break the barrier first."""
+        """Leave the barrier. If `failure` is given, break the barrier first."""
         self.lease.check_process()
         self.lease.is_abandoned = True
         if failure is not None:
@@ -99,7 +99,7 @@ class Participant:
                 )
 
     def _arrive(self) -> Steps[KeyValue]:
-        """The key `arrivals` as this arrival left it."""
+        """Count this participant's arrival, and return the key `arrivals` as of that write."""
         while True:
             view = yield from self._read_state()
             self._check(view)

@@ -133,7 +133,7 @@ def is_entry(prefix: bytes, key: bytes) -> bool:
 
 
 def clear_entries(context: Context, prefix: bytes) -> Steps[None]:
-    """Spares the dictionary's receipts: a retry under way needs them."""
+    """Delete all entries, but not the dictionary's receipts, which a retry in progress needs."""
     keys: dict[int, bytes] = {}
     with suppress(AccessDeniedError):  # only to find the entries' leases, which a read of keys omits
         keys = {
@@ -195,7 +195,7 @@ def add(context: Context, prefix: bytes, amount: int) -> Steps[int]:
 
 
 def take_over(context: Context, prefix: bytes, owner: str) -> Steps[tuple[int, KeyValue | None]]:
-    """The fencing token, which is the revision of the key `owner`, and the saved state."""
+    """Become the owner. Returns the fencing token (the revision of the key `owner`) and the saved state."""
     key = prefix + b"value"
     applied = yield from steps.once(context, prefix, [], [Put(prefix + b"owner", owner), Range(key)])
     if applied.responses is None:

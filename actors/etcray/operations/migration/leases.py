@@ -18,7 +18,7 @@ TICK_SECONDS: Final = 0.2
 RENEWAL_SECONDS_MAX: Final = 2.0
 """How long the answers to one batch of renewals are awaited."""
 ENDED_TTL_SECONDS: Final = 60
-"""For a lease that has ended at the source, while the deletion of its keys has not been followed yet."""
+"""The TTL at the target for a lease that has ended at the source, until its keys' deletion is replicated."""
 
 
 class Leases:
@@ -60,7 +60,8 @@ class Leases:
             self._grant(lease, ENDED_TTL_SECONDS if found is None else found.granted_ttl)
 
     def check(self) -> None:
-        """Notice leases that were lost at the target. Raises CommandFailedError for one of another client."""
+        """Notice leases that were lost at the target. Raises CommandFailedError if another client has granted
+        a lease there."""
         present = self._target.lease_ids()
         if foreign := present - self._due.keys():
             raise CommandFailedError(

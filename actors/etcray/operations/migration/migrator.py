@@ -27,7 +27,7 @@ from etcray.operations.migration.writer import OPERATIONS_MAX, CopyNeededError, 
 from etcray_storage.limits import REQUEST_BYTES_MAX
 
 POLL_SECONDS: Final = 1.0
-"""Between two checks of the source's revision and leases."""
+"""The interval between checks of the source's revision and leases."""
 PROGRESS_SECONDS: Final = 5.0
 STALL_SECONDS_MAX: Final = 30.0
 """A watch that is behind and delivers nothing for so long is replaced by a copy."""
@@ -56,7 +56,7 @@ class Status(NamedTuple):
     target_revision: int
     same_revisions: bool
     verified: Verified | None
-    """If it was verified at this revision."""
+    """The result of the verification at this revision; None if there was none."""
     can_move: bool
     """It is verified, and the source has not changed since."""
 
@@ -82,7 +82,7 @@ class Migration:
         self._keep_revisions = keep_revisions
         self._revision_gap_max = revision_gap_max
         self.revision = 0
-        """Of the source: the target has everything up to it."""
+        """The source revision up to which the target has everything."""
         self._verified: Verified | None = None
         self._verify_after = 0.0
         self._repairs = self._compacted_reads = 0
@@ -202,7 +202,7 @@ class Migration:
         )
 
     def _pairs(self, revision: int) -> Iterator[Pair]:
-        """The target as it is now, beside the source at a revision."""
+        """Match the target's current keys with the source's keys at `revision`."""
         pairs = plan.side_by_side(self._target.pairs(self._writer.revision), self._source.pairs(revision))
         for count, pair in enumerate(pairs, 1):
             if count % 1_000 == 0:
@@ -252,7 +252,7 @@ class Migration:
                     self._take(watch, seconds)
 
     def _catch_up(self, watch: Watch) -> None:
-        """Up to the revision that the source has now."""
+        """Apply events until the target has reached the source's current revision."""
         goal = self._source_revision()
         deadline = time.monotonic() + STALL_SECONDS_MAX
         while self.revision < goal:
@@ -298,7 +298,8 @@ class Migration:
         return True
 
     def _changes(self, events: Iterable[WatchEvent]) -> Sequence[Change]:
-        """Of one revision. etcd can change a key twice in it; readers see only the last change."""
+        """The changes of one revision. etcd can change a key twice in it; readers see only the last
+        change."""
         last = {event.key: event for event in events}.values()
         changes = [Change(0, one.key, None if one.is_delete else one.value, one.kv.lease) for one in last]
         for change in changes:

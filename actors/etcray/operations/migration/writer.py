@@ -23,7 +23,7 @@ OPERATIONS_MAX: Final = 128
 NESTED_MAX: Final = OPERATIONS_MAX // 2
 WINDOW_TXNS_MAX: Final = 256
 WINDOW_BYTES_MAX: Final = 4 * MIB
-"""Transactions of a copy that are sent before an answer is awaited."""
+"""A copy sends at most this many transactions, or about this many bytes, before it waits for a response."""
 COMPACT_REVISIONS: Final = 100_000
 """A copy compacts the target this often, so that filled revisions do not pile up."""
 _TXN: Final = "/etcdserverpb.KV/Txn"
@@ -34,7 +34,7 @@ class CopyNeededError(Exception):
 
 
 def is_too_large(change: Change) -> bool:
-    """Whether the target would refuse even a plain put of it."""
+    """Whether the target would refuse this change even as a plain put."""
     if change.value is None or change.size <= TXN_BYTES_MAX:
         return False
     return put_request(change.key, change.value, {"lease": change.lease}).ByteSize() > REQUEST_BYTES_MAX
@@ -46,7 +46,7 @@ class Writer:
         self._client = target.client
         self._leases = leases
         self.revision = 0
-        """Of the target."""
+        """The target's revision."""
         self._marker_revision = 0
         """0 if the target has no marker."""
 
@@ -169,7 +169,8 @@ class Writer:
             raise self._unexpected_change(changes) from error
 
     def _unexpected_change(self, own: Sequence[Change]) -> Exception:
-        """Tell a write by another client from the expiry of a lease. `own` may have been written as well."""
+        """The error for an unexpected change at the target: either another client wrote, or a lease expired.
+        `own` are this writer's changes, which may have been applied as well."""
         own_keys = {MARKER, *(change.key for change in own)}
         written = self._target.call(
             lambda: self._client.range(
