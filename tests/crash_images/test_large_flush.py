@@ -21,7 +21,7 @@ PROGRAM = """
 import os, sys
 from pathlib import Path
 from etcray_storage.limits import FLUSH_ROWS
-from etcray_storage.mvcc import tables as tables_module
+from etcray_storage.mvcc.tables import tables as tables_module
 from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import flush, put, puts
 tables_module.SKIP_WAL_BYTES = 100_000
